@@ -86,7 +86,8 @@ def free_ports(count: int, avoid: Collection[int] = (), claims: PortClaims | Non
     candidates = range(LOWEST, limit) if limit - LOWEST > CANDIDATES_MIN else UNPRIVILEGED_PORTS
     reserved = {*avoid, *STANDARD_PORTS.values()}
     ports: list[int] = []
-    for port in random.SystemRandom().sample(candidates, len(candidates)):
+    # A generator of its own is not affected by a test's seed. SystemRandom would need a system call for each port.
+    for port in random.Random().sample(candidates, len(candidates)):
         if port not in reserved and is_free(port) and (claims is None or claims.claim(port)):
             ports.append(port)
             if len(ports) == count:

@@ -7,6 +7,7 @@ are masked, and the text is cut off at the first place where anything else might
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from itertools import pairwise
 
 from tenfold.node.faults.details import STATEMENT_CHARACTERS_MAX, without_literals
@@ -52,6 +53,7 @@ ROLE_OPTION = re.compile(
 )
 
 
+@lru_cache(maxsize=4)  # The trace asks four times about each statement.
 def may_have_password(statement: str) -> bool:
     return CREDENTIAL_WORD.search(statement) is not None or ROLE_STATEMENT.search(statement) is not None
 

@@ -264,6 +264,51 @@ class DiscardSnapshotReply(_message.Message):
 Global___DiscardSnapshotReply: _TypeAlias = DiscardSnapshotReply  # noqa: Y015
 
 @_typing.final
+class RestoreServiceRequest(_message.Message):
+    """Restores one service that keeps its data outside the shards, and leaves all others as they are."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SNAPSHOT_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    snapshot: _builtins.str
+    service: _builtins.str
+    """such as "postgres" """
+    def __init__(
+        self,
+        *,
+        snapshot: _builtins.str = ...,
+        service: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "snapshot", b"snapshot"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreServiceRequest: _TypeAlias = RestoreServiceRequest  # noqa: Y015
+
+@_typing.final
+class RestoreServiceReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REFUSAL_FIELD_NUMBER: _builtins.int
+    refusal: _builtins.str
+    """why the data could not be restored; it is then undefined until a reset"""
+    def __init__(
+        self,
+        *,
+        refusal: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["refusal", b"refusal"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreServiceReply: _TypeAlias = RestoreServiceReply  # noqa: Y015
+
+@_typing.final
 class WipeShardsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

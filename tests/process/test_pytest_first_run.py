@@ -39,6 +39,15 @@ def test_refused():
     except Exception:
         pass
     assert False
+
+@pytest.mark.parametrize("number", range(3))
+def test_only_postgres(number):
+    app.pooled.execute("insert into notes values ('c')")
+    app.pooled.commit()
+    assert app.pooled.execute("select count(*) from notes").fetchone() == (1,)
+
+def test_redis_was_restored_before():
+    assert app.store.keys() == []
 """
 CONFTEST = """from tenfold.chaos.programs.in_process.pytest_plugin.observer import Observer
 
@@ -61,11 +70,11 @@ def test_requests_keep_their_lines_without_waiting_and_a_pool_survives_each_rest
     (tmp_path / "conftest.py").write_text(CONFTEST)
     output = project.run("--tenfold-explore", "--tenfold-budget=1ms", f"--tenfold-setup={SETUP}")
     tests = results(output)
-    assert "1 failed, 2 passed" in output, output
+    assert "1 failed, 6 passed" in output, output
     sites = {re.sub(r" \(\w+\)| in .*", "", site) for site in tests["notes[1]"]["sites"]}
     assert sites == {"INSERT at app.py:8", "INCRBY at app.py:9", "INSERT at app.py:10", "INCRBY at app.py:11"}
-    assert len((tmp_path / "probes.txt").read_text()) == 5, "one for each connection of each test"
+    assert len((tmp_path / "probes.txt").read_text()) == 9, "one for each connection of each test"
     (note,) = tests["refused"]["notes"]
     assert "INCRBY a 1" in note and "WRONGTYPE" in note and "test_user.py:17" in note
-    for stage in ("starting a cluster", "running the setup", "first run: test 1 of 3"):
+    for stage in ("starting a cluster", "running the setup", "first run: test 1 of 7"):
         assert f"Tenfold: {stage}" in output

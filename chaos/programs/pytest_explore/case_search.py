@@ -21,10 +21,11 @@ from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.accepted import fault_family
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.exploration import Exploration
+from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.fault_options import LIKELY, LOST_REPLY
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.levels import Level
@@ -87,6 +88,8 @@ class CaseSearch:
         self._runner = runner
         self._ledger, self._logs, self._sites = shared
         self._is_started = False
+        self._unfinished: list[Candidate] = []
+        self._tried_routes: set[str] = set()
         self._keys: dict[Candidate, PlanKeys] = {}
         self._prospects: dict[Candidate, Prospect] = {}
         self._is_disturbed: dict[str, bool] = {}  # by the sites of the plans that have run
@@ -213,14 +216,23 @@ class CaseSearch:
     async def step(self) -> None:
         """Try the best plan. The first step also repeats the test without faults."""
         if not self._is_started:
-            await self._start()
+            try:
+                await self._start()
+            except OutOfTime:
+                self._is_started = False
+                return
         candidate = min(self._open_candidates(), key=self._priority_of, default=None)
         if candidate is None:
             return
         totals_before = self.exploration.coverage.totals.copy()
         runs_before = self._runner.run_count
         await self._search.step(candidate)
+        if self.exploration.cut_short is StopReason.BUDGET:  # The plan has no result, and is no candidate any more.
+            self._unfinished.append(candidate)
+            return
         runs = self._runner.run_count - runs_before
+        if runs and (http := _request_of(candidate).http) is not None:
+            self._tried_routes.add(http.route)
         new_results = self.exploration.coverage.totals - totals_before
         judged = self._runner.take_run_of(candidate.plan)
         if is_request_race(candidate.plan):
@@ -352,13 +364,14 @@ class CaseSearch:
 
         `counted_calls` has the untried plans that other tests' results already count. This test's are added to it.
         """
-        untried = self._open_candidates()
+        untried = [*self._open_candidates(), *self._unfinished]
         result = self._finish_search() if self._is_started else self._result_without_rerun(untried, counted_calls)
         if result.status is not CaseStatus.UNREPEATABLE:  # More time would not help such a test.
             result.first_round_complete = all(candidate.round is not Round.FIRST for candidate in untried)
         result.runs = self._runner.run_count
         result.sites = self.sites
         result.routes = self.routes.is_judged
+        result.tried_routes = sorted(self._tried_routes)
         result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
         result.hides_commits = self.hides_commits
         result.half_done = [entry.summary for entry in self.exploration.entries if isinstance(entry, HalfDoneFinding)]

@@ -35,7 +35,7 @@ def explore_suite(
         typer.Option(metavar="CMD", help="Run this shell command once before the tests, as for migrations."),
     ] = None,
     budget: Annotated[
-        str | None, typer.Option(metavar="DURATION", help="Start no further plan after this long. Default: 10m.")
+        str | None, typer.Option(metavar="DURATION", help="Try plans for this long after the first run. Default: 10m.")
     ] = None,
     require_complete: Annotated[
         bool,

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shutil
 import signal
 import sys
+import tempfile
 from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict
 
@@ -49,6 +51,10 @@ from tenfold.cluster.protocols import PROTOCOLS, STANDARD_PORTS, USER
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.wire.core_settings import add_core_settings, without_core_settings
 
+MEMORY_DIRECTORY = "/dev/shm"
+MEMORY_FREE_BYTES_MIN = 4 << 30
+"""Postgres alone may take half a gigabyte, and each worker of xdist has a cluster. Containers have only 64 MiB."""
+
 
 class SuiteCluster(ClusterFixture):
     """A cluster without a password, since suites bring dummy ones. It refuses the other users of the host instead."""
@@ -67,6 +73,13 @@ class SuiteCluster(ClusterFixture):
         launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), own_user_only=True)
         make_disposable(launcher)
         serve_further_ports(launcher, options.isolation.further_ports)
+
+
+def _prefer_memory_for_files() -> None:
+    """Keep the cluster in memory, unless the user has chosen a directory. Each restore creates and deletes files."""
+    is_allowed = "TMPDIR" not in os.environ and os.access(MEMORY_DIRECTORY, os.W_OK)
+    if is_allowed and shutil.disk_usage(MEMORY_DIRECTORY).free >= MEMORY_FREE_BYTES_MIN:
+        tempfile.tempdir = MEMORY_DIRECTORY
 
 
 def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Cluster:
@@ -102,7 +115,7 @@ async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> 
                 return Refused(error.message)
         case WarmUp():
             await warm_up(resources.cluster, request.protocols)
-            if "postgres" in started_protocols(resources.cluster):
+            if request.waits_for_postgres and "postgres" in started_protocols(resources.cluster):
                 await start_postgres(resources.cluster)  # Without a primary, the first snapshot would be refused.
         case Case():
             result = await suite.run_once(request)
@@ -162,5 +175,6 @@ async def main(control_descriptor: int, probe_descriptor: int) -> None:
 
 if __name__ == "__main__":
     add_core_settings(os.environ)
+    _prefer_memory_for_files()
     with suppress(EOFError, ConnectionError, asyncio.CancelledError):  # pytest has ended.
         asyncio.run(main(int(sys.argv[1]), int(sys.argv[2])))

@@ -24,8 +24,10 @@ from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import SCOPES, Phase, PhaseChange, Release, RepeatSetup
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.reset import RESET_TIMEOUT_S
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
 from tenfold.cluster.ports import Channel
+from tenfold.proto.gen.reset_pb2 import RestoreServiceRequest
 
 ALL_SCOPES = SCOPES[-1]
 USELESS_RETRIES_MAX = 3
@@ -58,6 +60,8 @@ class FixtureData:
         self._was_rerun = False
         self._has_committed = False
         self._has_restored = False
+        self._in_place: Snapshot | None = None
+        """The data is that of this snapshot, apart from the protocols that have been used since."""
         self._useless_retries = 0
 
     async def prepare(
@@ -106,6 +110,7 @@ class FixtureData:
             return fixtures
         fixtures = await self._release(test, ALL_SCOPES)
         if not await self._try_restore(fixtures):
+            self._in_place = None
             await self._cluster.reset()
             await self._process.exchange(RepeatSetup())
         return fixtures
@@ -135,6 +140,7 @@ class FixtureData:
     def note_unwatched_run(self) -> None:
         """Note that a test runs while no gate is open, and so may change any data."""
         self._process.has_changed_data = True
+        self._in_place = None
 
     async def _release(self, test: str | None, scope: str, *, is_watched: bool = True) -> Collection[int]:
         """Tear down the fixtures that `test` does not share, and all up to `scope`. Return the shared ones left."""
@@ -152,10 +158,16 @@ class FixtureData:
 
     async def _save(self) -> Snapshot | None:
         try:
-            return await self._cluster.snapshot()
+            snapshot = await self._cluster.snapshot()
         except SnapshotRefused as refusal:
             self.refusal = str(refusal)
             return None
+        self._note_in_place(snapshot)
+        return snapshot
+
+    def _note_in_place(self, snapshot: Snapshot) -> None:
+        self._in_place = snapshot
+        self._process.used_protocols.clear()
 
     async def _try_restore(self, fixtures: Collection[int]) -> bool:
         """Restore the layer that has exactly the data of `fixtures`. Return False if there is none."""
@@ -167,6 +179,17 @@ class FixtureData:
         if snapshot is None or self._has_layer_of_other_fixture(fixtures):
             return False
         with suppress(SnapshotRefused):
-            await self._cluster.restore(snapshot)
+            if not await self._try_restore_only_postgres(snapshot):
+                await self._cluster.restore(snapshot)
+            self._note_in_place(snapshot)
             return True
         return False
+
+    async def _try_restore_only_postgres(self, snapshot: Snapshot) -> bool:
+        """Emptying and filling the other services takes longer than many a test, and most suites never use them."""
+        in_place, self._in_place = self._in_place, None
+        if in_place is not snapshot or self._process.used_protocols != {"postgres"}:
+            return False
+        request = RestoreServiceRequest(snapshot=snapshot.id, service="postgres")
+        reply = await self._channel.call("Reset", "RestoreService", request, timeout_s=RESET_TIMEOUT_S)
+        return not reply.refusal

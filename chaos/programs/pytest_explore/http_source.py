@@ -124,6 +124,7 @@ class PytestSource:
 
     async def settle(self) -> None:
         """Wait for background work. Waiting for silence takes a second, so it is done only on signs of any."""
+        await self._process.hold_body()
         request_count = len(self._process.origins)
         await asyncio.sleep(FOLLOW_UP_S)
         if self._has_background_work or len(self._process.origins) > request_count:
@@ -134,6 +135,7 @@ class PytestSource:
         await shift_sequences(self._cluster)
 
     async def read_data(self) -> list[Record]:
+        await self._process.hold_body()  # A pair follows.
         return list(await dump(self._client))
 
 

@@ -27,7 +27,7 @@ DEFAULT_TIMEOUT_S = 30.0
 @dataclass(frozen=True)
 class Options:
     budget_s: float
-    """No further plan starts once the reruns have taken this long."""
+    """How long the reruns may take."""
     timeout_s: float
     """How much longer than its first run a test may take."""
     accepted: frozenset[str]

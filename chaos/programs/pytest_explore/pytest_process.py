@@ -15,6 +15,7 @@ That costs far more than the request itself, so a request waits only if a plan c
 |---|---|---|
 | a fixture | outline | It passes. The explorer learns only whether it may have changed data. |
 | the body of an ordinary run | record | It passes, once a probe has shown that pytest logs its connection. |
+| the body of a race, before its pair | record | The same. |
 | the body of any other run | hold | It waits. |
 
 The senders of the requests that have passed are *recalled* from that log when the body ends.
@@ -77,6 +78,8 @@ class PytestProcess:
         self.phase = Phase.FIXTURE
         self.has_changed_data = False
         """Whether a request may have had a lasting effect since this was last cleared."""
+        self.used_protocols: set[str] = set()
+        """Those of all requests since this was last cleared."""
         self.transactions = Transactions()
         self.origins: dict[int, Origin] = {}
         """By the id of the request, for the current run."""
@@ -138,6 +141,13 @@ class PytestProcess:
         if self._gate.mode != GATE_MODE_HOLD:
             await self._gate.switch(self._gate.mode)
 
+    async def hold_body(self) -> None:
+        """Make the requests of the running body wait from now on."""
+        assert self._gate is not None
+        if not self._holds_body:
+            self._holds_body = True
+            await self._gate.switch(GATE_MODE_HOLD)
+
     async def enter(self, phase: Phase) -> None:
         """Take note of all requests of the phase that ends, and begin the next. pytest waits meanwhile."""
         assert self._gate is not None
@@ -159,6 +169,7 @@ class PytestProcess:
 
     def sender_of(self, message: TracedRequest) -> PytestProcess | None:
         """Take note of a request at the gate. Return None, which spares it, unless the body has sent it."""
+        self.used_protocols.add(message.protocol)
         # A read counts too, because a SELECT can call a function that writes.
         if not message.is_housekeeping and not message.in_transaction:
             self.has_changed_data = True
@@ -218,7 +229,7 @@ class PytestProcess:
         return bool(select.select([self._probe], [], [], timeout_s)[0])
 
     def is_busy(self) -> bool:
-        if self.phase is not Phase.BODY:
+        if self.phase is not Phase.BODY or not self._holds_body:  # Only the timing of faults depends on it.
             return False
         # The explorer and its cluster are below pytest too, but are not part of the test.
         return any(thread.is_running for thread in threads_below(os.getppid(), os.getpid()))

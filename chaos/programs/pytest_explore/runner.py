@@ -18,12 +18,14 @@ each HTTP request, which `http_source.py` handles.
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.call_site import CallSite
@@ -63,6 +65,13 @@ GATE_WAIT_S = 0.003
 """What a request of a rerun costs beyond that of an ordinary run, which does not wait at the gate."""
 
 
+@dataclass
+class TimeLimit:
+    """No run begins that would end after `end_s`, on the monotonic clock. pytest could not go on after half a run."""
+
+    end_s: float = math.inf
+
+
 @dataclass(frozen=True)
 class Resources:
     """What the runs of all tests share. `timeout_s` is how much longer than its first run a rerun may take."""
@@ -74,6 +83,7 @@ class Resources:
     """Leads to the cluster's only node."""
     fixtures: FixtureData
     timeout_s: float
+    limit: TimeLimit = field(default_factory=TimeLimit)
 
 
 @dataclass(frozen=True)
@@ -146,8 +156,10 @@ class CaseRunner:
     ) -> Attempt:
         """Run the test. pytest reports the last attempt that is no rerun, and lets it take any time.
 
-        `is_fresh` sets up all fixtures again. The data is dumped at each of the `checkpoints`.
+        `is_fresh` sets up all fixtures again. The data is dumped at each of the `checkpoints`. Raises OutOfTime.
         """
+        if time.monotonic() + self.rerun_s > self._resources.limit.end_s:
+            raise OutOfTime
         process, fixtures = self._resources.process, self._resources.fixtures
         test = self._case.node_id
         sends_pair = is_request_race(plan)
@@ -173,7 +185,9 @@ class CaseRunner:
         )
         dumps: dict[Boundary, Dump | None] = dict.fromkeys(checkpoints)
         start_s = time.time()
-        holds_body = is_rerun or bool(plan)  # The steps of a rerun are known only while its requests wait.
+        # The steps of an observed run are known only while its requests wait. A race holds them from its pair on.
+        keeps_order = bool(pacing.contested_reads) or any(fault.order for fault in plan)
+        holds_body = is_observed or has_faults or keeps_order
         async with process.watched(self._resources.channel, driver, holds_body=holds_body), driver.running():
             watchdog = asyncio.create_task(self._interrupt_when_late(driver, http)) if is_rerun else None
             try:

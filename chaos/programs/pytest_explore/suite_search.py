@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeVar
 
 from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.programs.explore.budget import OVERTIME_S_MIN, OVERTIME_SHARE
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.findings import Finding
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
@@ -46,8 +47,6 @@ from tenfold.chaos.programs.pytest_explore.sites import Sites
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
 REASON_CHARACTERS_MAX = 160
-CLOSING_SHARE = 0.05
-"""No plan starts in this last part of the budget, which is left for confirming a failure and for the reports."""
 
 GradedEntry = TypeVar("GradedEntry", RaceFinding, HalfDoneFinding)
 
@@ -144,9 +143,12 @@ class SuiteSearch:
         if has_time:
             budget_s = self._options.budget_s
             end_s = time.monotonic() + budget_s
+            # The end of the budget is left for confirming a failure, as the overtime of `chaos explore` is.
+            last_plan_s = end_s - OVERTIME_SHARE * budget_s
+            self._resources.limit.end_s = max(end_s, last_plan_s + OVERTIME_S_MIN)
             with suppress(Stopped):
                 async with self._progress.of_plans(end_s, self._describe_counts):
-                    await self._try_plans(end_s - CLOSING_SHARE * budget_s)
+                    await self._try_plans(last_plan_s)
         return self._results()
 
     async def _try_plans(self, deadline_s: float) -> None:

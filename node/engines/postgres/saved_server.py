@@ -28,6 +28,7 @@ from psycopg import sql
 from tenfold.cluster.protocols import USER, ProtocolSettings
 from tenfold.node.engines.postgres import saved_schema
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.kept_sessions import KeptSessions
 from tenfold.node.engines.postgres.marks import (
     EMPTY_MARK,
     Connection,
@@ -37,11 +38,11 @@ from tenfold.node.engines.postgres.marks import (
     list_catalogs,
     read_marks,
 )
-from tenfold.node.engines.postgres.saved_database import SESSION_SETTINGS, SavedDatabase
+from tenfold.node.engines.postgres.saved_database import SavedDatabase
 from tenfold.node.engines.postgres.saved_schema import EXTENSION_CATALOGS, REBUILT_CATALOGS, SavedSchema
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.settings import SUPERUSER
-from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE, connect
+from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE
 from tenfold.node.engines.postgres.wipe import ServerWiper, compose_public_schema
 from tenfold.node.engines.reset.hook import NotRestorable, SavedState
 
@@ -71,30 +72,29 @@ EXISTING_OBJECTS = (
 log = structlog.get_logger("postgres")
 
 
-class LatestState:
-    """Which snapshot was last saved or restored. The server still has its data, apart from the `used_databases`."""
+class SnapshotContext:
+    """What the snapshots of a server share. `roll_back_sessions` empties the transactions of idle clients."""
 
-    def __init__(self) -> None:
-        self.saved: SavedServer | None = None
+    def __init__(self, server: Server, wiper: ServerWiper, roll_back_sessions: Callable[[], Awaitable[None]]) -> None:
+        self.server = server
+        self.wiper = wiper
+        self.roll_back_sessions = roll_back_sessions
+        self.sessions = KeptSessions(server)
+        self.latest: SavedServer | None = None
+        """The one that was last saved or restored. The server still has its data, apart from the `used_databases`."""
 
 
 class SavedServer(SavedState):
     """The methods raise NotRestorable."""
 
-    def __init__(
-        self,
-        server: Server,
-        settings: ProtocolSettings,
-        wiper: ServerWiper,
-        latest: LatestState,
-        roll_back_sessions: Callable[[], Awaitable[None]],
-    ) -> None:
-        self._server = server
+    is_independent = True
+
+    def __init__(self, context: SnapshotContext, settings: ProtocolSettings) -> None:
+        self._context = context
+        self._server = context.server
+        self._sessions = context.sessions
         self._settings = settings
         self._secret = settings.secret
-        self._wiper = wiper
-        self._latest = latest
-        self._roll_back_sessions = roll_back_sessions
         self._databases: dict[str, SavedDatabase] = {}
         self._roles: set[str] = set()
         self._shared_marks: Marks = {}
@@ -102,27 +102,24 @@ class SavedServer(SavedState):
 
     def _take_unchanged(self) -> dict[str, SavedDatabase]:
         """Return the databases that are known to be as they were saved. Until the caller succeeds, nothing is known."""
-        previous, self._latest.saved = self._latest.saved, None
+        previous, self._context.latest = self._context.latest, None
         used = self._server.used_databases
         unchanged = {name: saved for name, saved in previous._databases.items() if name not in used} if previous else {}
         used.clear()
         return unchanged
 
-    async def _connect(self, database: str = MAINTENANCE_DATABASE) -> Connection:
-        return await connect(self._server.socket_path, database, SESSION_SETTINGS)
-
     # -- saving --------------------------------------------------------------------------------------------------------
 
     async def save(self) -> None:
-        previous = self._latest.saved
+        previous = self._context.latest
         try:
             await self._save(previous, self._take_unchanged())
         except (ServerError, psycopg.Error) as error:
             raise NotRestorable(f"Postgres cannot be read: {error}") from None
-        self._latest.saved = self
+        self._context.latest = self
 
     async def _save(self, previous: SavedServer | None, unchanged: dict[str, SavedDatabase]) -> None:
-        async with await self._connect() as connection:
+        async with self._sessions.open(MAINTENANCE_DATABASE) as connection:
             for (obstacle,) in await fetch(connection, FIND_OBSTACLES):
                 raise NotRestorable(f"Postgres has {obstacle}")
             allows_connections = await _list_databases(connection)
@@ -132,9 +129,10 @@ class SavedServer(SavedState):
             raise NotRestorable(f"the Postgres database {name!r} allows no connections")
         if USER not in allows_connections:
             raise NotRestorable(f"the Postgres database {USER!r} was dropped")
+        has_lost_role = previous is not None and not previous._roles <= self._roles  # A dump may name it.
+        earlier = {} if previous is None or has_lost_role else previous._databases
         if previous is not None and previous._shared_marks != self._shared_marks:
-            previous, unchanged = None, {}  # A database may have been replaced, or a role that its dump names.
-        earlier = previous._databases if previous else {}
+            previous, unchanged = None, {}  # A database may have been replaced by another of the same name.
         self._databases = {
             name: unchanged.get(name) or await self._save_database(name, earlier.get(name))
             for name in allows_connections
@@ -145,7 +143,7 @@ class SavedServer(SavedState):
             self._script = await self._dump_server()
 
     async def _save_database(self, name: str, earlier: SavedDatabase | None) -> SavedDatabase:
-        async with await self._connect(name) as connection:
+        async with self._sessions.open(name) as connection:
             marks = await read_marks(connection, await list_catalogs(connection, are_shared=False))
             if earlier is not None and earlier.schema.marks == marks:
                 schema = earlier.schema
@@ -171,18 +169,18 @@ class SavedServer(SavedState):
     async def restore(self) -> None:
         if self._settings.secret != self._secret:
             raise NotRestorable("the cluster's secret has changed")
-        if self._latest.saved is self and not self._server.used_databases:
+        if self._context.latest is self and not self._server.used_databases:
             return
         try:
             await self._restore_in_place()
         except (NotRestorable, ServerError, psycopg.Error) as reason:
             log.info("cannot restore in place", reason=str(reason))
             await self._start_over()
-        self._latest.saved = self
+        self._context.latest = self
 
     async def _restore_in_place(self) -> None:
-        await self._roll_back_sessions()
-        async with await self._connect() as connection:
+        await self._context.roll_back_sessions()
+        async with self._sessions.open(MAINTENANCE_DATABASE) as connection:
             await connection.execute(END_BUSY_SESSIONS)
             unchanged = self._take_unchanged()
             has_new_names = bool(await find_changed(connection, self._shared_marks))
@@ -206,7 +204,7 @@ class SavedServer(SavedState):
 
     async def _restore_database(self, name: str) -> None:
         saved = self._databases[name]
-        async with await self._connect(name) as connection:
+        async with self._sessions.open(name) as connection:
             has_other_schema = bool(await find_changed(connection, saved.schema.marks))
             if has_other_schema and (catalogs := await saved.schema.drop_new_objects(connection)):
                 saved.forget_marks()
@@ -233,11 +231,11 @@ class SavedServer(SavedState):
 
     async def _start_over(self) -> None:
         try:
-            await self._wiper.wipe()
+            await self._context.wiper.wipe()
             await self._run_program("psql", "--no-psqlrc", "--set=ON_ERROR_STOP=1", "--file=-", script=self._script)
             for name, saved in self._databases.items():
                 saved.forget_marks()
-                async with await self._connect(name) as connection:
+                async with self._sessions.open(name) as connection:
                     await saved.restore_rows(connection)
             await self._save(None, {})  # All OIDs and marks are new.
         except (ServerError, psycopg.Error) as error:

@@ -150,6 +150,16 @@ class ResetService:
             return reset_pb2.TakeSnapshotReply(refusal=str(reason))
         return reset_pb2.TakeSnapshotReply()
 
+    async def restore_service(
+        self, request: reset_pb2.RestoreServiceRequest, context: object
+    ) -> reset_pb2.RestoreServiceReply:
+        await self._serving.wait()
+        try:
+            await self._snapshots.restore_service(request.snapshot, request.service)
+        except NotRestorable as reason:
+            return reset_pb2.RestoreServiceReply(refusal=str(reason))
+        return reset_pb2.RestoreServiceReply()
+
     async def discard_snapshot(
         self, request: reset_pb2.DiscardSnapshotRequest, context: object
     ) -> reset_pb2.DiscardSnapshotReply:

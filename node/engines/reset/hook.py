@@ -35,6 +35,9 @@ class Lifetime:
 class SavedState:
     """What a snapshot holds of one service outside the shards. By default, each step does nothing."""
 
+    is_independent = False
+    """Whether `restore` alone brings the service back, because it has nothing in the shards."""
+
     async def prepare(self) -> None:
         """Get ready for the shards' rows to return. The shards are empty now."""
 

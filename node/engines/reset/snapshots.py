@@ -56,11 +56,22 @@ class Snapshots:
 
     def schedule(self, snapshot_id: str, reset: int) -> None:
         """Make a reset that has not begun restore a snapshot. Raises NotRestorable."""
+        self._restore = Restore(reset, self._restorable(snapshot_id))
+
+    async def restore_service(self, snapshot_id: str, service: str) -> None:
+        """Restore one service that keeps all its data outside the shards, without a reset. Raises NotRestorable."""
+        snapshot = self._restorable(snapshot_id)
+        state = snapshot.states.get(service)
+        if state is None or not state.is_independent:
+            raise NotRestorable(f"{service!r} cannot be restored from this snapshot alone")
+        await state.restore()
+
+    def _restorable(self, snapshot_id: str) -> DataSnapshot:
         self._require_one_node()
         if snapshot_id not in self._snapshots:
             raise NotRestorable("the snapshot was discarded, or the node has restarted since it was taken")
         self._snapshots[snapshot_id].require_steady()
-        self._restore = Restore(reset, self._snapshots[snapshot_id])
+        return self._snapshots[snapshot_id]
 
     def _restore_of(self, reset: int) -> Restore | None:
         return self._restore if self._restore is not None and self._restore.reset == reset else None

@@ -9,7 +9,7 @@ import asyncio
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.saved_server import LatestState, SavedServer
+from tenfold.node.engines.postgres.saved_server import SavedServer, SnapshotContext
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.wipe import ServerWiper
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState, WipeBlocked
@@ -22,9 +22,8 @@ class PostgresReset(ResetHook):
     def __init__(self, proxy: Proxy, settings: ProtocolSettings, server: Server) -> None:
         self._proxy = proxy
         self._settings = settings
-        self._server = server
         self._wiper = ServerWiper(server, settings.secret)
-        self._latest = LatestState()
+        self._snapshots = SnapshotContext(server, self._wiper, proxy.roll_back_idle_sessions)
         self._lock = asyncio.Lock()
         self._last_reset = 0  # the sequence number of the last reset that this node has carried out
 
@@ -40,7 +39,7 @@ class PostgresReset(ResetHook):
             if not proxy.has_local_primary or not proxy.has_valid_lease:
                 raise WipeBlocked("no primary has emptied its databases; see `tenfold sql status`")
             self._wiper.secret = self._settings.secret  # It may have been rotated.
-            self._latest.saved = None
+            self._snapshots.latest = None
             try:
                 await self._wiper.wipe()
             except ServerError as error:
@@ -51,8 +50,6 @@ class PostgresReset(ResetHook):
         if not self._proxy.has_local_primary:
             raise NotRestorable("Postgres has no primary; see `tenfold sql status`")
         self._wiper.secret = self._settings.secret
-        saved = SavedServer(
-            self._server, self._settings, self._wiper, self._latest, self._proxy.roll_back_idle_sessions
-        )
+        saved = SavedServer(self._snapshots, self._settings)
         await saved.save()
         return saved

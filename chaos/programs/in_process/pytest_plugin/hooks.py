@@ -113,6 +113,8 @@ class ExploreHooks:
         if self._arguments.tenfold_setup:
             with self._showing("running the setup"):
                 self._run_setup()
+        elif self._may_use_postgres(setup=""):  # It then starts while pytest collects the tests.
+            self._link.exchange(WarmUp(["postgres"], waits_for_postgres=False))
 
     @contextmanager
     def _showing(self, stage: str) -> Iterator[None]:
@@ -137,7 +139,7 @@ class ExploreHooks:
             raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}{hint}")
 
     def _may_use_postgres(self, setup: str) -> bool:
-        """Guess, since a Postgres that runs in vain slows every restore down."""
+        """Guess, since starting Postgres in vain takes seconds."""
         if self._launch.python != sys.executable:  # Tenfold's own environment always has a driver.
             return any(map(importlib.util.find_spec, DRIVERS["postgres"]))
         scripts = [Path(word) for word in setup.split() if word.endswith((".py", ".sh")) and os.path.isfile(word)]

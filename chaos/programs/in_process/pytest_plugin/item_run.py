@@ -20,6 +20,8 @@ from .messages import Ending, Raised
 from .observer import Observer
 from .stacks import Stacks
 
+STACKS_OF_RERUNS = pytest.StashKey[Stacks]()
+
 
 class _Hooks:
     """Stands in for a node's hooks, and replaces some of them."""
@@ -46,7 +48,8 @@ class ItemRun:
         self.item = item
         self.is_rerun = is_rerun
         self.reports: list[pytest.TestReport] = []
-        self._stacks = Stacks(item)
+        # The reruns of a test meet the same stacks.
+        self._stacks = item.stash.setdefault(STACKS_OF_RERUNS, Stacks(item)) if is_rerun else Stacks(item)
         self.observer = Observer(self._stacks, checkpoints, on_checkpoint)
         self._hooks = item.ihook
         self._raised: Raised | None = None
@@ -76,6 +79,8 @@ class ItemRun:
             self.observer.senders.watch(patch)
             runtestprotocol(item, nextitem=next_node)
         _forget_run(item)
+        if not self.is_rerun:  # Its report may be held back until the session ends.
+            self.observer.senders.forget_writes()
 
     def _silence_rerun(self, patch: pytest.MonkeyPatch) -> None:
         """Keep a rerun's expected failures cheap, and out of what pytest reports about the ordinary run."""

@@ -11,7 +11,7 @@ counts the lines that the test function has begun. Both count from 1, and steps 
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
 
@@ -68,6 +68,8 @@ class WarmUp:
     """Start these protocols, so that the first test is as fast as the others."""
 
     protocols: list[str]
+    waits_for_postgres: bool = True
+    """Whether the answer comes only once Postgres accepts connections, which takes seconds."""
 
 
 @dataclass(frozen=True)
@@ -216,6 +218,8 @@ class CaseResult:
     """By route, why its races could not be judged, and what to change."""
     routes: dict[str, bool] = field(default_factory=dict)
     """Whether this test has judged a race of each of its routes that write."""
+    tried_routes: list[str] = field(default_factory=list)
+    """The routes within which this test has run a plan of any kind."""
     accepted: dict[str, str] = field(default_factory=dict)
     excused: list[dict[str, Any]] = field(default_factory=list)
     half_done: list[str] = field(default_factory=list)
@@ -503,7 +507,7 @@ class StopBody:
 
 
 def encode(message: Any) -> bytes:
-    return json.dumps([type(message).__name__, asdict(message)]).encode() + b"\n"
+    return json.dumps([type(message).__name__, message], default=vars).encode() + b"\n"
 
 
 def parse(line: bytes) -> tuple[type[Any], dict[str, Any]]:

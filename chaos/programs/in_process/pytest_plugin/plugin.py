@@ -42,7 +42,7 @@ FLAGS = {
     "strict": "Report a finding also if an injected error reaches the test.",
 }
 OPTIONS = {
-    "budget": ("DURATION", "Start no further plan once the reruns have taken this long. Default: 10m."),
+    "budget": ("DURATION", "Try plans for this long after the first run. Default: 10m."),
     "timeout": ("DURATION", "Report a rerun that takes this much longer than the first run. Default: 30s."),
     "faults": ("NAMES", "Try only these comma-separated faults, such as lose-reply:sqs. Default: default."),
     "setup": ("CMD", "Run this shell command once before the tests, for example to migrate a database."),

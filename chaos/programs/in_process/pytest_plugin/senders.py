@@ -47,6 +47,7 @@ class Senders:
 
     def __init__(self, stacks: Stacks) -> None:
         self._stacks = stacks
+        self._known = stacks.origins
         self._log = WriteLog()
         self._is_logging = False
         self._logged_ports: set[int] = set()  # those whose requests may no longer wait for a probe
@@ -69,15 +70,28 @@ class Senders:
         finally:
             self._is_logging = False
 
+    def forget_writes(self) -> None:
+        self._log = WriteLog()
+        self._stacks.forget_stacks()
+
     def _note_write(self, descriptor: int, writer: FrameType | None) -> None:
         if not self._is_logging or (port := local_port(descriptor)) is None:
             return
         origin = None
         if writer is not None:
-            origin = _origin_of(_Stack(self._sending_frames(writer), threading.get_ident()))
+            origin = self._origin_of_writer(writer)
             if origin is None and port in self._logged_ports:  # A task of the client writes for a waiting caller.
                 origin = self._waiting_origin(port)
         self._log.add(port, origin)
+
+    def _origin_of_writer(self, writer: FrameType) -> Origin | None:
+        thread = threading.get_ident()
+        key = (self._stacks.fingerprint(writer), thread)
+        if key not in self._known:
+            self._known[key] = _origin_of(_Stack(self._stacks.describe_callers(writer), thread))
+        if self._known[key] is None and thread in self._submitters:
+            return _origin_of(_Stack(self._sending_frames(writer), thread))
+        return self._known[key]
 
     def _wrap_submit(self, submit: Callable[..., Any]) -> Callable[..., Any]:
         """A pool's thread that runs only a client's method sends on behalf of the line that has submitted it."""
@@ -97,7 +111,7 @@ class Senders:
         return submit_with_caller
 
     def _sending_frames(self, innermost: FrameType) -> list[Frame]:
-        frames = self._stacks.describe_stack(traceback.walk_stack(innermost))
+        frames = self._stacks.describe_callers(innermost)
         if own_frames(frames):
             return frames
         return frames + self._submitters.get(threading.get_ident(), [])

@@ -22,12 +22,12 @@ from enum import Enum, auto
 from functools import cache
 from itertools import takewhile
 from pathlib import Path
-from types import FrameType
+from types import CodeType, FrameType
 from typing import NamedTuple
 
 import pytest
 
-from .messages import Site
+from .messages import Origin, Site
 
 DRIVERS = {
     "aws": ("aioboto3", "aiobotocore", "boto3", "botocore", "s3transfer"),
@@ -115,13 +115,16 @@ def _classify(filename: str, module: str, root: Path) -> tuple[Source, str]:
 
 
 class Stacks:
-    """Interprets the stacks of one run of a test."""
+    """Interprets the stacks of a test."""
 
     def __init__(self, item: pytest.Function) -> None:
         self.test_code = getattr(inspect.unwrap(item.function), "__code__", None)
+        self.origins: dict[tuple[int, int], Origin | None] = {}
+        """What `senders.py` has made of each stack, by its `fingerprint` and its thread."""
         self._root = item.config.rootpath
         self._test_file = str(item.path)
         self._files: dict[str, tuple[Source, str]] = {}
+        self._codes: dict[int, CodeType] = {}  # by their ids, which no other code can get while they are here
 
     def classify(self, frame: FrameType) -> tuple[Source, str]:
         """Return what a frame's code belongs to, and its path for reports. A traced run calls this for every call."""
@@ -147,6 +150,34 @@ class Stacks:
             frames.append(self.describe(frame, line))
             if frames[-1].is_test_function:
                 break
+        return frames
+
+    def fingerprint(self, innermost: FrameType) -> int:
+        """Return a hash of the instructions at which a stack stands. It takes a tenth of the time of describing it."""
+        places: list[int] = []
+        frame: FrameType | None = innermost
+        while frame is not None:
+            code = frame.f_code
+            self._codes[id(code)] = code
+            places += (id(code), frame.f_lasti)
+            frame = None if code is self.test_code else frame.f_back
+        return hash(tuple(places))
+
+    def forget_stacks(self) -> None:
+        self.origins.clear()
+        self._codes.clear()
+
+    def describe_callers(self, innermost: FrameType) -> list[Frame]:
+        """Like `describe_stack`, but one frame stands for a series within one client. An ORM has hundreds."""
+        frames = []
+        previous = None
+        frame: FrameType | None = innermost
+        while frame is not None:
+            kind = self.classify(frame)
+            if kind[0] is not Source.CLIENT or kind != previous:
+                frames.append(self.describe(frame, frame.f_lineno))
+            previous = kind
+            frame = None if frame.f_code is self.test_code else frame.f_back
         return frames
 
     def frames_of(self, error: BaseException) -> list[Frame]:

@@ -173,6 +173,7 @@ class Summary:
                 "sites": len(self.sites),
                 "sites_tried": len(self.sites) - len(self.undisturbed_sites),
                 "routes": len(self.routes),
+                "routes_tried": len(self.routes & {route for result in self.results for route in result.tried_routes}),
                 "routes_raced": len(self.routes) - len(self.unraced_routes),
             },
             "undisturbed": self.undisturbed_sites,
