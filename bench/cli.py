@@ -22,6 +22,7 @@ from tenfold.bench import (
 from tenfold.bench.explore import command as explore
 from tenfold.bench.paired import command as paired
 from tenfold.bench.space import growth, soak
+from tenfold.bench.suite import command as suite
 from tenfold.client.cli.typer_classes import SectionedGroup
 
 USERS_BENCHMARKS = ("replication", "quorums", "scale", "failover", "compare")
@@ -36,6 +37,7 @@ class BenchGroup(SectionedGroup):
 app = typer.Typer(cls=BenchGroup)
 app.add_typer(failover.app)
 app.add_typer(explore.app)
+app.add_typer(suite.app)
 app.add_typer(fixture.app)
 app.add_typer(lock.app)
 app.add_typer(move.app)
