@@ -35,6 +35,11 @@ async def test_franz_go(cluster):
     await run_across_kill(cluster, go("kafka", "franz"))
 
 
+async def test_sarama_pinned_to_kafka_1_0():
+    async with LocalCluster(nodes=3, shards=1, protocols=["kafka"]) as cluster:
+        await run_across_kill(cluster, go("kafka", "sarama", "1.0.0"))
+
+
 async def test_the_java_client_reads_lz4_batches_that_0_4_0_has_compacted(tmp_path):
     shutil.unpack_archive(REPOSITORY / "tests/process/of_8f1661e1/compacted.tar.xz", tmp_path / "cluster")
     async with LocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster") as released:

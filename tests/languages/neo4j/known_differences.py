@@ -68,6 +68,7 @@ RETURN NOT 1
 RETURN -'a'
 RETURN 'a'[0]
 RETURN toUpper($one)
+MATCH (a) SET a:$($one)
 RETURN $a - 1
 RETURN [1]['a']
 RETURN '5' - 1

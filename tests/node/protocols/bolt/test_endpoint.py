@@ -1,5 +1,6 @@
 """Transactions, limits and access through the neo4j driver, on two servers that share a shard."""
 
+import math
 import os
 import re
 import signal
@@ -23,7 +24,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.graph import limits, store, worker_pool
 from tenfold.node.engines.graph.errors import GraphError
 from tenfold.node.protocols.bolt import framing
-from tenfold.node.protocols.bolt.options import Login, StreamOptions, parse_options
+from tenfold.node.protocols.bolt.options import Login, StreamOptions, TransactionOptions, parse_options
 from tests.node.protocols.bolt.bolt_world import BoltWorld
 from tests.process.command import wait_until
 
@@ -345,3 +346,15 @@ def test_nothing_is_stored_that_an_older_node_cannot_read(world, here, monkeypat
         here.run("CREATE CONSTRAINT FOR ()-[r:R]-() REQUIRE r.v IS UNIQUE").consume()
     here.run("CREATE ({v: [date().year, 0.5, 'a', true]})").consume()
     assert value(here, COUNT) == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "default"),
+    [
+        *(("bookmarks", []), ("tx_timeout", None), ("tx_metadata", {}), ("mode", "w"), ("db", None), ("db", "")),
+        *(("imp_user", None), ("notifications_minimum_severity", None), ("notifications_disabled_categories", [])),
+    ],
+)
+def test_each_option_of_a_transaction_is_accepted_at_its_default(name, default):
+    options = parse_options({name: default}, TransactionOptions)
+    assert (options.graph, options.mode, options.timeout_s) == ("neo4j", "w", math.inf)
