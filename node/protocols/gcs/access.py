@@ -34,8 +34,13 @@ ACTIONS_OF_OPERATION: dict[str, tuple[str, ...]] = {
     **dict.fromkeys(("buckets.list", "buckets.insert", "buckets.patch"), ()),
 }
 """The actions on the call's own bucket or object. `_actions` adds those that depend on its arguments."""
-WRITE_ACTION_OF_FIELD = {"labels": "PutBucketTagging", "versioning": "PutBucketVersioning"}
+WRITE_ACTION_OF_FIELD = {
+    "labels": "PutBucketTagging",
+    "versioning": "PutBucketVersioning",
+    "iamConfiguration": "PutBucketOwnershipControls",
+}
 READ_ACTION_OF_FIELD = {
+    "iamConfiguration": "GetBucketOwnershipControls",
     "labels": "GetBucketTagging",
     "location": "GetBucketLocation",
     "versioning": "GetBucketVersioning",

@@ -1,4 +1,4 @@
-"""Rewrites the forms in which Google's Java and Go clients send some calls into those of the plain JSON API."""
+"""Rewrites the forms in which Google's clients for Java, Go and Node.js send calls into those of the JSON API."""
 
 from __future__ import annotations
 
@@ -8,6 +8,8 @@ from tenfold.node.protocols.gcs.call import Call
 from tenfold.node.protocols.gcs.errors import unsupported
 
 JSON_API_PATH = re.compile(r"(/upload|/download|/batch)?/storage/v1(/|$)")
+PATH_WITHOUT_VERSION = re.compile(r"/b(/|$)")
+"""The Node.js client takes STORAGE_EMULATOR_HOST for the API's root. No bucket of the XML API has so short a name."""
 XML_API_PATH = re.compile(r"/(?P<bucket>[^/]+)/(?P<key>.+)")
 METHOD_OVERRIDE = "x-http-method-override"
 PARAMETER_OF_XML_HEADER = {
@@ -18,6 +20,8 @@ PARAMETER_OF_XML_HEADER = {
 
 def normalize(call: Call) -> None:
     """Rewrite a call in place. The headers that this consumes are removed, and the others may be refused later."""
+    if PATH_WITHOUT_VERSION.match(call.path):
+        call.path = f"/storage/v1{call.path}"
     if call.method == "POST" and call.headers.get(METHOD_OVERRIDE) == "PATCH":  # Java's HttpURLConnection has no PATCH.
         call.method = call.headers.pop(METHOD_OVERRIDE)
     elif call.method in ("GET", "HEAD") and not JSON_API_PATH.match(call.path):

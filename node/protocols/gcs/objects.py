@@ -26,7 +26,8 @@ async def get(call: Call) -> Reply:
     """Return an object's resource, or with `alt=media` its data."""
     wants_data = call.arguments.get("alt") == "media"
     stored = await call.find(brief=not wants_data)
-    if status := evaluate_preconditions(call.headers.get, resources.etag_of(stored), stored.made_ms // 1000):
+    etags = f"{resources.etag_of(stored)}, {resources.earlier_etag_of(stored)}"
+    if status := evaluate_preconditions(call.headers.get, etags, stored.made_ms // 1000):
         raise GcsError("The condition in a header does not hold.", status, "conditionNotMet")
     return await _download(call, stored) if wants_data else resources.object_resource(call, stored)
 

@@ -11,8 +11,9 @@ from urllib.parse import quote
 from tenfold.client.blob.state import from_pairs, to_datetime, to_pairs
 from tenfold.node.engines.blob.generations import generation_of, metageneration_of
 from tenfold.node.protocols.gcs.call import Call, Json
+from tenfold.node.protocols.gcs.defaults import is_default
 from tenfold.node.protocols.gcs.errors import GcsError, unsupported
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobPair
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobConditions, BlobObject, BlobPair
 
 METADATA_BYTES_MAX = 8 * 1024
 HEADER_VALUE = re.compile(r"[^\x00-\x1f\x7f]{0,1024}")
@@ -34,6 +35,7 @@ OUTPUT_FIELDS = frozenset(
     {
         *("kind", "id", "name", "bucket", "selfLink", "mediaLink", "generation", "metageneration", "etag", "size"),
         *("timeCreated", "updated", "componentCount", "crc32c", "md5Hash"),
+        *("owner", "timeFinalized", "timeStorageClassUpdated", "timeDeleted"),
     }
 )
 """Clients send back the resource that they have read. These fields of it describe nothing that could be set."""
@@ -68,6 +70,13 @@ def object_resource(call: Call, stored: BlobObject) -> Json:
 
 
 def etag_of(stored: BlobObject) -> str:
+    """Return the ETag in the form of Cloud Storage: a protobuf message of the two generations, in Base64."""
+    message = BlobConditions(generation_match=generation_of(stored), generation_not_match=metageneration_of(stored))
+    return b64encode(message.SerializeToString()).decode()  # These are its fields 1 and 2.
+
+
+def earlier_etag_of(stored: BlobObject) -> str:
+    """Return the ETag that earlier releases have handed out, which conditions still accept."""
     return f"{generation_of(stored):x}.{metageneration_of(stored)}"
 
 
@@ -104,11 +113,11 @@ def describe(resource: Json, previous: BlobAbout | None = None) -> BlobAbout:
             if value is not None and not (isinstance(value, str) and HEADER_VALUE.fullmatch(value)):
                 raise GcsError(f"{name} must be a string of at most 1024 characters, without control characters.")
             headers[HEADER_OF_FIELD[name]] = value or ""
-        elif name not in OUTPUT_FIELDS and value:
+        elif name not in OUTPUT_FIELDS and not is_default(name, value):
             raise unsupported(f"the object field {name}")
     if resource.get("customTime") and not _is_timestamp(resource["customTime"]):
         raise GcsError("customTime must be a time such as 2026-05-01T12:00:00Z.")
-    if resource.get("storageClass") not in (None, *STORAGE_CLASSES):
+    if resource.get("storageClass") not in (None, "", *STORAGE_CLASSES):
         raise GcsError(f"storageClass must be one of {', '.join(STORAGE_CLASSES)}.")
     return BlobAbout(headers=to_pairs((name, value) for name, value in headers.items() if value), meta=metadata)
 

@@ -29,14 +29,14 @@ DESTINATION = f"b/(?P<bucket>[^/]+)/{KEY}"
 
 CONDITIONS = tuple(f"if{name}" for name in CONDITION_FIELDS)
 FOR_ALL = ("alt", "fields", "prettyPrint", "projection", "userProject")
-FOR_PAGE = ("prefix", "maxResults", "pageToken", "softDeleted")
+FOR_PAGE = ("prefix", "maxResults", "pageToken")
 FOR_LISTING = (
     *FOR_PAGE,
     *("delimiter", "versions", "startOffset", "endOffset", "matchGlob"),
     *("includeTrailingDelimiter", "includeFoldersAsPrefixes"),
 )
 FOR_NEW_BUCKET = ("project", "predefinedAcl", "predefinedDefaultObjectAcl", "enableObjectRetention")
-FOR_OBJECT = (*CONDITIONS, "generation", "softDeleted")
+FOR_OBJECT = (*CONDITIONS, "generation")
 FOR_MOVE = (*CONDITIONS, *(f"ifSource{name}" for name in CONDITION_FIELDS))
 FOR_COPY = (*FOR_MOVE, "sourceGeneration", "destinationPredefinedAcl")
 FOR_UPLOAD = (*CONDITIONS, "uploadType", "name", "contentEncoding", "predefinedAcl")
@@ -71,10 +71,17 @@ SUPPORTED_VALUES = {
     "uploadType": ("media", "multipart", "resumable"),
     **dict.fromkeys(("prettyPrint", "versions", "includeFoldersAsPrefixes"), ("true", "false")),
     "returnPartialSuccess": ("true", "false"),  # A listing of buckets is complete or fails, which satisfies both.
-    **dict.fromkeys(("softDeleted", "enableObjectRetention", "includeTrailingDelimiter"), ("false",)),
+    **dict.fromkeys(("enableObjectRetention", "includeTrailingDelimiter"), ("false",)),
     **dict.fromkeys(("predefinedAcl", "predefinedDefaultObjectAcl", "destinationPredefinedAcl"), PRIVATE_ACLS),
 }
 """In lower case, to which these parameters are converted."""
+NEUTRAL_VALUES = {
+    **dict.fromkeys(("softDeleted", "overrideUnlockedRetention"), ("", "false")),
+    **dict.fromkeys(("kmsKeyName", "destinationKmsKeyName", "filter", "dropContextGroups"), ("",)),
+    **dict.fromkeys(("rewriteToken", "restoreToken", "quotaUser", "userIp"), ("",)),
+    **dict.fromkeys(("predefinedAcl", "predefinedDefaultObjectAcl", "destinationPredefinedAcl"), ("",)),
+}
+"""With one of these values, a parameter counts as absent in every operation."""
 UNSUPPORTED_HEADERS = (
     *("x-goog-encryption-", "x-goog-copy-source", "x-goog-if-", "x-goog-meta-", "x-goog-acl"),
     *("x-goog-content-length-range", "x-http-method-override", "if-range"),
@@ -112,7 +119,10 @@ def _match(call: Call) -> tuple[str, dict[str, str]]:
 
 
 def _check_parameters(call: Call) -> None:
-    for name, value in call.arguments.items():
+    for name, value in list(call.arguments.items()):
+        if value.lower() in NEUTRAL_VALUES.get(name, ()):
+            del call.arguments[name]
+            continue
         if name not in FOR_ALL and name not in ROUTES[call.operation].parameters:
             raise unsupported(f"the parameter {name} of {call.operation}")
         if name in SUPPORTED_VALUES:
@@ -132,7 +142,7 @@ def check_headers(call: Call) -> None:
     for name in call.headers:
         is_unchecked_condition = name.startswith("if-") and call.operation != "objects.get"
         is_unchecked_hash = name == "x-goog-hash" and not call.path.startswith("/upload")
-        is_undecoded = name == "content-encoding" and not _decodes_body(call)
+        is_undecoded = name == "content-encoding" and call.headers[name] != "identity" and not _decodes_body(call)
         if name.startswith(UNSUPPORTED_HEADERS) or is_unchecked_condition or is_unchecked_hash or is_undecoded:
             raise unsupported(f"the header {name} in {call.operation}")
 

@@ -18,7 +18,9 @@ from google.api_core import exceptions
 from tenfold import SyncClient, SyncLocalCluster
 from tenfold.cluster.protocols import CATALOGUES, Login
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.node.protocols.gcs.resources import etag_of
 from tenfold.node.protocols.gcs.routes import ROUTES
+from tenfold.proto.gen.blob_pb2 import BlobObject
 from tests.node.protocols.gcs.gcs_client import storage_client
 
 UNIT = 256 * 1024
@@ -438,6 +440,92 @@ def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
     assert resource.keys() & {"labels", "versioning"} == {"versioning"}
 
 
+BUCKET_DEFAULTS = {
+    **{name: [] for name in ("acl", "defaultObjectAcl", "cors")},
+    **{name: {"enabled": False} for name in ("hierarchicalNamespace", "versioning")},
+    **{name: {"mode": "Disabled"} for name in ("ipFilter", "objectRetention")},
+    "autoclass": {"enabled": False, "terminalStorageClass": "NEARLINE"},
+    "billing": {"requesterPays": False},
+    "customPlacementConfig": {"dataLocations": []},
+    "defaultEventBasedHold": False,
+    "encryption": {
+        "defaultKmsKeyName": "",
+        "googleManagedEncryptionEnforcementConfig": {"restrictionMode": "NotRestricted"},
+    },
+    "iamConfiguration": {"uniformBucketLevelAccess": {"enabled": False}, "publicAccessPrevention": "inherited"},
+    "labels": {},
+    "lifecycle": {"rule": []},
+    "location": "US",
+    "logging": {},
+    "retentionPolicy": None,
+    "rpo": "DEFAULT",
+    "softDeletePolicy": {"retentionDurationSeconds": "604800"},
+    "storageClass": "STANDARD",
+    "website": {},
+}
+"""Every field of a bucket that a client can set, as of the discovery document of November 2026."""
+OBJECT_DEFAULTS = {
+    "acl": [],
+    "contexts": {"custom": {}},
+    "eventBasedHold": False,
+    "temporaryHold": False,
+    "kmsKeyName": "",
+}
+
+
+def test_an_option_at_its_default_value_is_accepted(bucket):
+    put(bucket, "a")
+    calls = [
+        ("POST", "/b?enableObjectRetention=false&predefinedAcl=", {"name": f"{bucket.name}2"} | BUCKET_DEFAULTS),
+        ("PATCH", "/{}?predefinedAcl=&projection=full", BUCKET_DEFAULTS),
+        ("PATCH", "/{}", send(bucket, "GET", "/{}?softDeleted=false").json()),
+        ("GET", "/{}/o?filter=&softDeleted=false&includeTrailingDelimiter=false&versions=false", None),
+        ("GET", "/{}/o/a?softDeleted=false&restoreToken=&alt=json&prettyPrint=true", None),
+        ("PATCH", "/{}/o/a?overrideUnlockedRetention=false&predefinedAcl=", OBJECT_DEFAULTS),
+        ("POST", f"/{{}}/o/a/rewriteTo/b/{bucket.name}/o/b?rewriteToken=&destinationKmsKeyName=", OBJECT_DEFAULTS),
+        ("POST", "/{}/o/c/compose?kmsKeyName=", {"sourceObjects": [{"name": "a"}], "deleteSourceObjects": False}),
+        ("POST", "/upload/{}/o?name=d&kmsKeyName=", {}),
+    ]
+    for method, path, body in calls:
+        reply = send(bucket, method, path, json=body, headers={"Content-Encoding": "identity"})
+        assert reply.status_code == 200, reply.text
+
+
+def test_an_empty_list_of_rules_does_not_pretend_to_remove_those_of_an_s3_client(s3, bucket):
+    s3.put_bucket_cors(
+        Bucket=bucket.name, CORSConfiguration={"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}
+    )
+    assert "which an S3 client has set" in send(bucket, "PATCH", "/{}", json={"cors": []}).text
+
+
+def test_uniform_access_is_kept_and_turns_off_the_acls_of_s3(client, s3, bucket):
+    name = f"{bucket.name}2"
+    send(bucket, "POST", "/b", json={"name": name, "iamConfiguration": {"bucketPolicyOnly": {"enabled": True}}})
+    uniform = client.get_bucket(name)
+    uniform.labels = {"team": "shop"}
+    uniform.patch()
+    assert uniform.iam_configuration.uniform_bucket_level_access_enabled
+    with pytest.raises(s3.exceptions.ClientError, match="AccessControlListNotSupported"):
+        s3.put_bucket_acl(Bucket=name, ACL="public-read")
+    uniform.iam_configuration.uniform_bucket_level_access_enabled = False
+    uniform.patch()
+    assert not uniform.iam_configuration.uniform_bucket_level_access_enabled
+
+
+def test_the_paths_of_the_node_client_lack_the_version(bucket):
+    put(bucket, "a/b", b"abc")
+    assert send(bucket, "GET", f"/b/{bucket.name}/o/a%2Fb?alt=media").content == b"abc"
+    assert [item["name"] for item in send(bucket, "GET", f"/b/{bucket.name}/o").json()["items"]] == ["a/b"]
+    assert send(bucket, "GET", f"/b?prefix={bucket.name}").json()["items"][0]["name"] == bucket.name
+
+
+def test_an_etag_has_the_form_of_the_real_service_and_one_of_an_earlier_release_still_matches(bucket):
+    assert etag_of(BlobObject(generation=1712568938633012)) == "CLSu9rmosoUDEAE="  # from the real service
+    blob = put(bucket, "a")
+    for etag, status in ((blob.etag, 304), (f"{blob.generation:x}.1", 304), (f"{blob.generation:x}.2", 200)):
+        assert send(bucket, "GET", "/{}/o/a", headers={"If-None-Match": etag}).status_code == status
+
+
 @pytest.mark.parametrize(
     ("path", "options", "named"),
     [
@@ -447,7 +535,10 @@ def test_a_policy_hides_settings_in_the_list_of_buckets(s3, bucket):
         ("/{}/o/a/compose", {"headers": {"X-Goog-Hash": "md5=AAAA"}}, "x-goog-hash"),
         ("/upload/{}/o?name=a&uploadType=resumable", {"json": {"customTime": "today"}}, "customTime"),
         ("/bucket/key", {}, "XML API"),
-        ("/storage/v1/b", {"json": {"name": "abc", "lifecycle": {}}}, "lifecycle"),
+        ("/storage/v1/b", {"json": {"name": "abc", "lifecycle": {"rule": [{}]}}}, "lifecycle"),
+        ("/b", {"json": {"name": "abc", "iamConfiguration": {"publicAccessPrevention": "enforced"}}}, "enforced"),
+        ("/b", {"json": {"name": "abc", "softDeletePolicy": {"retentionDurationSeconds": "1"}}}, "softDeletePolicy"),
+        ("/upload/{}/o?name=a&softDeleted=true", {}, "softDeleted"),
         ("/storage/v1/b", {"data": '{"a":' + "[" * 100_000}, "JSON"),
         ("/upload/{}/o?name=a&kmsKeyName=k", {}, "kmsKeyName"),
         ("/upload/{}/o?name=a&predefinedAcl=publicRead", {}, "publicRead"),
