@@ -11,6 +11,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
 
+import structlog
+
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.memory.memcached import VALUE_BYTES_MAX
 from tenfold.node.protocols.memcached import errors
@@ -44,6 +46,10 @@ BINARY_STATUS_NOT_SUPPORTED = 0x83
 BINARY_HEADER = struct.Struct(">BB4xHI4s8x")
 """The magic byte, the opcode, a response's status, the length of the body, and the client's own reference."""
 BINARY_REFUSAL = b"the binary protocol is not supported; use the text protocol"
+BINARY_GETS_WITH_KEY = (0x0C, 0x0D)
+"""The opcodes with which libmemcached reads. It takes any error for a miss, so only a closed connection tells it."""
+
+log = structlog.get_logger("memcached")
 
 
 @dataclass(slots=True)
@@ -306,5 +312,9 @@ class RequestParser:
         if len(self._buffer) < BINARY_HEADER.size:
             return None
         _, opcode, _, _, reference = BINARY_HEADER.unpack_from(self._buffer)
+        # libmemcached discards the text of an error, so its users find the reason only here.
+        log.warning("refused a client of the binary protocol; use the text protocol, in pylibmc with binary=False")
+        if opcode in BINARY_GETS_WITH_KEY:
+            raise FatalError(b"")
         fields = BINARY_RESPONSE_MAGIC, opcode, BINARY_STATUS_NOT_SUPPORTED, len(BINARY_REFUSAL), reference
         raise FatalError(BINARY_HEADER.pack(*fields) + BINARY_REFUSAL)

@@ -1,6 +1,7 @@
 """What the parser refuses by name or by size. test_differential.py covers the errors that Memcached has too."""
 
 import pytest
+from structlog.testing import capture_logs
 
 from tenfold.node.protocols.memcached.errors import FatalError, MemcachedError
 from tenfold.node.protocols.memcached.parser import KEYS_MAX, LINE_BYTES_MAX, Request, RequestParser
@@ -48,6 +49,13 @@ def test_a_binary_request_gets_a_binary_refusal_with_its_opcode_and_reference():
     header, body = raised.value.reply[:24], raised.value.reply[24:]
     assert header == b"\x81\x0b\0\0\0\0\0\x83" + len(body).to_bytes(4) + b"mine" + bytes(8)
     assert b"binary protocol is not supported" in body
+
+
+def test_a_binary_read_of_libmemcached_gets_no_reply_that_it_would_take_for_a_miss():
+    with capture_logs() as lines, pytest.raises(FatalError) as raised:
+        parser_with(b"\x80\x0d" + bytes(22)).next_request()
+    assert raised.value.reply == b""
+    assert "binary=False" in lines[0]["event"]
 
 
 @pytest.mark.parametrize("data", [b"POST / HTTP/1.1\r\n\r\nflush_all\r\n", b"x" * LINE_BYTES_MAX], ids=["http", "long"])
