@@ -106,7 +106,8 @@ def _delivery_op(rule: BlobNotice, key: str, message: JsonObject, now_ms: int, d
         publish = FanoutOp(kind=FanoutOp.EVENT, event=event)
         return TxnOp(layer="fanout", key=rule.sns_topic.encode(), body=publish.SerializeToString())
     if not rule.topic:
-        send = QueueOp(queue=rule.queue, body=body, delay_ms=delay_ms or QUEUE_DEFAULT_DELAY)
+        about = json.dumps({"queue": rule.queue, "hashed": 1}).encode()  # see protocols/sqs/message.py
+        send = QueueOp(queue=rule.queue, body=body, about=about, delay_ms=delay_ms or QUEUE_DEFAULT_DELAY)
         return TxnOp(layer="queue", key=rule.queue.encode(), body=send.SerializeToString())
     partition = murmur2(key.encode()) % max(1, rule.partitions)
     # An APPEND carries the record's key in `name`, and its timestamp in `number`.

@@ -100,7 +100,7 @@ def copy_event(event: FanoutEvent, topic: Topic) -> Iterator[FanoutCopy]:
         send = QueueOp(
             queue=subscription.queue,
             body=body.encode(),
-            about=json.dumps({"queue": subscription.queue, "sent": notification.time_ms}).encode(),
+            about=json.dumps({"queue": subscription.queue, "sent": notification.time_ms, "hashed": 1}).encode(),
             delay_ms=event.delay_ms or QUEUE_DELAY,
             only_if_created=True,
             fallback_queue=dead_letter_arn.rpartition(":")[2],

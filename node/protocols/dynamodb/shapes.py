@@ -39,8 +39,9 @@ _LONG_MAX = 2**63 - 1
 _NAME = Text(3, 255, NAME_PATTERN)
 _NAME_OR_ARN = Text(1, 1024)
 _TABLE = Structure(TableName=Required(_NAME_OR_ARN))
-_GLOBAL_TABLES = Unsupported("not supported: there are no global tables")
-_VECTORS = Unsupported("not supported: there are no vector indexes")
+_NO_GLOBAL_TABLES = "not supported: there are no global tables"
+_GLOBAL_TABLES = Unsupported(_NO_GLOBAL_TABLES)
+_VECTORS = Unsupported("not supported: there are no vector indexes", neutral=([],))
 
 # -- items -------------------------------------------------------------------------------------------------------------
 
@@ -141,7 +142,7 @@ _TABLE_SETTINGS = _THROUGHPUTS.extended(
     TableClass=Choice("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
     DeletionProtectionEnabled=Boolean(),
     SSESpecification=Structure(Enabled=Boolean(), SSEType=Choice("AES256", "KMS"), KMSMasterKeyId=Text(1, 2048)),
-    GlobalTableSettingsReplicationMode=_GLOBAL_TABLES,
+    GlobalTableSettingsReplicationMode=Unsupported(_NO_GLOBAL_TABLES, neutral=("DISABLED",)),
 )
 _TAG_KEY = Text(1, 128)
 _TAG = Structure(Key=Required(_TAG_KEY), Value=Required(Text(high=256)))
@@ -205,14 +206,14 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
             LocalSecondaryIndexes=ListOf(_LOCAL_INDEX, low=1),
             GlobalSecondaryIndexes=ListOf(_GLOBAL_INDEX, low=1),
             Tags=ListOf(_TAG),
-            ResourcePolicy=Unsupported("not supported: there are no access policies"),
+            ResourcePolicy=Unsupported("not supported: there are no access policies", neutral=("",)),
             GlobalTableSourceArn=_GLOBAL_TABLES,
             VectorIndexes=_VECTORS,
         ),
         "UpdateTable": _TABLE_SETTINGS.extended(
             GlobalSecondaryIndexUpdates=ListOf(_INDEX_UPDATE, low=1),
             ReplicaUpdates=_GLOBAL_TABLES,
-            MultiRegionConsistency=_GLOBAL_TABLES,
+            MultiRegionConsistency=Unsupported(_NO_GLOBAL_TABLES, neutral=("EVENTUAL",)),
             GlobalTableWitnessUpdates=_GLOBAL_TABLES,
             VectorIndexUpdates=_VECTORS,
         ),

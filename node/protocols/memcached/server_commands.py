@@ -63,6 +63,8 @@ class ServerCommands:
             case "flush_all":
                 await memcached.flush_all(self._engine, int(request.arguments[0]))
                 return OK
+            case "stats" if list(request.arguments) == [b"detail", b"off"]:  # It is never on.
+                return OK
             case "stats":
                 return await self._statistics(request.arguments[0] if request.arguments else b"")
             case "version":

@@ -56,7 +56,8 @@ async def EVALSHA_RO(connection: Connection, digest: bytes, numkeys: bytes, *wor
 async def SCRIPT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes:
     """Manage the scripts that EVALSHA can run.
 
-    Syntax: `SCRIPT LOAD script`, `SCRIPT EXISTS digest...` or `SCRIPT FLUSH [SYNC|ASYNC]`. Lacks DEBUG and KILL.
+    Syntax: `SCRIPT LOAD script`, `SCRIPT EXISTS digest...` or `SCRIPT FLUSH [SYNC|ASYNC]`. Lacks KILL, and DEBUG
+    other than NO.
     """
     engine = connection.engine
     name = subcommand.upper()
@@ -70,5 +71,7 @@ async def SCRIPT(connection: Connection, subcommand: bytes, *words: bytes) -> by
         if [word.upper() for word in words] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise error("SCRIPT FLUSH only support SYNC|ASYNC option")
         await broadcast(engine, connection.context, [b"_SCRIPT_FLUSH"])
+        return OK_REPLY
+    if name == b"DEBUG" and [word.upper() for word in words] == [b"NO"]:
         return OK_REPLY
     raise unknown_subcommand("script", subcommand)

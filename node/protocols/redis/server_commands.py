@@ -157,10 +157,12 @@ def CONFIG(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
     """Return settings under the names that Redis gives them, or enable keyspace notifications.
 
     Syntax: `CONFIG GET pattern...` or `CONFIG SET notify-keyspace-events flags`. GET describes the selected database.
-    Lacks all other subcommands, SET of any other setting, and the flags `m` and `n`.
+    Lacks all other subcommands, a change of any other setting, and the flags `m` and `n`.
     """
     if subcommand.upper() == b"SET" and len(words) == 2 and words[0].lower() == NOTIFY_SETTING:
         return _set_event_flags(connection, normalize_flags(printable(words[1])))
+    if subcommand.upper() == b"SET" and _sets_current_values(connection, words):
+        return OK_REPLY
     if subcommand.upper() != b"GET":
         raise error(
             f"CONFIG {printable(subcommand)} is not supported, except for SET of {NOTIFY_SETTING.decode()} alone; "
@@ -172,6 +174,15 @@ def CONFIG(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
     patterns = [compile_glob(glob.lower()) for glob in words]
     matching = {name: value for name, value in parameters.items() if any(pattern.match(name) for pattern in patterns)}
     return encode(matching, connection.context.proto)
+
+
+def _sets_current_values(connection: Connection, words: tuple[bytes, ...]) -> bool:
+    """Return whether the arguments of CONFIG SET only give settings the values that they have."""
+    current = _config_parameters(connection)
+    if not words or len(words) % 2:
+        return False
+    pairs = zip(words[::2], words[1::2], strict=True)
+    return all(current.get(name.lower()) == value for name, value in pairs)
 
 
 def _config_parameters(connection: Connection) -> dict[bytes, bytes]:

@@ -43,6 +43,7 @@ NEW_OBJECT_HEADERS = (
     STORAGE_CLASS,
     ENCRYPTION,
     f"{ENCRYPTION}-bucket-key-enabled",
+    "x-amz-object-lock-event-hold",
     "x-amz-tagging",
     WEBSITE_REDIRECT,
     *acls.HEADERS,

@@ -32,7 +32,7 @@ CONFIGURATION = Schema(
     "ObjectLockConfiguration",
     ["ObjectLockEnabled", *(f"Rule/DefaultRetention/{name}" for name in ("Mode", "Days", "Years"))],
 )
-RETENTION = Schema("Retention", ["Mode", "RetainUntilDate"])
+RETENTION = Schema("Retention", ["Mode", "RetainUntilDate", "EventHold"])
 LEGAL_HOLD = Schema("LegalHold", ["Status"])
 
 
@@ -161,8 +161,10 @@ async def get_retention(call: Call) -> Response:
 async def put_retention(call: Call) -> Response:
     """Handle PutObjectRetention. An empty document removes the retention period."""
     root = await call.document(RETENTION)
+    if root.findtext("EventHold", "OFF") != "OFF":
+        raise S3Error("NotImplemented", "EventHold must be OFF.")
     change = BlobLock()
-    if len(root):
+    if any(element.tag != "EventHold" for element in root):
         change.mode = _parse_mode(root.findtext("Mode", ""))
         change.until_ms = _parse_until_ms(call, "RetainUntilDate", root.findtext("RetainUntilDate", ""))
     return await _change_lock(call, change)

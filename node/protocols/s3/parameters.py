@@ -95,6 +95,7 @@ VALUES: Mapping[str, Values] = {
     "x-amz-object-attributes": Values(
         f"{ATTRIBUTE}( *, *{ATTRIBUTE})*", "a list of ETag, Checksum, ObjectParts, StorageClass and ObjectSize"
     ),
+    "x-amz-object-lock-event-hold": one_of("OFF", code="NotImplemented"),
     "x-amz-object-lock-legal-hold": one_of("ON", "OFF"),
     "x-amz-object-lock-mode": one_of("GOVERNANCE", "COMPLIANCE"),
     "x-amz-object-ownership": one_of("BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectWriter"),

@@ -43,6 +43,15 @@ STANDARD_ATTRIBUTES = frozenset(
 SUBSCRIPTION_ATTRIBUTES = frozenset(
     {"RawMessageDelivery", "FilterPolicy", "FilterPolicyScope", "RedrivePolicy", "DeliveryPolicy"}
 )
+NEUTRAL_VALUES: Mapping[str, tuple[str, ...]] = MappingProxyType(
+    {
+        "MaximumMessageSize": ("262144",),
+        "FifoThroughputScope": ("Topic",),
+        "SubscriptionRoleArn": ("",),
+        **dict.fromkeys(("ArchivePolicy", "ReplayPolicy"), ("", "{}")),
+    }
+)
+"""The defaults of attributes that are not supported, or not for every topic. They are accepted and not stored."""
 TOPIC_DEFAULTS: Mapping[str, str] = MappingProxyType({"DisplayName": ""})
 FIFO_DEFAULTS: Mapping[str, str] = MappingProxyType({"FifoTopic": "true", "ContentBasedDeduplication": "false"})
 SUBSCRIPTION_DEFAULTS: Mapping[str, str] = MappingProxyType(
@@ -98,6 +107,9 @@ def _merge(
 
     Only the attributes in `allowed` may be changed. `subject` describes the resource in the error for any other.
     """
+    changes = {
+        name: value for name, value in changes.items() if name in allowed or value not in NEUTRAL_VALUES.get(name, ())
+    }
     if unknown := changes.keys() - allowed:
         raise invalid_parameter(f"AttributeName Reason: {min(unknown)[:QUOTED_MAX]} is not supported for {subject}")
     validated = {name: _validate_value(name, value) for name, value in changes.items()}

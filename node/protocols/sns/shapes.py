@@ -50,11 +50,15 @@ SHAPES: Mapping[str, Structure] = MappingProxyType(
         ),
         "Unsubscribe": _SUBSCRIPTION,
         "ListSubscriptions": _PAGE,
-        "ListSubscriptionsByTopic": _TOPIC,
+        "ListSubscriptionsByTopic": _TOPIC.extended(
+            NextToken=Unsupported("not valid: all subscriptions are returned in one page", neutral=("",))
+        ),
         "GetSubscriptionAttributes": _SUBSCRIPTION,
         "SetSubscriptionAttributes": _SUBSCRIPTION.extended(**_ATTRIBUTE.members),
         "Publish": _MESSAGE.extended(
-            TopicArn=Text(), TargetArn=Text(), PhoneNumber=Unsupported("not supported: only queues receive messages")
+            TopicArn=Text(),
+            TargetArn=Text(),
+            PhoneNumber=Unsupported("not supported: only queues receive messages", neutral=("",)),
         ),
         "PublishBatch": _TOPIC.extended(
             PublishBatchRequestEntries=Required(ListOf(_MESSAGE.extended(Id=Required(Text()))))

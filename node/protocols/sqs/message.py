@@ -7,6 +7,7 @@ it moves to a dead-letter queue.
 
 The engine stores a JSON object beside each body, in the field `about`. Its keys are `id` (the MessageId), `queue`
 (where it was first sent), `sent` (Unix milliseconds), `once` (the deduplication id), `group`, `trace` and `attributes`.
+`hashed` says that an id which is derived from the number is a hash. Earlier releases used the number itself.
 A message's `history` has what the engine has recorded about its earlier receives and its moves between queues.
 """
 
@@ -20,7 +21,7 @@ import uuid
 import zlib
 from base64 import b64decode
 from collections.abc import Collection
-from hashlib import md5
+from hashlib import md5, sha256
 
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.regions import ACCOUNT
@@ -56,7 +57,7 @@ def encode_metadata(message: Json, queue: str, **fields: str) -> bytes:
     deduplication id), `group` (the message group) and `trace` (the X-Ray trace header). Empty fields are left out. An
     AWSTraceHeader among the message's system attributes replaces the field `trace`.
     """
-    metadata: Json = {"queue": queue, "sent": time.time_ns() // 1_000_000}
+    metadata: Json = {"queue": queue, "sent": time.time_ns() // 1_000_000, "hashed": 1}
     metadata |= {name: value for name, value in fields.items() if value}
     if attributes := message.get("MessageAttributes"):
         metadata["attributes"] = {
@@ -119,10 +120,11 @@ def format_received_message(
     all of either kind. In `attribute_names`, "*" and ".*" do so too, and a name that ends in ".*" selects by prefix.
     """
     metadata = json.loads(message.about or b"{}")
+    message_id = _message_id(message, metadata)
     if message.history.redriven:  # SQS treats a message that was moved out of a dead-letter queue as a new one.
-        metadata = {name: value for name, value in metadata.items() if name not in ("id", "sent", "queue")}
+        metadata = {name: value for name, value in metadata.items() if name not in ("sent", "queue")}
     result: Json = {
-        "MessageId": metadata.get("id") or message_id_from_number(message.history.original_id or message.id),
+        "MessageId": message_id,
         "ReceiptHandle": format_receipt_handle(queue, message.id, message.receives),
         "Body": message.body.decode(errors="replace"),
         "MD5OfBody": md5(message.body, usedforsecurity=False).hexdigest(),
@@ -166,9 +168,23 @@ def _system_attributes(message: QueueMessage, queue: str, region: str, metadata:
     return system
 
 
-def message_id_from_number(number: int) -> str:
-    """Return the engine's number for a message as the UUID that SQS clients expect."""
-    return str(uuid.UUID(int=number))
+def _message_id(message: QueueMessage, metadata: Json) -> str:
+    """Return the MessageId of a received message. A message that was moved out of a dead-letter queue has a new one."""
+    is_redriven = message.history.redriven
+    if metadata.get("id") and not is_redriven:
+        return str(metadata["id"])
+    number = message.history.original_id or message.id
+    if not metadata.get("hashed"):
+        return str(uuid.UUID(int=number))
+    return message_id_from_number(f"{metadata.get('queue')}{' redriven' if is_redriven else ''}", number)
+
+
+def message_id_from_number(origin: str, number: int) -> str:
+    """Return a UUID of version 4 for the engine's number of a message, which was first sent to the queue `origin`.
+
+    Numbers repeat across shards, and a consumer that deduplicates by MessageId would drop other queues' messages.
+    """
+    return str(uuid.UUID(bytes=sha256(f"{origin} {number}".encode()).digest()[:16], version=4))
 
 
 def format_sequence_number(number: int) -> str:

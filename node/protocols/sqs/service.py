@@ -221,7 +221,7 @@ class SqsService(QueueOperations):
             if isinstance(result, SqsError):
                 outcomes[position] = result
             elif fifo and isinstance(outcome, dict):
-                outcome["MessageId"] = message_id_from_number(result.id)
+                outcome["MessageId"] = message_id_from_number(queue_name(request), result.id)
                 outcome["SequenceNumber"] = format_sequence_number(result.id)
         return outcomes
 

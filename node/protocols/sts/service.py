@@ -45,6 +45,7 @@ SHAPES = {
         SourceIdentity=Text(2, 64, f"{NAME}*"),
         Policy=NO_POLICIES,
         PolicyArns=NO_POLICIES,
+        MinimumSessionTokenSize=Unsupported("not supported above 0", neutral=("0",)),
         # Only a role's policies would look at these.
         ExternalId=Text(2, 1224),
         Tags=ListOf(Structure(Key=Required(Text(1, 128)), Value=Required(Text(0, 256))), high=50),

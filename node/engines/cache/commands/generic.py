@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
+from types import MappingProxyType
 from zlib import crc32
 
 from msgspec import msgpack
@@ -32,6 +33,8 @@ TTL_NO_KEY = -2
 TTL_NO_EXPIRY = -1
 CHECKSUM_BYTES = 8
 """A DUMP payload ends with its CRC-32 in this many hexadecimal digits."""
+USAGE_OF_NEW_KEY = MappingProxyType({b"IDLETIME": 0, b"FREQ": 5})
+"""What Redis gives a restored key without these options."""
 BAD_PAYLOAD = "DUMP payload version or checksum are wrong"
 
 # The default limits up to which Redis uses its compact encodings. Only OBJECT ENCODING uses them.
@@ -245,16 +248,19 @@ def renamenx(space: Keyspace, source: bytes, destination: bytes) -> int:
 
 @command("COPY", keys=TWO_KEYS, write=True, slow=True)
 def copy(space: Keyspace, source: bytes, destination: bytes, *words: bytes) -> int:
-    """Copy a key with its expiry time. Syntax: `COPY source destination [REPLACE]`. Lacks DB."""
-    for word in words:
-        if word.upper() == b"DB":
-            raise error("the DB option of COPY is not supported")
-        if word.upper() != b"REPLACE":
+    """Copy a key with its expiry time. Syntax: `COPY source destination [DB number] [REPLACE]`. Lacks another DB."""
+    may_replace = False
+    options = Options(words)
+    while (name := options.next_name()) is not None:
+        if name == b"REPLACE":
+            may_replace = True
+        elif name != b"DB":
             raise syntax_error()
+        elif integer(options.value()) != space.db:  # go-redis always names the database.
+            raise error("the DB option of COPY is not supported, except for the selected database")
     if source == destination:
         raise error("source and destination objects are the same")
     value = space.find(source)
-    may_replace = bool(words)  # REPLACE is the only option that passes the check above.
     if value is None or (not may_replace and space.find(destination) is not None):
         return 0
     value_type: type = type(value)  # The constructor of any other type copies a value of that type.
@@ -300,15 +306,18 @@ def _read_payload(payload: bytes) -> Value:
 def restore(space: Keyspace, key: bytes, time: bytes, payload: bytes, *words: bytes) -> str:
     """Create a key from the result of DUMP, which may come from Tenfold or from Redis 7.
 
-    Syntax: `RESTORE key milliseconds payload [REPLACE] [ABSTTL]`. Lacks IDLETIME and FREQ. A payload from Redis must
-    not contain a stream or exceed 1 MiB.
+    Syntax: `RESTORE key milliseconds payload [REPLACE] [ABSTTL]`. Lacks IDLETIME other than 0 and FREQ other than 5.
+    A payload from Redis must not contain a stream or exceed 1 MiB.
     """
-    flags = [word.upper() for word in words]
-    for flag in flags:
-        if flag in (b"IDLETIME", b"FREQ"):
-            raise error(f"the {flag.decode()} option of RESTORE is not supported")
-        if flag not in (b"REPLACE", b"ABSTTL"):
+    flags = []
+    options = Options(words)
+    while (flag := options.next_name()) is not None:
+        if flag in (b"REPLACE", b"ABSTTL"):
+            flags.append(flag)
+        elif flag not in USAGE_OF_NEW_KEY:
             raise syntax_error()
+        elif integer(options.value()) != USAGE_OF_NEW_KEY[flag]:
+            raise error(f"the {flag.decode()} option of RESTORE is not supported, except as {USAGE_OF_NEW_KEY[flag]}")
     if b"REPLACE" not in flags and space.find(key) is not None:
         raise RedisError("BUSYKEY Target key name already exists.")
     milliseconds = integer(time)

@@ -22,9 +22,11 @@ class ScratchKeyspace(Keyspace):
         self.on_change(self.db, key)
 
 
-def scratch_keyspace(clock: Callable[[], int], on_change: ChangeListener = lambda db, key: None) -> Keyspace:
+def scratch_keyspace(
+    clock: Callable[[], int], on_change: ChangeListener = lambda db, key: None, *, db: int = 0
+) -> Keyspace:
     """Return an empty keyspace that does not count towards the node's memory."""
-    return ScratchKeyspace(db=0, clock=clock, memory=NodeMemory(NO_LIMIT), on_change=on_change)
+    return ScratchKeyspace(db=db, clock=clock, memory=NodeMemory(NO_LIMIT), on_change=on_change)
 
 
 def snapshot_if_large(spaces: Mapping[bytes, Keyspace], elements_max: int) -> Keyspace | None:
@@ -36,7 +38,8 @@ def snapshot_if_large(spaces: Mapping[bytes, Keyspace], elements_max: int) -> Ke
     values = {key: value for key, space in spaces.items() if (value := space.find(key)) is not None}
     if sum(len(value) for value in values.values() if type(value) is not bytes) <= elements_max:
         return None
-    snapshot = scratch_keyspace(next(iter(spaces.values())).clock)
+    first = next(iter(spaces.values()))
+    snapshot = scratch_keyspace(first.clock, db=first.db)
     snapshot.data = values
     snapshot.busy_keys.update(values.keys())  # Not even expiry may change a shared value.
     for key in values:
@@ -68,6 +71,7 @@ class MultiShardKeyspace:
         """Take the keyspace of each of the command's keys. Members that involve no key come from the first one."""
         self._spaces = spaces
         first = next(iter(spaces.values()))
+        self.db = first.db
         self.clock = first.clock
         self.notifier = first.notifier
         self.check_string_size = first.check_string_size

@@ -109,7 +109,7 @@ async def _run_on_copies(router: Router, context: Context, args: list[bytes], ke
     keys = list(dict.fromkeys(keys))
     async with KeyLocks(router, context, keys) as locked_context:
         changed_keys: set[bytes] = set()
-        space = scratch_keyspace(router.clock, lambda db, key: changed_keys.add(key))
+        space = scratch_keyspace(router.clock, lambda db, key: changed_keys.add(key), db=context.db)
         # `_DUMP` and `_RESTORE` transfer a serialized value. An empty one stands for a missing key.
         dumps = await asyncio.gather(*(router.query(locked_context, [b"_DUMP", key]) for key in keys))
         before = {key: dump or b"" for key, dump in zip(keys, dumps, strict=True)}

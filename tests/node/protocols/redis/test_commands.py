@@ -216,5 +216,5 @@ def test_every_command_is_supported_partly_supported_or_unsupported():
     commands = {**PUBLIC, **CONNECTION_COMMANDS}
     assert not server_commands.UNSUPPORTED & commands.keys()
     rows = [[field.decode() for field in row] for row in server_commands.support_table(commands)]
-    assert ["GET", "yes", ""] in rows and ["COPY", "partly", "DB."] in rows and ["SWAPDB", "no", ""] in rows
+    assert ["GET", "yes", ""] in rows and ["COPY", "partly", "another DB."] in rows and ["SWAPDB", "no", ""] in rows
     assert ["MONITOR", "partly", "the commands that scripts call."] in rows

@@ -183,7 +183,9 @@ async def test_what_is_not_supported_is_refused_by_name(world):
     assert "not https" in await world.error("Subscribe", TopicArn=topic, Protocol="https", Endpoint="https://a.test")
     assert "FIFO" in await world.error("Subscribe", TopicArn=topic, Protocol="sqs", Endpoint=QUEUE_ARN + "a.fifo")
     assert "PhoneNumber" in await world.error("Publish", PhoneNumber="+1", Message="m")
-    assert "ArchivePolicy" in await world.error("CreateTopic", Name="a", Attributes={"ArchivePolicy": "{}"})
+    assert "ArchivePolicy" in await world.error(
+        "CreateTopic", Name="a", Attributes={"ArchivePolicy": '{"MessageRetentionPeriod": 30}'}
+    )
     assert "ListPlatformApplications" in await world.error("ListPlatformApplications")
     for fields in b"Tags=a&Tags.member.1=b", b"Tags.member.x=1", b"Attributes.entry.1=a", b"Attributes=a", b"a=%ff":
         assert (await world.post(b"Action=CreateTopic&Name=b&" + fields)).status == 400, fields
