@@ -21,7 +21,7 @@ from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.remote.memcached_login import LoginRefused, MemcachedLogin
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.security.addresses import join_address, split_address
-from tenfold.cluster.security.closed_clients import delay_closes
+from tenfold.cluster.security.closed_clients import delay_closes, identify_client
 
 LOOPBACK = "127.0.0.1"
 CHECK_EVERY_S = 0.25
@@ -133,9 +133,13 @@ class _Balancer:
         """Serve one client connection, and close it.
 
         A Memcached client is first checked to be this process's user. Its first byte shows whether it speaks TLS, or
-        needs the balancer to log in for it.
+        needs the balancer to log in for it. A Postgres that has a superuser serves only that user too, and would take
+        every relayed client for it.
         """
         with closing(writer):
+            has_superuser = protocol == "postgres" and self._cluster.settings.protocols.has_sql_superuser
+            if has_superuser and not identify_client(writer.transport):
+                return
             login = self._logins.get(protocol)
             if login is None:
                 await self._relay(protocol, reader, writer, asyncio.open_connection)

@@ -13,6 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import UNSET
+
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.handle import ClusterHandle, NodeStatus, ProcessFaults
@@ -188,7 +190,9 @@ class RemoteCluster(ClusterHandle):
             data_shards(self._map),
             self._map.replication_factor,
             description.repair_after_s or None,
-            ProtocolSettings(list(description.services), description.secret),
+            ProtocolSettings(
+                list(description.services), description.secret, sql_superuser=description.sql_superuser or UNSET
+            ),
         )
 
     @property

@@ -135,6 +135,7 @@ class DescribeReply(_message.Message):
     METRICS_URL_FIELD_NUMBER: _builtins.int
     REPAIR_AFTER_S_FIELD_NUMBER: _builtins.int
     HAS_MAJORITY_FIELD_NUMBER: _builtins.int
+    SQL_SUPERUSER_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     requires_login: _builtins.bool
     secret: _builtins.str
@@ -144,6 +145,8 @@ class DescribeReply(_message.Message):
     """0: the default"""
     has_majority: _builtins.bool
     """this node has contact with a majority of the nodes"""
+    sql_superuser: _builtins.bool
+    """the default role of Postgres is a superuser"""
     @_builtins.property
     def host_names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names in this node's certificate by which clients may call it"""
@@ -181,10 +184,11 @@ class DescribeReply(_message.Message):
         metrics_url: _builtins.str = ...,
         repair_after_s: _builtins.float = ...,
         has_majority: _builtins.bool = ...,
+        sql_superuser: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["map", b"map"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "has_majority", b"has_majority", "host_names", b"host_names", "map", b"map", "metrics_url", b"metrics_url", "node", b"node", "repair_after_s", b"repair_after_s", "requires_login", b"requires_login", "secret", b"secret", "services", b"services", "unavailable", b"unavailable", "used_protocols", b"used_protocols"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endpoints", b"endpoints", "has_majority", b"has_majority", "host_names", b"host_names", "map", b"map", "metrics_url", b"metrics_url", "node", b"node", "repair_after_s", b"repair_after_s", "requires_login", b"requires_login", "secret", b"secret", "services", b"services", "sql_superuser", b"sql_superuser", "unavailable", b"unavailable", "used_protocols", b"used_protocols"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,14 +1,18 @@
 """The superuser of a temporary cluster: what it can do, who is refused, and what must keep working after it."""
 
+import asyncio
 import os
 import subprocess
-from contextlib import ExitStack
+from contextlib import AsyncExitStack, ExitStack
 
 import psycopg
 import pytest
 
 from tenfold import SyncLocalCluster
 from tenfold.cluster.local.snapshot import SnapshotRefused
+from tenfold.cluster.remote.balancer import behind_balancer
+from tenfold.cluster.remote.remote_cluster import RemoteCluster
+from tenfold.cluster.remote.target import RemoteTarget
 from tenfold.node.engines.postgres.programs import find
 from tenfold.node.engines.postgres.settings import CLIENT_CONNECTIONS_MAX
 
@@ -92,11 +96,21 @@ def test_a_snapshot_keeps_the_privilege_and_refuses_a_disabled_constraint(cluste
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can run a program as another user")
-def test_another_user_of_the_host_is_refused_although_it_has_the_password(cluster, programs):
-    command = [programs.folder / "psql", "--no-psqlrc", "--command=select 1", cluster.env()["DATABASE_URL"]]
-    assert subprocess.run(command, capture_output=True, cwd="/").returncode == 0
-    refused = subprocess.run(command, capture_output=True, text=True, cwd="/", user="daemon")
-    assert "only to the operating-system user who runs it" in refused.stderr
+async def test_another_user_of_the_host_is_refused_although_it_has_the_password(cluster, programs):
+    async def errors_of(variables, user):
+        command = [programs.folder / "psql", "--no-psqlrc", "--command=select 1", variables["DATABASE_URL"]]
+        result = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, cwd="/", user=user)
+        return result.stderr
+
+    assert await errors_of(cluster.env(), "root") == ""
+    assert "only to the operating-system user who runs it" in await errors_of(cluster.env(), "daemon")
+    remote = await RemoteCluster.connect(RemoteTarget(list(cluster.addresses.values()), ""))
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(remote.close)
+        await stack.enter_async_context(behind_balancer(remote))
+        assert remote.settings.protocols.has_sql_superuser, "a backup over the network keeps the guard"
+        assert await errors_of(remote.env(), "root") == ""
+        assert "closed the connection" in await errors_of(remote.env(), "daemon")
 
 
 @pytest.mark.extended

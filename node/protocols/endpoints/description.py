@@ -50,6 +50,7 @@ class DescriptionService:
             metrics_url=self._metrics_url,
             repair_after_s=node.config.repair_after_s or 0,  # 0 stands for the default
             has_majority=not endpoints.shared.isolated,
+            sql_superuser=settings.has_sql_superuser,
         )
 
     def _endpoints_of(self, node: str) -> NodeEndpoints:
