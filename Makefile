@@ -150,6 +150,13 @@ $(LANGUAGES)/%/node/.built: tests/languages/%/node/package.json | node-tools
 	@npm install --prefix $(@D) --silent --ignore-scripts --no-audit --no-fund
 	@touch $@
 
+# Debian's packages of gems need neither RubyGems nor a compiler.
+$(LANGUAGES)/%/ruby/.built: tests/languages/%/ruby/debian-packages.txt
+	@dpkg --status $$(cat $<) >/dev/null 2>&1 || \
+	  { [ "$$(id -u)" = 0 ] && apt-get update -qq && apt-get install --yes -qq --no-install-recommends $$(cat $<); } || \
+	  { echo "These tests need the Debian packages" $$(cat $<) >&2; exit 1; }
+	@mkdir -p $(@D) && touch $@
+
 # Their dependencies are in $(VENV) already.
 $(LANGUAGES)/%/python/.built: tests/languages/%/python/requirements.txt
 	@echo "setup: the packages of tests/languages/$*/python"
@@ -162,7 +169,7 @@ $(LANGUAGES)/%/.built: $(LANGUAGES)/%/classpath $$(call sources,$$*,*.java) | ja
 	@javac -J-XX:TieredStopAtLevel=1 -encoding UTF-8 -proc:none -cp "$$(cat $<)" -d $(@D)/classes $(filter %.java,$^)
 	@touch $@
 
-build-java-go: $(call built,java/pom.xml) $(call built,go/go.mod) $(call built,node/package.json) $(call built,python/requirements.txt)
+build-java-go: $(call built,java/pom.xml) $(call built,go/go.mod) $(call built,node/package.json) $(call built,python/requirements.txt) $(call built,ruby/debian-packages.txt)
 	$(ONLY_EXISTS)
 
 build-real-servers: $(call built,server/pom.xml) $(call built,java/pom.xml)

@@ -5,6 +5,7 @@
 - `java`: a `pom.xml` that only lists dependencies, and classes beside it. They can use `QuickStart`.
 - `go`: a module with one folder for each program. They can import `quickstart`.
 - `node` and `python`: a `package.json` or a `requirements.txt`, whose packages are installed, and programs beside it.
+- `ruby`: an application, and the Debian packages that it needs in `debian-packages.txt`.
 - `server`: like `java`, for a real server. The tests that start it are marked `real_server`.
 """
 

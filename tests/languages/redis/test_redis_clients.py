@@ -9,7 +9,14 @@ from tests.languages.programs import go, java
 
 
 @pytest.mark.parametrize(
-    ("language", "program"), [(java, "JedisQuickStart"), (java, "LettuceQuickStart"), (go, "goredis")]
+    ("language", "program"),
+    [
+        (java, "JedisQuickStart"),
+        (java, "LettuceQuickStart"),
+        (java, "RedissonQuickStart"),
+        (go, "goredis"),
+        (go, "rueidis"),
+    ],
 )
 async def test_a_quick_start_continues_when_its_node_and_the_leader_are_killed(language, program):
     async with LocalCluster(nodes=3, shards=1, protocols=["redis"]) as cluster:
