@@ -47,10 +47,11 @@ SESSION_SETTINGS = {
 }
 LIST_DATABASES = "select datname from pg_database where datallowconn and datname <> 'template1' order by 1"
 LIST_TABLES = """
-    select c.oid, nspname, relname from pg_class c join pg_namespace n on n.oid = relnamespace
+    select c.oid, nspname, relname, pg_relation_size(c.oid) > 0
+    from pg_class c join pg_namespace n on n.oid = relnamespace
     where relkind = 'r' and nspname !~ '^pg_|^information_schema$'
         and not exists (select from pg_depend where classid = c.tableoid and objid = c.oid and deptype = 'e')"""
-"""Leaves out the tables of the system and of extensions, and temporary ones."""
+"""Leaves out the tables of the system and of extensions, and temporary ones. A table without pages has no rows."""
 LIST_COLUMNS = r"""
     select attrelid, attnum, attname, format_type(coalesce(nullif(typbasetype, 0), atttypid), null),
         (select array_position(conkey, attnum) from pg_constraint where conrelid = attrelid and contype = 'p'),
@@ -63,6 +64,7 @@ LIST_COLUMNS = r"""
         pg_get_serial_sequence(attrelid::regclass::text, attname) serial
     where attrelid = any(%s::oid[]) and attnum > 0 and not attisdropped and attgenerated = '' order by attnum"""
 """A serial column whose sequence was never used is not generated, because the user has chosen all its values."""
+ROWS_PER_TURN = 200
 NUMBER_TYPES = frozenset(("smallint", "integer", "bigint", "numeric", "real", "double precision"))
 
 Row = dict[int, str | None]
@@ -88,6 +90,8 @@ class Table:
     name: str
     columns: dict[int, Column] = field(default_factory=dict)
     rows: list[Row] = field(default_factory=list)
+    origins: dict[int, tuple[Table, int]] = field(default_factory=dict)
+    """For each column whose values are generated, here or in a table that it refers to: that table and its column."""
     _indexes: dict[int, dict[str | None, Row]] = field(default_factory=dict)
 
     def find(self, number: int, text: str | None) -> Row | None:
@@ -114,19 +118,19 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
         except (ServerError, psycopg.Error) as error:
             raise TenfoldError(Code.UNAVAILABLE, f"cannot dump the Postgres database {database}: {error}") from None
         for table in tables.values():
-            for record in _to_records(database, table, tables):
+            for record in _to_records(database, table):
                 yield record
 
 
 async def _read_tables(connection: psycopg.AsyncConnection) -> dict[int, Table]:
     """Read the tables of a database, and return them by OID."""
-    tables = {oid: Table(schema, name) async for oid, schema, name in await connection.execute(LIST_TABLES)}
-    if tables:
-        async for oid, number, *description in await connection.execute(LIST_COLUMNS, [list(tables)]):
-            tables[oid].columns[number] = Column(*description)
+    listed = await (await connection.execute(LIST_TABLES)).fetchall()
+    tables = {oid: Table(schema, name) for oid, schema, name, _ in listed}
+    filled = [oid for oid, _, _, has_pages in listed if has_pages]
+    await _describe_columns(connection, tables, filled)
     row_count = 0
     size = 0
-    for table in tables.values():
+    for table in (tables[oid] for oid in filled):
         statement = sql.SQL("copy {} to stdout").format(sql.Identifier(table.schema, table.name))
         async with connection.cursor().copy(statement) as copy:
             async for texts in copy.rows():
@@ -135,25 +139,38 @@ async def _read_tables(connection: psycopg.AsyncConnection) -> dict[int, Table]:
                 size += stored_bytes(texts)
                 if row_count > RECORDS_MAX or size > STORED_BYTES_MAX:
                     raise too_much_data()
-                await asyncio.sleep(0)  # psycopg does not yield while the server keeps up.
+                if row_count % ROWS_PER_TURN == 0:
+                    await asyncio.sleep(0)  # psycopg does not yield while the server keeps up.
     return tables
 
 
-def _to_records(database: str, table: Table, tables: dict[int, Table]) -> Iterator[Record]:
+async def _describe_columns(connection: psycopg.AsyncConnection, tables: dict[int, Table], oids: list[int]) -> None:
+    """Fill in the columns of some tables, and of those that they refer to. A test leaves most other tables empty."""
+    described: set[int] = set()
+    while oids:
+        described.update(oids)
+        for oid, number, *description in await (await connection.execute(LIST_COLUMNS, [oids])).fetchall():
+            tables[oid].columns[number] = Column(*description)
+        targets = {column.target[0] for oid in oids for column in tables[oid].columns.values() if column.target}
+        oids = list((targets & tables.keys()) - described)
+    for table in tables.values():
+        table.origins = {number: origin for number in table.columns if (origin := _find_origin(table, number, tables))}
+
+
+def _to_records(database: str, table: Table) -> Iterator[Record]:
     resource = table.name if table.schema == "public" else f"{table.schema}.{table.name}"
     if database != USER:
         resource = f"{database}/{resource}"
     primary_key = sorted(
         (column.key_position, number) for number, column in table.columns.items() if column.key_position
     )
-    generated = {number: origin for number in table.columns if (origin := _find_origin(table, number, tables))}
-    has_chosen_key = all(number not in generated for _, number in primary_key)
+    has_chosen_key = all(number not in table.origins for _, number in primary_key)
     for row in table.rows:
-        value = _chosen_values(table, row, tables)
-        for number, (origin_table, origin_number) in generated.items():
+        value = _chosen_values(table, row)
+        for number, (origin_table, origin_number) in table.origins.items():
             if not table.columns[number].is_generated:
                 referenced = origin_table.find(origin_number, row[number])
-                value[table.columns[number].name] = referenced and _chosen_values(origin_table, referenced, tables)
+                value[table.columns[number].name] = referenced and _chosen_values(origin_table, referenced)
         key = key_text(*(row[number] for _, number in primary_key)) if has_chosen_key else ""
         yield Record("postgres", resource, key, value)
 
@@ -171,12 +188,12 @@ def _find_origin(table: Table, number: int, tables: dict[int, Table]) -> tuple[T
     return None
 
 
-def _chosen_values(table: Table, row: Row, tables: dict[int, Table]) -> dict[str, JSON]:
+def _chosen_values(table: Table, row: Row) -> dict[str, JSON]:
     """Return the values of a row that do not come from a generated column."""
     return {
         column.name: plain(_parse(column.type, row[number]))
         for number, column in table.columns.items()
-        if _find_origin(table, number, tables) is None
+        if number not in table.origins
     }
 
 
