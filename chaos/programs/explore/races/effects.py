@@ -13,7 +13,7 @@ Current times are masked, since two runs may fall into the same second by chance
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
@@ -21,7 +21,7 @@ from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, Difference, describe_container
 from tenfold.chaos.programs.explore.masking import NESTING_MAX, leaves, mask_current_times, to_text
-from tenfold.chaos.programs.gating.ids_and_times import mask_ids
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.client.dump import JSON, Record
 
 PAIRINGS_MAX = 10_000
@@ -66,12 +66,12 @@ class Effects:
     def __str__(self) -> str:
         return self.describe(())
 
-    def describe(self, differences: Sequence[Difference]) -> str:
+    def describe(self, differences: Sequence[tuple[Effect, Difference]]) -> str:
         """Count the records, beginning where the `differences` are. A count cannot show a wrong value, so add that."""
-        wrong = [describe_container(difference.record) for difference in differences]
+        wrong = [describe_container(difference.record) for _, difference in differences]
         clauses = []
         for (container, effect), count in sorted(self.counts().items(), key=lambda item: item[0][0] not in wrong):
-            values = self._describe_values(effect, container, differences)
+            values = self._describe_values(effect, container, [entry for kind, entry in differences if kind is effect])
             clauses.append(f"{count:,} {effect} in {container}{f' ({values})' if values else ''}")
         if len(clauses) > CONTAINERS_SHOWN_MAX + 1:
             clauses[CONTAINERS_SHOWN_MAX:] = [f"and more in {len(clauses) - CONTAINERS_SHOWN_MAX:,} other places"]
@@ -101,7 +101,9 @@ def _values_at(record: Record, path: str) -> list[str]:
 
 def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float) -> Effects:
     """Return what leads from one dump to the other."""
-    old, new = _by_identity(_subtract(before, after)), _by_identity(_subtract(after, before))
+    old, new = (
+        _by_identity(map(_without_random_database, _subtract(*sides))) for sides in ((before, after), (after, before))
+    )
     records: dict[Effect, list[Record]] = {effect: [] for effect in Effect}
     retimed = set()
     for identity in sorted(old.keys() | new.keys()):
@@ -136,7 +138,15 @@ def _subtract(records: Sequence[Record], others: Sequence[Record]) -> list[Recor
     return surplus
 
 
-def _by_identity(records: Sequence[Record]) -> dict[tuple[str, str, str], list[Record]]:
+def _without_random_database(record: Record) -> Record:
+    """A test may create a database of its own in each run. Its name would make every table differ."""
+    database, separator, table = record.resource.partition("/")
+    if record.service != "postgres" or not separator:
+        return record
+    return replace(record, resource=f"{LONG_ID.sub('*', database)}/{table}")
+
+
+def _by_identity(records: Iterable[Record]) -> dict[tuple[str, str, str], list[Record]]:
     groups = defaultdict(list)
     for record in records:
         groups[record.service, record.resource, record.key].append(record)

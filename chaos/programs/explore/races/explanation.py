@@ -275,7 +275,8 @@ def _weigh_evidence(race: Race, decision: StaleDecision) -> tuple[bool, ...]:
 def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
     read, rival, write = decision
     is_same_data = _writes_what_is_read(write, read)
-    if race.fills_wrong_cache_entry(write) and not is_same_data:
+    is_increment = write.message.operation in vocabulary.INCREMENTS  # It stores nothing that was read.
+    if race.fills_wrong_cache_entry(write) and not is_same_data and not is_increment:
         cause, remark = stale_cache_fill, ", which stores what it read before"
     elif write.status is Status.ERROR or not race.is_serially_applied(write):
         cause = check_then_act
@@ -332,13 +333,18 @@ def _explain_vanished_row(race: Race, loser: Lane) -> Diagnosis | None:
 
 
 def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
-    """Show the last two locks of each request: the one that it holds, and the one that it waits for."""
+    """Show two locks of each request: the one that it waits for, and the one for which the other waits."""
     locks = [request for request in race.requests if request.message.is_write or request.message.may_block]
     earlier = locks[: locks.index(victim)] if victim in locks else []
-    held = [[lock for lock in earlier if lane_of(lock) is lane][-1:] for lane in Lane]
     waiting = [lock for lock in locks[len(earlier) :] if lane_of(lock) is not lane_of(victim)][:1]
-    shown = sorted({*held[0], *held[1], victim, *waiting}, key=race.requests.index)
-    return Diagnosis(deadlock, victim, list(map(_step, shown)))
+    steps = []
+    for wanted in (victim, *waiting):
+        held = [lock for lock in reversed(earlier) if lane_of(lock) is not lane_of(wanted) and overlaps(lock, wanted)]
+        held.sort(key=lambda lock: not names_same_row(lock, wanted))
+        steps += map(_step, held[:1])
+    steps.sort(key=lambda step: race.requests.index(step.request))
+    steps += [_step(lock, f", and waits for {lane_of(victim)}") for lock in waiting]
+    return Diagnosis(deadlock, victim, [*steps, _step(victim)])
 
 
 def _list_last_steps(race: Race, held: Request) -> Diagnosis:

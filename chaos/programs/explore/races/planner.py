@@ -74,10 +74,13 @@ def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candida
     pairing = parent.plan[0].pairing
     assert pairing is not None
     reverse = pairing._replace(order=(Lane.B, Lane.A))
+    held = parent.request.http if parent.request is not None else None  # A replay has no request.
+    mirrors_parent = held is not None and _class_of(alone) == _class_of(held)  # Holding B then stops the same code.
     for candidate in _holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
-        # It follows its parent, but is not left for --thorough, since the parent has already paid for the baselines.
-        not_before_parent = max(candidate.round, parent.round)
-        candidate.round = candidate.round if candidate.round is Round.REST else min(not_before_parent, Round.SECOND)
+        if mirrors_parent or candidate.round is Round.REST:
+            candidate.round = Round.REST
+        else:  # It follows its parent, but is not left for --thorough, since the parent has paid for the baselines.
+            candidate.round = min(max(candidate.round, parent.round), Round.SECOND)
         yield candidate
 
 

@@ -86,7 +86,7 @@ class Outcome:
         statuses = ", ".join(f"{lane} {http.status or 'does not end'}" for lane, http in self.requests.items())
         if self.unended:
             return statuses
-        return f"{statuses}; {self.effects.describe([deviation.difference for deviation in deviations])}"
+        return f"{statuses}; {self.effects.describe(deviations)}"
 
 
 class Deviation(NamedTuple):

@@ -26,6 +26,7 @@ import pytest
 
 from .messages import Layer, Origin
 from .stacks import TRANSPORTS, Frame, Source, Stacks, is_in_client, own_callers, own_frames
+from .sync_to_async import Awaiters
 from .writes import WriteLog, local_port, watch_writes
 
 LINK_MODULE = f"{__package__}.link"
@@ -49,6 +50,7 @@ class Senders:
         self._stacks = stacks
         self._known = stacks.origins
         self._log = WriteLog()
+        self._awaiters = Awaiters()
         self._is_logging = False
         self._logged_ports: set[int] = set()  # those whose requests may no longer wait for a probe
         self._submitters: dict[int, list[Frame]] = {}  # of the function that each thread of a pool is running
@@ -56,6 +58,7 @@ class Senders:
     def watch(self, patch: pytest.MonkeyPatch) -> None:
         """Watch who writes to connections, until `patch` is undone."""
         watch_writes(patch, self._note_write)
+        self._awaiters.watch(patch)
         if uvloop := sys.modules.get("uvloop"):
             patch.setattr(uvloop.Loop, "run_forever", _run_uvloop)
         if pools := sys.modules.get("concurrent.futures.thread"):
@@ -86,6 +89,8 @@ class Senders:
 
     def _origin_of_writer(self, writer: FrameType) -> Origin | None:
         thread = threading.get_ident()
+        if self._awaiters.is_any_waiting:  # The thread's own stack may be the same for every awaiting line.
+            return _origin_of(_Stack(self._sending_frames(writer), thread))
         key = (self._stacks.fingerprint(writer), thread)
         if key not in self._known:
             self._known[key] = _origin_of(_Stack(self._stacks.describe_callers(writer), thread))
@@ -111,7 +116,10 @@ class Senders:
         return submit_with_caller
 
     def _sending_frames(self, innermost: FrameType) -> list[Frame]:
-        frames = self._stacks.describe_callers(innermost)
+        if self._awaiters.is_any_waiting:
+            frames = self._stacks.describe_stack(self._awaiters.stack_of(innermost))
+        else:
+            frames = self._stacks.describe_callers(innermost)
         if own_frames(frames):
             return frames
         return frames + self._submitters.get(threading.get_ident(), [])
@@ -143,8 +151,8 @@ class Senders:
         for thread, innermost in sys._current_frames().items():
             if innermost.f_globals.get("__name__") == LINK_MODULE:  # The test is waiting for a pair of HTTP requests.
                 continue
-            stack = list(traceback.walk_stack(innermost))
-            for candidate in [stack, *map(_awaiting_frames, _tasks_of(stack))]:
+            tasks = _tasks_of(list(traceback.walk_stack(innermost)))
+            for candidate in [self._awaiters.stack_of(innermost), *map(_awaiting_frames, tasks)]:
                 frames = self._stacks.describe_stack(candidate)
                 if not own_frames(frames):
                     continue

@@ -119,3 +119,14 @@ def test_a_lost_update_is_recognised_although_its_statement_has_another_shape_in
         "c1.pings: unchanged)",
         "c1.pings: 1)",
     ]
+
+
+def test_a_database_with_a_random_name_is_the_same_in_every_run():
+    async def register(db):
+        table = db.world.table = getattr(db.world, "table", f"test_{db.new_id()}/users")
+        if not await db.rows(table):
+            await db.add(table, {"name": "ann"})
+        return 200
+
+    finding = only(explore_web([register], ["POST /register"]).findings)
+    assert finding.harm == "postgres:test_*/users gains 2 records instead of 1"

@@ -220,7 +220,9 @@ def test_two_users_whose_sessions_only_a_store_has_seen_compete_with_the_same_re
         for session in sessions:
             await request("POST /buy", Cookie=session)
 
-    assert "tickets gains 2 records" in only(explore_web([buy], client, faults="overlap").findings).headline
+    exploration = explore_web([buy], client, faults="overlap")
+    assert "tickets gains 2 records" in only(exploration.findings).headline
+    assert exploration.coverage.tried == 1  # Holding the second user's request would stop the same code.
 
 
 def test_the_last_request_before_a_limit_is_raced_too():
@@ -396,6 +398,7 @@ def test_a_deadlock_is_a_warning(is_sorted):
         db.begin()
         for item in sorted(items) if is_sorted else items:
             await db.change("stock", item, n=lambda n: n - 1)
+            await db.add("lines", {"item": item})
         await db.commit()
         return 200
 
@@ -404,6 +407,7 @@ def test_a_deadlock_is_a_warning(is_sorted):
         assert_passes(exploration)
     else:
         assert (only(exploration.warnings).cause.key, exploration.findings) == ("deadlock", [])
+        assert ["UPDATE stock" in step for step in exploration.warnings[0].story] == [True] * 4
 
 
 def transfers(*, is_sorted=False, pause_s=0):
