@@ -199,7 +199,7 @@ class RaceFinding(Finding):
         clauses = []
         for lane in self.trial.losers:
             error = outcome.requests[lane].error
-            clause = f"{lane} {verbs[outcome.answers[lane]]} with {outcome.statuses[lane]}"
+            clause = f"{lane} {verbs[self.trial.answers[lane]]} with {outcome.statuses[lane]}"
             clauses.append(f"{clause} ({error})" if error else clause)
         return " and ".join(clauses)
 

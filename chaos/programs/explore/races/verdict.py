@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
+from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
 from tenfold.chaos.programs.explore.levels import Level
@@ -26,6 +27,7 @@ from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outco
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import Request
 
+REDIRECTS_AFTER_FORM = (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
 DEADLOCK_DETECTED = "40P01"
 """The SQLSTATE with which Postgres aborts one transaction of a deadlock."""
 
@@ -86,8 +88,26 @@ class Trial:
         ours, theirs = self.outcome.answers, order.example.answers
         return ours == theirs or (self.is_copy and list(ours.values()) == list(theirs.values())[::-1])
 
+    @cached_property
+    def _statuses_alone(self) -> dict[Lane, int]:
+        alone: dict[Lane, int] = {}
+        for order in self.orders:
+            alone |= order.example.statuses if order.is_alone else {}
+        if self.is_copy and alone:
+            alone[Lane.B] = alone[Lane.A]
+        return alone
+
+    @cached_property
+    def answers(self) -> dict[Lane, Answer]:
+        """Those of the outcome. A form that redirects on success is refused by showing it again, with a 200."""
+        answers = self.outcome.answers
+        for lane, status in self.outcome.statuses.items():
+            if status == HTTPStatus.OK and self._statuses_alone.get(lane) in REDIRECTS_AFTER_FORM:
+                answers[lane] = Answer.REFUSAL
+        return answers
+
     def lanes_with(self, *answers: Answer) -> list[Lane]:
-        return [lane for lane, answer in self.outcome.answers.items() if answer in answers]
+        return [lane for lane, answer in self.answers.items() if answer in answers]
 
     @cached_property
     def losers(self) -> list[Lane]:
@@ -95,11 +115,7 @@ class Trial:
 
         A wrong password is refused in any case, so a lost count of such attempts is no fair loss of a race.
         """
-        alone: dict[Lane, int] = {}
-        for order in self.orders:
-            alone |= order.example.statuses if order.is_alone else {}
-        if self.is_copy and alone:
-            alone[Lane.B] = alone[Lane.A]
+        alone = self._statuses_alone
         unsuccessful = self.lanes_with(Answer.REFUSAL, Answer.FAILURE)
         return [lane for lane in unsuccessful if lane in alone and alone[lane] != self.outcome.statuses[lane]]
 

@@ -318,6 +318,30 @@ def test_a_new_kind_of_refusal_passes_unless_it_leaves_a_write(writes_first):
         assert_passes(exploration)
 
 
+@pytest.mark.parametrize(("status", "verdict"), [(200, "ok"), (302, "differs")])
+def test_a_form_that_is_shown_again_is_a_refusal_and_a_redirect_is_not(status, verdict):
+    async def comment(db):
+        if not await db.set("busy", 1, nx=True):
+            return status
+        await db.add("comments", {"text": "first"})
+        await db.delete("busy")
+        return 302
+
+    assert explore_web([comment], ["POST /comment"]).verdict == verdict
+
+
+def test_a_form_that_is_shown_again_must_leave_no_write():
+    async def order(db):
+        await db.add("payments", {})
+        if not await db.set("busy", 1, nx=True):
+            return 200
+        await db.add("orders", {})
+        await db.delete("busy")
+        return 302
+
+    assert "B is refused with 200" in only(explore_web([order], ["POST /order"]).findings).headline
+
+
 def registration(*, handles_error=False, before=None, after=None):
     async def register(db):
         if await db.read("users", "ann"):
