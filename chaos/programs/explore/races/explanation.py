@@ -44,6 +44,7 @@ from tenfold.client.dump import Record
 
 RESULT_CHARACTERS_MAX = 70
 FACTS_MAX = 8
+UNIQUE_VIOLATION = "23505"
 
 
 class StaleDecision(NamedTuple):
@@ -196,6 +197,10 @@ def _find_decision(race: Race, write: Request) -> StaleDecision | None:
         and race.time_of(read) < race.time_of(rival) < race.time_of(write)
         and race.serial_counterpart(read) is not None
     ]
+    if write.outcome == UNIQUE_VIOLATION:  # Only a write to the same table can have taken the key.
+        decisions = [entry for entry in decisions if entry.rival.message.resources[:1] == write.message.resources[:1]]
+        alike = [entry for entry in decisions if entry.rival.message.operation == write.message.operation]
+        decisions = alike or decisions
     return max(decisions, key=lambda decision: _weigh_evidence(race, decision), default=None)
 
 

@@ -30,7 +30,7 @@ from tenfold.chaos.programs.explore.judge import Assessment
 from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend, lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, SerialOrder
-from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict
+from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.explore.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
@@ -167,6 +167,8 @@ class RaceFinding(Finding):
                 return ", and ".join([*self._describe_damage(), describe_failure(failure)])
             case Harm.HALF_DONE:
                 damage = self._describe_damage() or [f"the data has {self.trial.outcome.effects}"]
+                if find_deadlock(self.trial.outcome):
+                    return f"Postgres aborts a transaction, {self._describe_losers()}, and {', and '.join(damage)}"
                 return f"{', and '.join(damage)}; {self._describe_losers()}"
             case Harm.HANG:
                 unended = self.trial.outcome.unended

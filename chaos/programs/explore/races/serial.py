@@ -170,6 +170,9 @@ class SerialOrder:
         content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
         if effect is Effect.DELETED:
             return f"{name} exists although it was deleted" if is_missing else f"{name} is deleted too"
+        if effect is Effect.CHANGED and isinstance(record.value, dict) and content != to_text(record.value):
+            fields = shorten(", ".join(record.value), VALUE_CHARACTERS_MAX)  # The values are too long to show.
+            return f"the change of {fields} of {name} is lost" if is_missing else f"{name} has a change of {fields}"
         if effect is Effect.CHANGED:
             return f"the change of {name} to {content} is lost" if is_missing else f"{name} is changed to {content}"
         count, usual_count = (side.counts()[container, effect] for side in (effects, self.example.effects))

@@ -130,3 +130,17 @@ def test_a_database_with_a_random_name_is_the_same_in_every_run():
 
     finding = only(explore_web([register], ["POST /register"]).findings)
     assert finding.harm == "postgres:test_*/users gains 2 records instead of 1"
+
+
+def test_a_duplicate_key_names_the_insert_that_took_it():
+    async def create(db):
+        await db.read("keys", "login")
+        await db.change("keys", "login", uses=lambda count: count + 1)
+        if await db.read("keys", "new"):
+            return 400
+        await db.read("keys", "login")
+        await db.add("keys", {"uses": 0}, key="new")
+        return 201
+
+    exploration = explore_web([create], ["POST /create"], [("keys", "login", {"uses": 0})])
+    assert operations(only(exploration.entries)) == [("A", "SELECT"), ("B", "INSERT"), ("A", "INSERT")]
