@@ -83,6 +83,10 @@ class Race:
         later = enumerate(self.requests[position:], position)
         return next(at for at, other in later if vocabulary.is_commit(other) and other.connection == request.connection)
 
+    def precedes(self, first: Request, second: Request) -> bool:
+        """Return whether one request was answered before another, whenever their transactions commit."""
+        return self.requests.index(first) < self.requests.index(second)
+
     def reads_before(self, request: Request) -> list[Request]:
         """Return the answered reads that its HTTP request has sent before it, the latest first."""
         own = self.of_lane(lane_of(request))
@@ -158,7 +162,8 @@ def explain_overlap(trial: Trial, verdict: Verdict, held: Request) -> Diagnosis:
 
 def _explanations(race: Race) -> Iterator[Diagnosis | None]:
     """Yield the possible causes, the most direct first."""
-    for decision in _stale_decisions(race):
+    # A write that was sent before its rival, and only commits after it, makes a story that is harder to follow.
+    for decision in sorted(_stale_decisions(race), key=lambda entry: race.precedes(entry.write, entry.rival)):
         yield _explain_decision(race, decision)
     for decision in _early_decisions(race):
         yield _explain_early_decision(race, decision)
@@ -194,7 +199,8 @@ def _find_decision(race: Race, write: Request) -> StaleDecision | None:
         for rival in race.lasting
         if lane_of(rival) is not lane_of(write)
         and _writes_what_is_read(rival, read)
-        and race.time_of(read) < race.time_of(rival) < race.time_of(write)
+        and race.time_of(read) < race.time_of(rival)
+        and (race.time_of(rival) < race.time_of(write) or race.precedes(rival, read))
         and race.serial_counterpart(read) is not None
     ]
     if write.outcome == UNIQUE_VIOLATION:  # Only a write to the same table can have taken the key.
@@ -274,32 +280,59 @@ def _weigh_evidence(race: Race, decision: StaleDecision) -> tuple[bool, ...]:
     assert serial_read is not None
     is_same_data = _writes_what_is_read(decision.write, read)
     is_same_row = names_same_row(read, decision.rival)
-    return read.is_miss != serial_read.is_miss, is_same_row, race.is_answered_otherwise(read), is_same_data
+    is_other_answer = race.is_answered_otherwise(read)
+    is_source_of_fill = is_other_answer and _fills_cache(race, decision)
+    return is_source_of_fill, read.is_miss != serial_read.is_miss, is_same_row, is_other_answer, is_same_data
+
+
+def _fills_cache(race: Race, decision: StaleDecision) -> bool:
+    """Return whether the write may store in a cache what the read has found elsewhere. An increment stores nothing."""
+    read, _, write = decision
+    is_copy = write.message.operation not in vocabulary.INCREMENTS and not _writes_what_is_read(write, read)
+    return is_copy and race.fills_wrong_cache_entry(write)
 
 
 def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
     read, rival, write = decision
     is_same_data = _writes_what_is_read(write, read)
-    is_increment = write.message.operation in vocabulary.INCREMENTS  # It stores nothing that was read.
-    if race.fills_wrong_cache_entry(write) and not is_same_data and not is_increment:
+    own = race.of_lane(lane_of(write))
+    lost_claims = remedies.lost_claims(rival, own[own.index(read) + 1 : own.index(write)])
+    if _fills_cache(race, decision):
         cause, remark = stale_cache_fill, ", which stores what it read before"
     elif write.status is Status.ERROR or not race.is_serially_applied(write):
         cause = check_then_act
         remark = "" if write.status is Status.ERROR else f", which has no effect or is not sent after {lane_of(rival)}"
         if write.has_changed_data and race.serial_counterpart(write) is None:
             remark = f", which it does not send if it runs after {lane_of(rival)}"
-    elif is_same_data and vocabulary.is_insertion(write):
+    elif is_same_data and remedies.only_inserts(write):
         cause, remark = check_then_act, ", without knowing of that"
     elif is_same_data:
         cause, remark = lost_update, ", without knowing of that"
+    elif lost_claims:
+        cause, remark = check_then_act, " all the same"
     else:
         return None
-    is_uncommitted = race.requests.index(rival) < race.requests.index(read)
-    steps = [_step(read), _step(rival, ", and commits later" if is_uncommitted else ""), _step(write, remark)]
-    if is_uncommitted:
-        steps[0], steps[1] = steps[1], steps[0]
-    remedy = remedies.for_stale_decision(cause, read, rival, write, race.of_lane(lane_of(write)))
+    steps = [
+        _step(read),
+        _step(rival, ", and commits later" if race.precedes(rival, read) else ""),
+        *map(_step, lost_claims[:1]),
+        _step(write, f", and commits only after {lane_of(rival)}" if race.precedes(write, rival) else remark),
+    ]
+    steps.sort(key=lambda step: race.requests.index(step.request))
+    remedy = remedies.for_stale_decision(cause, read, rival, write, own)
+    if race.precedes(rival, read) and _unlocks_before_commit(race, rival):
+        remedy = remedies.EARLY_UNLOCK
     return Diagnosis(cause, write, steps, remedy=remedy)
+
+
+def _unlocks_before_commit(race: Race, write: Request) -> bool:
+    """Return whether a request writes to a lock in another store between a write under that lock and its commit."""
+    own = race.of_lane(lane_of(write))
+    locks = [request for request in own[: own.index(write)] if request.holdings]
+    before_commit = (later for later in own[own.index(write) :] if race.requests.index(later) < race.time_of(write))
+    return any(
+        later.has_changed_data and _writes_what_is_read(later, lock) for later in before_commit for lock in locks
+    )
 
 
 def _explain_early_decision(race: Race, decision: StaleDecision) -> Diagnosis:

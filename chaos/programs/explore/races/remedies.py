@@ -14,6 +14,7 @@ UNKNOWN = "The result depends on how the two requests interleave. Let one lock c
 HALF_DONE = (
     "Let the request that loses undo all its writes: put them into one transaction, or do the refused one first."
 )
+EARLY_UNLOCK = "The lock is released before the transaction commits, so its next holder reads old data. Commit first."
 HANG = (
     "Each request may be waiting for a lock or a connection that the other has. Take them in one order everywhere, and "
     "give each wait a timeout."
@@ -49,8 +50,7 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
             "The store already rejects the second write. Handle that error, and answer as if the check had seen the "
             "other request's change."
         )
-    # Only the rival's own statement is a lost claim. Another, such as a purge of expired rows, often changes nothing.
-    if any(request.is_refused and request.point.shape == rival.point.shape for request in between):
+    if lost_claims(rival, between):
         return "An earlier write of this request already changed nothing. Check its result, and stop there."
     if _inserts_after_missed_update(write, between):
         return (
@@ -66,6 +66,16 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
     return cause.remedy
 
 
+def lost_claims(rival: Request, requests: Sequence[Request]) -> list[Request]:
+    """Return those that repeat the rival's statement in vain. Another, such as a purge, often changes nothing."""
+    return [request for request in requests if request.is_refused and request.point.shape == rival.point.shape]
+
+
+def only_inserts(write: Request) -> bool:
+    """Return whether a write adds a record, and would not update one that exists."""
+    return vocabulary.is_insertion(write) and "DO UPDATE" not in write.message.shape.upper()
+
+
 def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> bool:
     """An ORM may save an object in this way, and so brings back a row that another request has deleted."""
     missed_updates = (request for request in earlier if request.is_miss and request.message.operation == "UPDATE")
@@ -75,6 +85,8 @@ def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> 
 
 def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, own: Sequence[Request]) -> str:
     table = rival.message.resources[0]
+    if vocabulary.is_insertion(rival) and not only_inserts(rival):
+        return f"Compute the new value in the DO UPDATE clause, as in n = {table}.n + 1, and not from an earlier read."
     if vocabulary.is_insertion(rival):
         return (
             f"A row that does not exist yet cannot be locked. Add a unique constraint to {table}, and handle its "

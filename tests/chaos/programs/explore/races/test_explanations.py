@@ -144,3 +144,40 @@ def test_a_duplicate_key_names_the_insert_that_took_it():
 
     exploration = explore_web([create], ["POST /create"], [("keys", "login", {"uses": 0})])
     assert operations(only(exploration.entries)) == [("A", "SELECT"), ("B", "INSERT"), ("A", "INSERT")]
+
+
+def test_a_lock_that_is_released_before_the_commit_is_named_and_the_steps_keep_their_order():
+    async def book(db):
+        db.begin()
+        if not await db.set("lock", 1, nx=True, ex="lease"):
+            return 409
+        if is_free := not await db.rows("seats"):
+            await db.add("seats", {"row": 1})
+        await db.delete("lock")
+        await db.commit()
+        return 201 if is_free else 409
+
+    finding = only(explore_web([book], ["POST /book"]).findings)
+    assert operations(finding) == [("A", "INSERT"), ("B", "SELECT"), ("B", "INSERT")]
+    assert finding.story[0].endswith("and commits later.") and finding.remedy.endswith("Commit first.")
+
+
+def test_an_upsert_of_a_value_that_was_read_is_a_lost_update():
+    async def visit(db):
+        await db.upsert("counters", "visits", {"n": (await db.read("counters", "visits"))["n"] + 1})
+        return 200
+
+    finding = only(explore_web([visit], ["POST /visit"], COUNTER).findings)
+    assert finding.cause.key == "lost-update" and "DO UPDATE clause" in finding.remedy
+
+
+def test_an_optimistic_update_whose_result_is_ignored_is_a_step():
+    async def edit(db):
+        version = (await db.read("counters", "visits"))["n"]
+        await db.change("counters", "visits", where={"n": version}, n=version + 1)
+        await db.add("revisions", {"version": version + 1})
+        return 200
+
+    finding = only(explore_web([edit], ["POST /edit"], COUNTER).findings)
+    assert operations(finding) == [("A", "SELECT"), ("B", "UPDATE"), ("A", "UPDATE"), ("A", "INSERT")]
+    assert "Check its result" in finding.remedy

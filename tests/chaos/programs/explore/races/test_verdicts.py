@@ -293,6 +293,7 @@ def test_a_cache_may_lack_an_entry_but_not_keep_a_stale_one(invalidates):
         assert_passes(exploration)
     else:
         assert only(exploration.findings).cause.key == "stale-cache-fill"
+        assert "SELECT counters" in exploration.findings[0].story[0]
 
 
 # -- a request that loses ----------------------------------------------------------------------------------------------

@@ -82,6 +82,16 @@ class Session(Client):
 
         await self._statement("INSERT", table, effect, key)
 
+    async def upsert(self, table, key, row):
+        async def effect():
+            old = self._find(table, key)
+            rows = self.world.data.rows
+            return self._apply(
+                lambda: old.value.update(row) if old else rows.append(Record("postgres", table, key, row))
+            )
+
+        await self._statement("INSERT", table, effect, key, "ON CONFLICT DO UPDATE")
+
     def next_serial(self):
         """Draw from a sequence, which no rollback resets."""
         self.world.last_serial += 1
