@@ -375,7 +375,7 @@ def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
     locks = [request for request in race.requests if request.message.is_write or request.message.may_block]
     earlier = locks[: locks.index(victim)] if victim in locks else []
     waiting = [lock for lock in locks[len(earlier) :] if lane_of(lock) is not lane_of(victim)][:1]
-    steps = []
+    steps: list[Step] = []
     for wanted in (victim, *waiting):
         held = [lock for lock in reversed(earlier) if lane_of(lock) is not lane_of(wanted) and overlaps(lock, wanted)]
         held.sort(key=lambda lock: not names_same_row(lock, wanted))
