@@ -70,8 +70,13 @@ def test_half_done_work_is_a_warning_unless_the_call_undoes_it(explored):
     visible, hidden = sorted(report["warnings"], key=lambda warning: warning["test"])
     assert visible["test"].endswith("test_half_done") and hidden["test"].endswith("test_half_done_in_own_transaction")
     assert "in order: SET order stays without RPUSH messages" in visible["headline"]
-    assert "in sign_up: INSERT orders would last without UPDATE orders" in hidden["headline"]
+    assert "in sign_up_in_two_transactions: INSERT orders would last without UPDATE orders" in hidden["headline"]
     assert len(report["half_done"]) == 2 and not tests["half_done"]["findings"]
+
+
+def test_writes_without_savepoints_may_be_one_transaction_and_so_are_only_a_note(explored):
+    test = explored[1]["half_done_without_savepoints"]
+    assert test["warnings"] == [] and "INSERT orders would last without UPDATE orders" in test["notes"][0]
 
 
 def test_separate_calls_in_one_statement_are_no_half_done_work(explored):
@@ -90,8 +95,13 @@ def test_an_error_that_reaches_the_test_is_judged_only_if_the_call_could_be_half
 def test_a_transaction_of_a_fixture_is_said_to_hide_the_commit(explored):
     report, tests = explored
     hiding = [name for name, test in tests.items() if test["hides_commits"]]
-    assert hiding == ["own_transaction_lost", "half_done_in_own_transaction", "undone_in_own_transaction"]
-    assert "in 3 tests, the test's own transaction hides the commit" in report["notes"][-1]
+    assert hiding == [
+        "own_transaction_lost",
+        "half_done_in_own_transaction",
+        "half_done_without_savepoints",
+        "undone_in_own_transaction",
+    ]
+    assert "in 4 tests, the test's own transaction hides the commit" in report["notes"][-1]
 
 
 @pytest.mark.extended

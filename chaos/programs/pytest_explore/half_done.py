@@ -22,7 +22,8 @@ would go. Its level is the first of these that applies:
     warning   Otherwise.
 
 If a fixture keeps a transaction open around the test, the writes are *hidden*: no dump shows them. The application's
-savepoints then stand for its transactions, and say what would have been committed. That is at most a warning.
+savepoints then stand for its transactions, and say what would have been committed. That is at most a warning,
+and a note if the application may have a transaction that sends no savepoint.
 """
 
 from __future__ import annotations
@@ -290,10 +291,19 @@ class InterruptedWork:
         ]
         if not gaps:
             return None
-        gap = next(filter(self._is_within_one_function, gaps), None)
+        certain = (gap for gap in gaps if self._is_within_one_function(gap) and self._shows_its_commit(gap.written))
+        gap = next(certain, None)
         level = Level.NOTE if gap is None or self._is_harmless else Level.WARNING
         gap = gap or gaps[0]
         return Leftovers(HalfDone(level, gap, self._place_of(gap), len(unwritten)))
+
+    def _shows_its_commit(self, write: Request) -> bool:
+        """Return False if a write may belong to a transaction whose `commit()` a fixture has turned into nothing.
+
+        Django sends a savepoint for each of its transactions, so a write without one commits by itself.
+        """
+        has_savepoint = self._id_of_commit(write) != write.message.id
+        return has_savepoint or write not in self._hidden_parts or self._clean.ending.can_commit
 
     def _id_of_commit(self, write: Request) -> int:
         """Return the id of the request that would have committed a write. Outside a savepoint, that is its own."""

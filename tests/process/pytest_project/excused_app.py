@@ -178,6 +178,13 @@ def sign_up(database):
     database.execute("UPDATE orders SET item = item + 1")
 
 
+def sign_up_in_two_transactions(database):
+    with database.transaction():
+        database.execute("INSERT INTO orders VALUES (1)")
+    with database.transaction():
+        database.execute("UPDATE orders SET item = item + 1")
+
+
 def sign_up_atomically(database):
     with database.transaction():
         sign_up(database)

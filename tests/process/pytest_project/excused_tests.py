@@ -359,6 +359,11 @@ def test_undone():
 
 @errors
 def test_half_done_in_own_transaction(enclosing):
+    app.sign_up_in_two_transactions(enclosing)
+
+
+@errors
+def test_half_done_without_savepoints(enclosing):
     app.sign_up(enclosing)
 
 
