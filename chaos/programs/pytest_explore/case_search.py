@@ -23,6 +23,7 @@ from typing import NamedTuple
 from tenfold.chaos.programs.explore.accepted import fault_family
 from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
@@ -37,7 +38,7 @@ from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.explore.vocabulary import is_commit
-from tenfold.chaos.programs.gating.pacing import Pacing
+from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
@@ -115,7 +116,13 @@ class CaseSearch:
         rules = ExploreRules(strict=self.case.strict)
         # The test's assertions are the check. A chain would run plans that the ledger has not been asked about.
         settings = Settings(
-            selection, rules, has_check=True, accepted=self._options.accepted, chains=False, logs=self._logs
+            selection,
+            rules,
+            has_check=True,
+            accepted=self._options.accepted,
+            shortcuts=frozenset({Shortcut.SHORT_BACKOFF}),  # A test has no other, and the trial of one costs runs.
+            chains=False,
+            logs=self._logs,
         )
         self._search = Search([self._runner], settings, lambda _: None)
         self.exploration.is_of_test = True
@@ -195,9 +202,18 @@ class CaseSearch:
         request = _request_of(candidate)
         rank = candidate.rank + ROUND_RANK * (candidate.round - Round.FIRST)
         is_write = request.changes_data or is_request_race(candidate.plan)  # A race may be held at a lock.
-        siblings = request.http.requests if request.http is not None and is_write else ()
-        writes = {sibling.point.shape for sibling in siblings if sibling.message.is_write and not is_commit(sibling)}
-        return Prospect(self._code.roles.of(request), is_write, rank, len(writes))
+        siblings = request.http.requests if request.http is not None and is_write else []
+        own_writes = {write.point.shape for write in siblings if not is_commit(write) and self._is_own_write(write)}
+        is_own = self._is_own_write(request) or (is_request_race(candidate.plan) and not request.message.is_write)
+        return Prospect(self._code.roles.of(request), is_write, rank, len(own_writes) if is_own else 0)
+
+    def _is_own_write(self, request: Request) -> bool:
+        """Return whether a request is a write of its route, as opposed to one that comes with many, as a session's."""
+        if is_commit(request) and request.http is not None:  # A test's own transaction hides it from the first run.
+            statements = Timeline(request.http.requests).transaction_of(request)[:-1]
+            return any(map(self._is_own_write, statements))
+        origin = self._runner.origin_of(request)
+        return request.message.is_write and not self._sites.is_common_to_routes(request, origin)
 
     def _keys_of(self, candidate: Candidate) -> PlanKeys:
         if candidate not in self._keys:

@@ -66,12 +66,13 @@ class HalfDone:
     """The line at which the common function of the gap sends its written part."""
     unwritten_count: int
     missing: Sequence[Difference] = ()
-    """How the data differs from that after a clean unit, beginning with the gap. It is empty for hidden writes."""
+    """How the data differs from that after a clean unit, beginning with the gap, if the data was compared."""
+    is_hidden: bool = False
 
     @property
     def text(self) -> str:
         written, unwritten = map(describe_request, self.gap)
-        if self.missing:
+        if not self.is_hidden:
             return f"{written} stays without {unwritten}"
         return (
             f"{written} would last without {unwritten}, "
@@ -176,6 +177,21 @@ class InterruptedWork:
         """Whether some part has lasted and another has not. Only the data shows whether that matters."""
         return 0 < len(self._counterparts) < len(self._parts)
 
+    @property
+    def _done(self) -> list[Request]:
+        return [part for part in self._parts if part in self._counterparts][-PARTS_MAX:]
+
+    @property
+    def _undone(self) -> list[Request]:
+        return [part for part in self._parts if part not in self._counterparts][:PARTS_MAX]
+
+    def find_minor_leftovers(self, *, has_failed_openly: bool) -> Leftovers | None:
+        """Return a note if the data could show no more than that, which spares the runs that observe it."""
+        level, gap = self._grade(self._done, self._undone, has_failed_openly=has_failed_openly)
+        if level is not Level.NOTE or self._handler:  # A handler may have left nothing at all.
+            return None
+        return Leftovers(HalfDone(level, gap, self._place_of(gap), len(self._undone)))
+
     # -- by the data ---------------------------------------------------------------------------------------------------
 
     def find_leftovers(self, change: DataChange, mask: Callable[[str], str], *, has_failed_openly: bool) -> Leftovers:
@@ -187,10 +203,8 @@ class InterruptedWork:
             own = (entry for entry in differences if vocabulary.touches(part, entry.record, mask))
             return (entry for entry in own if entry.text not in common)
 
-        done = [part for part in self._parts if part in self._counterparts][-PARTS_MAX:]
-        undone = [part for part in self._parts if part not in self._counterparts][:PARTS_MAX]
-        written = [part for part in done if any(differences_of(part, change.since_start))]
-        unwritten = [part for part in undone if any(differences_of(part, change.from_complete))]
+        written = [part for part in self._done if any(differences_of(part, change.since_start))]
+        unwritten = [part for part in self._undone if any(differences_of(part, change.from_complete))]
         if not written or not unwritten:
             return Leftovers()
         level, gap = self._grade(written, unwritten, has_failed_openly=has_failed_openly)
@@ -239,11 +253,15 @@ class InterruptedWork:
         ]
 
     def _is_checked_by_test(self, gap: Gap) -> bool:
-        """Return whether the test reads both parts, and they are neither stages of one record nor rounds of a loop."""
+        """Return whether the test reads both parts, and they are neither stages of one record nor rounds of a loop.
+
+        The application cannot be blamed for a write that its framework makes after it, as that of a session.
+        """
         is_one_record = overlaps(*gap) and not vocabulary.is_insertion(gap.unwritten)
         callers = self._clean.origin_of(gap.unwritten).callers
         is_later_round = any(self._clean.origin_of(part).callers == callers for part in self._counterparts)
-        if is_one_record or is_later_round:
+        is_of_framework = gap.unwritten.http is not None and not self._clean.origin_of(gap.unwritten).own_callers
+        if is_one_record or is_later_round or is_of_framework:
             return False
         return all(any(overlaps(read, part) for read in self._own_reads) for part in gap)
 
@@ -295,7 +313,7 @@ class InterruptedWork:
         gap = next(certain, None)
         level = Level.NOTE if gap is None or self._is_harmless else Level.WARNING
         gap = gap or gaps[0]
-        return Leftovers(HalfDone(level, gap, self._place_of(gap), len(unwritten)))
+        return Leftovers(HalfDone(level, gap, self._place_of(gap), len(unwritten), is_hidden=True))
 
     def _shows_its_commit(self, write: Request) -> bool:
         """Return False if a write may belong to a transaction whose `commit()` a fixture has turned into nothing.

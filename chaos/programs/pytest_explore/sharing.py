@@ -66,7 +66,7 @@ class Prospect(NamedTuple):
     rank: int
     """As in `explore/fault_options.py`."""
     write_count: int = 0
-    """How many different writes its HTTP request sends."""
+    """How many writes of its own its route sends. It is 0 if the plan is for another, such as a session's."""
 
 
 class Priority(NamedTuple):
@@ -76,7 +76,7 @@ class Priority(NamedTuple):
     repeats_finding: bool = False
     """Such a plan could only add an id to a known finding."""
     is_route_tried: bool = False
-    """Every route that writes gets one plan before any gets a second. It is True for a plan without such a route."""
+    """Every route with a write of its own gets one plan there before any gets a second. It is True for other plans."""
     is_unlikely: bool = False
     """Whether the fault seldom shows a bug, as an error at a read. The first fault at a write never counts as such."""
     role: Role = Role.SERVES
@@ -88,7 +88,8 @@ class Priority(NamedTuple):
     turn: int = 0
     """How many races its route has had, or how many other faults, so that routes take turns."""
     fewness_of_writes: float = -math.inf
-    """Of two routes, the one with more writes has more to lose."""
+    """Of two routes, the one with more writes has more to lose. Counts within a factor of two are equal, so that
+    the quicker test wins."""
     rank: float = -math.inf
 
 
@@ -218,19 +219,20 @@ class Ledger:
         counts = self._counts
         is_site_tried = self._is_tried(_word_for(keys.site, keys.is_race))
         turn = counts[f"turn:{_word_for(keys.route, keys.is_race)}"] if keys.route else 0
-        is_first_turn = bool(keys.route) and turn == 0
+        is_own_write = bool(keys.route) and prospect.write_count > 0
+        is_first_turn = is_own_write and turn == 0
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
         return Priority(
             arranges_data=prospect.role is Role.ARRANGES,
             repeats_finding=is_site_tried and f"found:{keys.defect}" in counts,
-            is_route_tried=not keys.route or self._is_tried(_word_for(keys.route)),
+            is_route_tried=not is_own_write or self._is_tried(_word_for(keys.route)),
             is_unlikely=prospect.rank >= UNLIKELY and (is_site_tried or not prospect.is_write),
             role=prospect.role,
             is_site_tried=is_site_tried and not is_first_turn,
             is_read=not prospect.is_write,
             used_slices=counts[f"run:{keys.is_race}"] // RUNS_PER_SLICE if keys.route else 0,
             turn=turn,
-            fewness_of_writes=-prospect.write_count if keys.route else 0,
+            fewness_of_writes=-prospect.write_count.bit_length(),
             rank=prospect.rank + extra_cost + earlier_tries,
         )
 

@@ -24,6 +24,8 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin, Sit
 
 Stack = tuple[Site, ...]
 """Lines of the application, from the inside out."""
+COMMON_ROUTES_MIN = 3
+"""Two routes often share a view. A write that more of them send from the same code is mostly that of a middleware."""
 
 
 class Sites:
@@ -33,11 +35,18 @@ class Sites:
         self._statements: dict[Site, dict[Stack, set[Hashable]]] = defaultdict(lambda: defaultdict(set))
         """For each line that sends requests, what each stack has sent through it."""
         self._is_shared: dict[Stack, bool] = {}
+        self._routes: dict[Hashable, set[str]] = defaultdict(set)  # by what `_write_of` returns
 
     def observe(self, trace: Trace, origin_of: Callable[[Request], Origin]) -> None:
         for shape, calls in trace.shapes.items():
             for stack in filter(None, {origin_of(request).own_callers for request in calls.kept}):
                 self._statements[stack[0]][stack].add(_statement_of(shape))
+        for http in trace.http:
+            for write in (request for request in http.requests if request.message.is_write):
+                self._routes[_write_of(write, origin_of(write))].add(http.route)
+
+    def is_common_to_routes(self, write: Request, origin: Origin) -> bool:
+        return len(self._routes.get(_write_of(write, origin), ())) >= COMMON_ROUTES_MIN
 
     def site_of(self, origin: Origin) -> Site | None:
         """Return None if the sender is unknown, or if a framework has sent the request without the application."""
@@ -54,6 +63,10 @@ class Sites:
             uses = {frozenset(sent) for stack, sent in by_stack.items() if stack[: len(inner)] == inner}
             self._is_shared[inner] = any(one.isdisjoint(other) for one, other in combinations(uses, 2))
         return self._is_shared[inner]
+
+
+def _write_of(write: Request, origin: Origin) -> Hashable:
+    return _statement_of(write.point.shape), origin.own_callers
 
 
 def _statement_of(shape: Shape) -> Hashable:

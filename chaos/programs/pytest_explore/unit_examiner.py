@@ -100,6 +100,8 @@ class UnitExaminer:
             return work.find_hidden_leftovers() if has_failed_openly else None
         if not work.has_partly_written:
             return Leftovers()
+        if minor := work.find_minor_leftovers(has_failed_openly=has_failed_openly):
+            return minor
         data = data_at_end(self.unit, self.attempt)
         usual = None if data is None else await self._observe()
         if usual is None:

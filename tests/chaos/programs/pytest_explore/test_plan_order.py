@@ -80,6 +80,16 @@ def test_every_route_that_writes_gets_a_plan_before_any_gets_a_second(tmp_path):
     assert order_of(tmp_path, "error,lose-reply,double-submit", **tests)[1] == "DEL session"
 
 
+def test_a_write_that_comes_with_every_route_does_not_bring_them_all_to_the_front(tmp_path):
+    async def pay(db):
+        await db.incr("paid")
+        await db.push("receipts", 1)
+
+    tests = {page: [http(f"GET /{page}", count_visit)] for page in ("home", "help", "about")}
+    order = order_of(tmp_path, **tests, pay=[http("POST /pay", pay)])
+    assert set(order[:3]) == {"INCRBY paid", "RPUSH receipts", "INCRBY visits"}
+
+
 def test_races_and_other_faults_share_the_runs_and_do_not_use_up_each_others_sites(tmp_path):
     async def pay(db):
         await db.get("price")
