@@ -38,7 +38,7 @@ def finding_id(trace: Trace) -> str:
 def request_id(request: Request, family: str) -> str:
     """Return the id for a family of faults at a request."""
     shape = request.point.shape
-    site = request.call_site
+    site = request.call_site and (request.call_site.helper or request.call_site)  # Other tests make a helper shared.
     sender: tuple[str, ...]
     if site is not None:  # Under pytest the code is known, while the resource varies from test to test.
         sender = (PurePath(site.path).name, site.function, site.context)

@@ -28,9 +28,10 @@ from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.vocabulary import is_commit
+from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import HOLDS, GateFault, Lane, Plan
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, Failed, Origin
 from tenfold.chaos.programs.pytest_explore.code_under_test import CodeUnderTest
 from tenfold.chaos.programs.pytest_explore.excuses import (
     DelayControl,
@@ -42,6 +43,7 @@ from tenfold.chaos.programs.pytest_explore.excuses import (
 from tenfold.chaos.programs.pytest_explore.half_done import Leftovers
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording, is_request_race
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Pause, Resources
+from tenfold.chaos.programs.pytest_explore.sites import Sites
 from tenfold.chaos.programs.pytest_explore.unit_examiner import (
     UnitExaminer,
     UsualUnit,
@@ -70,9 +72,10 @@ class JudgedRun(NamedTuple):
 class JudgedRunner(CaseRunner):
     """The `Runner` of a test's search. The test's ordinary run is none of its runs, since that has no data."""
 
-    def __init__(self, case: Case, resources: Resources, logs: LogUse) -> None:
+    def __init__(self, case: Case, resources: Resources, logs: LogUse, sites: Sites) -> None:
         super().__init__(case, resources)
         self._logs = logs
+        self._sites = sites
         self._recent_runs: dict[Plan, JudgedRun] = {}
         self._unused_first: Run | None = None  # until the search has taken it as its first clean run
         self._fresh_count = 0
@@ -145,6 +148,14 @@ class JudgedRunner(CaseRunner):
             attempt.run.trace.pair = None  # The plan then counts as not reached.
         self._recent_runs.setdefault(plan, JudgedRun(attempt.run))
         return attempt.run
+
+    def _call_site_of(self, origin: Origin) -> CallSite | None:
+        """Name the caller of a shared helper. Those are known only after the ordinary runs."""
+        sender = super()._call_site_of(origin)
+        site = self._sites.site_of(origin) if self._clean else None
+        if sender is None or site is None or site == origin.own_callers[0]:
+            return sender
+        return CallSite(*site, helper=sender)
 
     def take_run_of(self, plan: Plan) -> JudgedRun | None:
         """Return the first run of a plan since the last call, if the search needed one."""

@@ -308,11 +308,14 @@ class CaseRunner:
         first_attempts = (request for calls in trace.shapes.values() for request in calls.kept)
         for request in (*trace.hits.values(), *trace.requests, *first_attempts):
             origin = self.origin_of(request)
-            request.call_site = CallSite(*origin.site, origin.context) if origin.site else None
+            request.call_site = self._call_site_of(origin)
             if origin.thread:
                 threads.add(origin.thread)
         if len(threads) > 1:
             trace.concurrent_actors.add(PROCESS)
+
+    def _call_site_of(self, origin: Origin) -> CallSite | None:
+        return CallSite(*origin.site, origin.context) if origin.site else None
 
 
 def _wait_at(pause: Pause, trace: Trace, message: TracedRequest) -> None:

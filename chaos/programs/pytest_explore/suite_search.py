@@ -86,7 +86,7 @@ class SuiteSearch:
                 return await self._replay_and_compare(case, replay)
             return await self._replay(case, replay)
         start_s = time.monotonic()
-        runner = JudgedRunner(case, self._resources, self._logs)
+        runner = JudgedRunner(case, self._resources, self._logs, self._sites)
         async with self._progress.of_first_run(case):
             first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         self._progress.note_first_run(time.monotonic() - start_s - first.shared_setup_s)
@@ -111,7 +111,7 @@ class SuiteSearch:
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
         """Replay a finding that does not fail its test. The test runs as usual, and then the plan is judged again."""
-        runner = JudgedRunner(case, self._resources, self._logs)
+        runner = JudgedRunner(case, self._resources, self._logs, self._sites)
         runner.set_commits(replay.commits)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         if not first.has_passed:

@@ -160,6 +160,22 @@ def test_a_line_that_sends_the_same_for_all_its_callers_is_one_site(tmp_path):
     assert sites_of(tmp_path, a=[add_user], b=[invite, expect("user:bob", 1)]) == {site_in(store)}
 
 
+def test_a_finding_names_that_line_and_keeps_its_id_whichever_tests_run(tmp_path):
+    async def add_to(db, key):
+        await db.incr(key)
+
+    async def like(db):
+        await add_to(db, "likes")
+
+    async def share(db):
+        await add_to(db, "shares")
+
+    alone = Suite({"a": [like]}, attempts=2).explore(tmp_path / "one", "lose-reply").findings[0]
+    among_others = Suite({"a": [like], "b": [share]}, attempts=2).explore(tmp_path / "two", "lose-reply").findings[0]
+    assert " in add_to: " in alone["headline"] and " in like: " in among_others["headline"]
+    assert set(alone["ids"]) <= set(among_others["ids"])
+
+
 # -- stale reads -------------------------------------------------------------------------------------------------------
 
 
