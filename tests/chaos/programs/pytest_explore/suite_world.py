@@ -102,6 +102,7 @@ class SuiteWorld(World):
     def __init__(self, suite, plan, pacing, checkpoints):
         super().__init__(Program(attempts=suite.attempts), plan, pacing)
         self.ids = suite.ids
+        self.is_enclosed = suite.commit_distance is not None
         self.data.keys = copy.deepcopy(suite.keys)
         self.client = Client(self, PROCESS, PROCESS)
         self.front = Front(self.driver, self, plan, pacing)
@@ -131,6 +132,7 @@ class SuiteWorld(World):
             is_from_other_thread=self.is_in_other_thread,
         )
         message.client = asyncio.current_task().get_name()  # Each HTTP request has its own task and connection.
+        message.in_transaction = self.is_enclosed
         if message.operation == "GetItem":
             message.faults.append(STALE_READ)
         return super().serve(client, message, effect, expire)
@@ -189,7 +191,9 @@ class MemoryRunner(JudgedRunner):
         test.run.data = test.data.records()
         if plan and plan not in suite.pauses:
             suite.pauses[plan] = pause
-        recording = Recording(test.run.trace, Ending(raised, client_errors=tuple(test.errors)), origins)
+        commits = {key: key + suite.commit_distance for key in origins} if test.is_enclosed else {}
+        ending = Ending(raised, client_errors=tuple(test.errors))
+        recording = Recording(test.run.trace, ending, origins, frozenset(commits), commits)
         return Attempt(test.run, recording, 0.0, 0.0, 0.0, 0.0, had_old_fixtures=False, checkpoints=test.dumps)
 
 
@@ -200,7 +204,9 @@ class Suite:
     tests: dict
     keys: dict = field(default_factory=dict)
     attempts: int = 1
-    ids: object = field(default_factory=lambda: itertools.count(1))
+    commit_distance: int | None = None
+    """If a fixture's transaction encloses the test: 1 if a RELEASE follows each statement, and otherwise 0."""
+    ids: object = field(default_factory=lambda: itertools.count(1, step=2))
     pauses: dict = field(default_factory=dict)
     """The plans in the order of their first runs, each with its pause."""
     results: dict = field(default_factory=dict)

@@ -209,6 +209,15 @@ def test_the_same_clean_runs_observe_all_http_requests_of_a_test(tmp_path):
     assert count_clean_runs("two", pay, http("POST /sell", sell)) == count_clean_runs("one", pay)
 
 
+def test_within_a_transaction_of_a_fixture_only_savepoints_make_it_a_warning(tmp_path):
+    with_savepoints, without = (
+        Suite({"a": [transfer]}, BALANCES, commit_distance=distance).explore(tmp_path / str(distance), "error")
+        for distance in (1, 0)
+    )
+    assert "INCRBY alice would last without INCRBY bob" in with_savepoints.warnings[0]["headline"]
+    assert without.warnings == [] and "would last without" in without.notes[0]
+
+
 def test_a_warning_can_be_accepted_and_replays_until_it_is_fixed(tmp_path):
     (warning,) = explore(tmp_path / "first", a=[transfer]).warnings
     accepted = explore(tmp_path / "second", options={"accepted": warning["ids"]}, a=[transfer])
