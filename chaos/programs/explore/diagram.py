@@ -54,7 +54,10 @@ def diagrams(finding: Finding) -> Html:
     steps = {step.request: number for number, step in enumerate(finding.diagnosis.steps, 1)}
     if finding.comparison:
         raced, serial, *_ = finding.comparison
-        figures = [_draw(run.title, _rows_of_pair(run.trace, steps), steps) for run in (raced, serial)]
+        figures = [
+            _draw(f"{run.title}: {run.outcome.partition(';')[0]}", _rows_of_pair(run.trace, steps), steps)
+            for run in (raced, serial)
+        ]
         return element("div.diagrams", figures)
     failed_rows = _rows(trace, _relevant_events(trace) | steps.keys())
     around_faults: set[Event] = set()
@@ -152,7 +155,8 @@ def _rows(trace: Trace, relevant: set[Event]) -> list[Row]:
 def _lifelines(rows: Sequence[Row]) -> list[Lifeline]:
     """Return the lifelines from left to right. The services stand between the actors, so that arrows seldom cross."""
     events = [row for row in rows if not isinstance(row, int)]
-    actors = dict.fromkeys(Lifeline(_name_of_sender(event), is_actor=True) for event in events)
+    by_lane = sorted(events, key=lambda event: _lane_of(event) or "")  # A is on the left in both diagrams of a race.
+    actors = dict.fromkeys(Lifeline(_name_of_sender(event), is_actor=True) for event in by_lane)
     requests = [event for event in events if isinstance(event, Request)]
     services = dict.fromkeys(Lifeline(request.message.protocol, is_actor=False) for request in requests)
     first_actor, *other_actors = actors or [Lifeline("", is_actor=True)]

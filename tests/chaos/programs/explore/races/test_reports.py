@@ -1,6 +1,7 @@
 """What the reports say about a race between HTTP requests, and the file that replays it."""
 
 import json
+import re
 from dataclasses import replace
 
 import pytest
@@ -11,7 +12,7 @@ from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, Pairing,
 from tenfold.chaos.programs.runtime.experiment import Experiment, Process
 from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_experiment, read_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
-from tests.chaos.programs.explore.races.test_verdicts import COUPON, redeem, registration
+from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUPON, redeem, registration
 from tests.chaos.programs.explore.races.web_world import explore_web
 
 PLAN = "command: x\nplan:\n  - {process: command, protocol: redis, op: SET, %s}\n"
@@ -40,6 +41,22 @@ def test_a_finding_is_shown_in_full_and_a_warning_in_one_line(tmp_path):
     page = (tmp_path / "report.html").read_text()
     assert page.count(">request A<") == page.count(">request B<") == 4  # the race and a serial order, for each entry
     assert "<b>1" not in page
+
+
+def test_each_request_keeps_its_side_in_both_diagrams_which_show_the_statuses(tmp_path):
+    async def rename(db):
+        await db.change("checks", "c1", **await db.read("checks", "c1") | {"name": "new"})
+        return 200
+
+    async def ping(db):
+        await db.change("checks", "c1", status="up")
+        return 204
+
+    exploration = explore_web([rename, ping], ["POST /rename", "GET /ping"], CHECK, "overlap")
+    write_report(experiment_in(tmp_path), exploration, tmp_path)
+    page = (tmp_path / "report.html").read_text()
+    assert re.findall(r">request (\w)<", page) == ["A", "B", "A", "B"]
+    assert "<figcaption>B then A: B 204, A 200<" in page and "<code>SELECT checks c1</code>" in page
 
 
 def test_an_overlap_that_holds_the_later_request_survives_its_file(tmp_path):
