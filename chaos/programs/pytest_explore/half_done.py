@@ -12,6 +12,7 @@ A *part* is a write that the unit makes last in a clean run. Work is half done i
     INCRBY bob      is absent                 differs from that after a clean unit  unwritten
 
 A lock, a cache entry and a row of a log are no parts, and neither is what an error handler has written to again.
+A handler that undoes a part which is unwritten leaves a gap too, as a refund without its debit does.
 
 The gap's *place* is the innermost function from which both of its writes are sent, since that is where a transaction
 would go. Its level is the first of these that applies:
@@ -35,13 +36,14 @@ from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
+from tenfold.chaos.programs.explore.causes.operations import accumulates, may_change_same_part
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces, lasting_writes
 from tenfold.chaos.programs.explore.levels import Level
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Site
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin, Site
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted
 from tenfold.chaos.programs.pytest_explore.roles import Role, Roles
 from tenfold.chaos.programs.pytest_explore.units import Unit
@@ -68,10 +70,16 @@ class HalfDone:
     missing: Sequence[Difference] = ()
     """How the data differs from that after a clean unit, beginning with the gap, if the data was compared."""
     is_hidden: bool = False
+    is_needless_undo: bool = False
+    """Whether the written request is no part, but the run's own write with which a handler undoes the unwritten one."""
 
     @property
     def text(self) -> str:
         written, unwritten = map(describe_request, self.gap)
+        if written == unwritten:
+            written, unwritten = map(_describe_with_line, self.gap)
+        if self.is_needless_undo:
+            return f"an error handler's {written} stays, although {unwritten} has not taken effect"
         if not self.is_hidden:
             return f"{written} stays without {unwritten}"
         return (
@@ -92,6 +100,8 @@ class DataChange(NamedTuple):
 
     since_start: Sequence[Difference]
     from_complete: Sequence[Difference]
+    mask: Callable[[str], str]
+    """Removes what is random from the name of a record."""
 
 
 class InterruptedWork:
@@ -194,13 +204,13 @@ class InterruptedWork:
 
     # -- by the data ---------------------------------------------------------------------------------------------------
 
-    def find_leftovers(self, change: DataChange, mask: Callable[[str], str], *, has_failed_openly: bool) -> Leftovers:
-        """Judge a unit that `has_partly_written`. `mask` removes what is random from the name of a record."""
+    def find_leftovers(self, change: DataChange, *, has_failed_openly: bool) -> Leftovers:
+        """Judge a unit that `has_partly_written`."""
         # What differs from both in the same way, such as the time of an earlier step, is no work of this unit.
         common = {entry.text for entry in change.since_start} & {entry.text for entry in change.from_complete}
 
         def differences_of(part: Request, differences: Sequence[Difference]) -> Iterator[Difference]:
-            own = (entry for entry in differences if vocabulary.touches(part, entry.record, mask))
+            own = (entry for entry in differences if vocabulary.touches(part, entry.record, change.mask))
             return (entry for entry in own if entry.text not in common)
 
         written = [part for part in self._done if any(differences_of(part, change.since_start))]
@@ -243,14 +253,16 @@ class InterruptedWork:
 
     @cached_property
     def _own_reads(self) -> list[Request]:
-        """What the test and its helpers read after the unit, in a clean run."""
-        return [
-            request
-            for request in self._unit.requests_after(self._clean)
-            if not request.message.is_write
-            and request.http is None
-            and self._clean.origin_of(request).layer is not Layer.APPLICATION
-        ]
+        """What the test reads after the unit in a clean run: by itself, or by a call that writes nothing."""
+        clean = self._clean
+        later = [request for request in self._unit.requests_after(clean) if request.http is None]
+        writing_steps = {clean.origin_of(write).step for write in lasting_writes(later)}
+
+        def is_check(origin: Origin) -> bool:
+            is_plain_call = origin.step not in writing_steps and not origin.is_from_other_thread
+            return origin.layer is not Layer.APPLICATION or (is_plain_call and not origin.is_from_child)
+
+        return [request for request in later if not request.message.is_write and is_check(clean.origin_of(request))]
 
     def _is_checked_by_test(self, gap: Gap) -> bool:
         """Return whether the test reads both parts, and they are neither stages of one record nor rounds of a loop.
@@ -271,15 +283,33 @@ class InterruptedWork:
         return is_of_child or self._place_of(gap) is not None
 
     def _place_of(self, gap: Gap) -> Site | None:
-        place = None
-        from_outside = (reversed(self._clean.origin_of(part).own_callers) for part in gap)
-        for ours, theirs in zip(*from_outside, strict=False):
-            if (ours.path, ours.function) != (theirs.path, theirs.function):
-                break
-            place = ours
-            if ours != theirs:
-                break
-        return place
+        return _common_function(*(self._clean.origin_of(part).own_callers for part in gap))
+
+    # -- an undo of nothing --------------------------------------------------------------------------------------------
+
+    @cached_property
+    def needless_undo(self) -> Gap | None:
+        """A handler's increment of what a part would have changed, although no part has lasted, as a refund."""
+        if self._counterparts or self.is_hidden:
+            return None
+        increments = (write for write in self._handler if accumulates(write) and not vocabulary.is_insertion(write))
+        gaps = (Gap(write, part) for write in increments for part in self._parts[:PARTS_MAX])
+        return next((gap for gap in gaps if overlaps(*gap) and may_change_same_part(*gap)), None)
+
+    def judge_undo(self, gap: Gap, change: DataChange) -> Leftovers:
+        """It has done harm if a number is now neither as before the unit nor as after a clean one."""
+        changed = {entry.place for entry in change.since_start if entry.is_number}
+        wrong = [
+            entry
+            for entry in change.from_complete
+            if entry.place in changed and vocabulary.touches(gap.unwritten, entry.record, change.mask)
+        ]
+        if not wrong:
+            return Leftovers()
+        is_checked = any(overlaps(read, gap.unwritten) for read in self._own_reads)
+        level = Level.FINDING if is_checked else Level.WARNING
+        stacks = self._run.origin_of(gap.written).own_callers, self._clean.origin_of(gap.unwritten).own_callers
+        return Leftovers(HalfDone(level, gap, _common_function(*stacks), 0, wrong, is_needless_undo=True))
 
     # -- within a fixture's transaction --------------------------------------------------------------------------------
 
@@ -326,6 +356,23 @@ class InterruptedWork:
     def _id_of_commit(self, write: Request) -> int:
         """Return the id of the request that would have committed a write. Outside a savepoint, that is its own."""
         return self._clean.hidden_commits.get(write.message.id, write.message.id)
+
+
+def _common_function(callers: Sequence[Site], other_callers: Sequence[Site]) -> Site | None:
+    """Return the innermost of `callers` whose function the other stack is in too."""
+    common = None
+    for line, other in zip(reversed(callers), reversed(other_callers), strict=False):
+        if (line.path, line.function) != (other.path, other.function):
+            break
+        common = line
+        if line != other:
+            break
+    return common
+
+
+def _describe_with_line(request: Request) -> str:
+    site = request.call_site
+    return describe_request(request) + (f" at {site.path}:{site.line}" if site else "")
 
 
 def _code_of(write: Request, run: Recording) -> Hashable:

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from tenfold.chaos.programs.explore.accepted import request_id
+from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.causes.steps import sends, suffers
 from tenfold.chaos.programs.explore.causes.unfinished import dual_write
 from tenfold.chaos.programs.explore.diagnosis import Diagnosis
@@ -30,6 +31,10 @@ from tenfold.chaos.programs.pytest_explore.half_done import HalfDone
 
 FAMILY = "half done"
 """Is hashed into the ids in place of the family of a fault, so it must never change."""
+NEEDLESS_UNDO_REMEDY = (
+    "Use a transaction instead of undoing writes. Otherwise record each step with its effect, and undo only the "
+    "recorded ones."
+)
 
 
 @dataclass(kw_only=True, eq=False)
@@ -61,15 +66,19 @@ class HalfDoneFinding(Finding):
     @cached_property
     def diagnosis(self) -> Diagnosis:
         trace, (written, unwritten) = self.evidence.run.trace, self.work.gap
-        fault, hit = list(trace.hits.items())[-1]
-        own_write = trace.request_at(written.point) or written
+        fault, *later_faults = trace.hits  # The later ones have hit an error handler.
+        hit = trace.hits[fault]
+        own_write = written if self.work.is_needless_undo else trace.request_at(written.point) or written
         if hit.point == unwritten.point:
             consequence = ", so that write is missing"
         else:
             consequence = f", so {describe_request(unwritten)} does not take effect"
-        steps = [] if own_write is hit else [sends(own_write)]
-        steps.append(suffers(fault, trace, consequence))
+        steps = [suffers(fault, trace, consequence), *(suffers(later, trace) for later in later_faults)]
+        if own_write not in trace.hits.values():
+            steps.append(sends(own_write))
         steps.sort(key=lambda step: step.request.message.id)
+        if self.work.is_needless_undo:
+            return Diagnosis(UNKNOWN, own_write, steps, self.work.missing[:1], remedy=NEEDLESS_UNDO_REMEDY)
         return Diagnosis(dual_write, own_write, steps, self.work.missing[:1])
 
     # -- identity ------------------------------------------------------------------------------------------------------
@@ -87,7 +96,7 @@ class HalfDoneFinding(Finding):
         place = self.work.place
         if place is None:
             return FAMILY, *(part.point.shape for part in self.work.gap)
-        return FAMILY, place.path, place.function
+        return FAMILY, place.path, place.function, self.work.is_needless_undo
 
     def shares_cause_with(self, other: HalfDoneFinding) -> bool:
         return self.cause_key == other.cause_key
@@ -118,7 +127,8 @@ class HalfDoneFinding(Finding):
     @property
     def harm(self) -> str:
         if self.level is Level.FINDING:
-            return f"{self.work.text}, so {self.work.missing[0].text}, and the test reads both"
+            checked = "that" if self.work.is_needless_undo else "both"
+            return f"{self.work.text}, so {self.work.missing[0].text}, and the test reads {checked}"
         return self.work.text
 
     @property

@@ -94,7 +94,12 @@ class UnitExaminer:
     async def find_leftovers(self, logs: LogUse, *, has_failed_openly: bool) -> Leftovers | None:
         """Return what the interrupted unit has left behind, or None if the run cannot tell."""
         work = InterruptedWork(self.attempt.recording, self.clean, self.unit, logs)
-        if not work.can_be_judged or len(self.clean.trace.events) >= EVENTS_MAX:
+        if len(self.clean.trace.events) >= EVENTS_MAX:
+            return None
+        if has_failed_openly and (undo := work.needless_undo):
+            change = await self._find_change()
+            return None if change is None else work.judge_undo(undo, change)
+        if not work.can_be_judged:
             return None
         if work.is_hidden:
             return work.find_hidden_leftovers() if has_failed_openly else None
@@ -102,14 +107,19 @@ class UnitExaminer:
             return Leftovers()
         if minor := work.find_minor_leftovers(has_failed_openly=has_failed_openly):
             return minor
+        change = await self._find_change()
+        return None if change is None else work.find_leftovers(change, has_failed_openly=has_failed_openly)
+
+    async def _find_change(self) -> DataChange | None:
         data = data_at_end(self.unit, self.attempt)
         usual = None if data is None else await self._observe()
         if usual is None:
             return None
         run = Run(self.attempt.run.plan, self.unit.trace_until_end(self.attempt.recording), data=data)
         before, after = (Baseline(dumps, now_s=time.time()) for dumps in (usual.before, usual.after))
-        change = DataChange(find_damage(run, usual.traces, before), find_damage(run, usual.traces, after))
-        return work.find_leftovers(change, after.mask_name, has_failed_openly=has_failed_openly)
+        return DataChange(
+            find_damage(run, usual.traces, before), find_damage(run, usual.traces, after), after.mask_name
+        )
 
     async def _observe(self) -> UsualUnit | None:
         """Return None if a clean run has failed, or its data could not be read."""

@@ -75,6 +75,37 @@ def test_half_done_work_is_a_finding_if_the_test_reads_both_parts(tmp_path):
     assert suite.results["a"].failure and suite.results["a"].half_done
 
 
+def test_a_call_that_only_reads_counts_as_the_tests_own_read_and_one_that_writes_does_not(tmp_path):
+    async def read_balances(db):
+        await db.get("alice")
+        await db.get("bob")
+
+    async def pay_interest(db):
+        await read_balances(db)
+        await db.set("interest", 1)
+
+    assert len(explore(tmp_path / "read", a=[transfer, read_balances]).findings) == 1
+    assert explore(tmp_path / "write", a=[transfer, pay_interest]).findings == []
+
+
+def test_a_refund_without_its_debit_is_a_finding_and_a_count_of_failures_is_not(tmp_path):
+    def buy(counter):
+        async def view(db):
+            try:
+                await debit(db)
+            except ConnectionError:
+                await db.incr(counter, 10)
+                return 503
+
+        return explore(tmp_path / counter, a=[http("POST /buy", view), expect("alice", 90)])
+
+    (finding,) = buy("alice").findings
+    assert "has not taken effect, so redis:db0/alice is 110 instead of 90" in finding["headline"]
+    assert finding["steps"][0].endswith("so that write is missing.") and len(finding["steps"]) == 2
+    counting = buy("bob")
+    assert (counting.findings, counting.warnings) == ([], [])
+
+
 def test_it_is_a_warning_if_the_test_reads_one_part(tmp_path):
     suite = explore(tmp_path, a=[transfer, expect("bob", 10)])
     assert (suite.findings, len(suite.warnings), suite.results["a"].failure) == ([], 1, "")
@@ -122,6 +153,8 @@ def test_work_that_a_handler_undoes_is_not_reported(tmp_path):
     suite = explore(tmp_path, a=[transfer_or_refund, expect("alice", 90), expect("bob", 10)])
     assert "error INCRBY bob" in suite.order
     assert [len(entry["faults"]) for entry in suite.findings + suite.warnings] in ([], [2])  # The refund may fail too.
+    for entry in suite.findings + suite.warnings:
+        assert len(entry["steps"]) == 3 and entry["steps"][1].endswith("so that write is missing.")
 
 
 def test_an_order_that_a_handler_cancels_is_a_note_and_the_stock_that_it_forgets_a_warning(tmp_path):
