@@ -20,6 +20,7 @@ would go. Its level is the first of these that applies:
     note      The unit only arranges data, or is a job that will be delivered again.
     finding   The unit has failed openly, and the test's own reads cover both parts, so they belong together.
     note      No function sends both, as for a view and a middleware. Or a handler has written in place of a part.
+              Or the unit has swallowed the error, and lacks only rows that nothing reads.
     warning   Otherwise.
 
 If a fixture keeps a transaction open around the test, the writes are *hidden*: no dump shows them. The application's
@@ -40,7 +41,7 @@ from tenfold.chaos.programs.explore.causes.operations import accumulates, may_ch
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces, lasting_writes
 from tenfold.chaos.programs.explore.levels import Level
-from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.logs import ROUTES_MIN, LogUse
 from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin, Site
@@ -128,9 +129,9 @@ class InterruptedWork:
         is_bookkeeping = bool(write.holdings) or vocabulary.is_acknowledgement(write)
         return not is_bookkeeping and not self._traces.is_about_lock(write) and not self._is_to_log(write)
 
-    def _is_to_log(self, write: Request) -> bool:
-        message = write.message
-        return any(self._logs.is_in_log(Record(message.protocol, name, "", None)) for name in message.resources[:1])
+    def _is_to_log(self, write: Request, routes_min: int = ROUTES_MIN) -> bool:
+        records = (Record(write.message.protocol, name, "", None) for name in write.message.resources[:1])
+        return any(self._logs.is_in_log(record, routes_min) for record in records)
 
     # -- by the trace --------------------------------------------------------------------------------------------------
 
@@ -235,7 +236,9 @@ class InterruptedWork:
         gaps = _nearest_first(unhandled, unwritten)
         # A unit that reports success, and whose handler has written, may have kept the rest of its work for later.
         has_taken_other_way = bool(self._handler) and not has_failed_openly
-        if not gaps or has_taken_other_way or self._is_harmless:
+        # One that swallows an error, and lacks only rows which nothing reads, has chosen to do without them.
+        is_best_effort = not has_failed_openly and all(self._is_to_log(part, routes_min=1) for part in unwritten)
+        if not gaps or has_taken_other_way or is_best_effort or self._is_harmless:
             return Level.NOTE, _nearest_first(written, unwritten)[0]
         if has_failed_openly and (checked := next(filter(self._is_checked_by_test, gaps), None)):
             return Level.FINDING, checked

@@ -43,9 +43,9 @@ class LogUse:
                 self._appending_routes[resource].add(route)
                 self._examples.setdefault(resource, request)
 
-    def is_in_log(self, record: Record) -> bool:
+    def is_in_log(self, record: Record, routes_min: int = ROUTES_MIN) -> bool:
         return any(
-            len(routes) >= ROUTES_MIN
+            len(routes) >= routes_min
             and resource not in self._used_otherwise
             and vocabulary.touches(self._examples[resource], record, mask_ids)
             for resource, routes in self._appending_routes.items()

@@ -292,3 +292,21 @@ def test_such_a_row_counts_once_a_route_reads_its_table(tmp_path):
         await db.select("accesses")
 
     assert len(explore(tmp_path, **LOGGED_ROUTES, c=[http("GET /", list_accesses)]).warnings) == 2
+
+
+async def audited_debit(db):
+    await debit(db)
+    with suppress(ConnectionError):
+        await db.insert("audit", {"event": "debit"})
+
+
+def test_a_row_that_one_route_does_without_and_nothing_reads_is_only_a_note(tmp_path):
+    suite = explore(tmp_path, a=[http("POST /debit", audited_debit)])
+    assert suite.warnings == [] and "stays without INSERT audit" in suite.notes[0]
+
+
+def test_such_a_row_is_a_warning_if_a_route_reads_it(tmp_path):
+    async def list_audit(db):
+        await db.select("audit")
+
+    assert len(explore(tmp_path, a=[http("POST /debit", audited_debit)], b=[http("GET /", list_audit)]).warnings) == 1
