@@ -55,6 +55,7 @@ PACKAGES = {
     "psycopg": "psycopg",
     "pyeclib": "pyeclib.ec_iface",
     "pyicu-wheels": "icu",
+    "regex": "regex",
     "tantivy": "tantivy",
 }
 """The module to import for each required package with compiled code. Any other only has to be installed."""

@@ -198,8 +198,9 @@ class Command(Fields):
         """Its name in the protocol's catalogue of operations."""
         return self.name if self.output_stage is None else WRITING_AGGREGATE
 
-    def _evaluate_let(self) -> Variables:
-        """Return the variables of the option `let`, which are evaluated for an empty document."""
+    @cached_property
+    def _let_variables(self) -> Variables:
+        """The variables of the option `let`, which are evaluated once, for an empty document."""
         return {
             check_variable_name(name): bind_expression(value, self._system_variables)({})
             for name, value in self.mapping("let").items()
@@ -208,10 +209,10 @@ class Command(Fields):
     @cached_property
     def variables(self) -> Variables:
         """The system variables, such as `$$NOW`, and those of `let`."""
-        return {**self._system_variables, **with_missing_as_null(self._evaluate_let())}
+        return {**self._system_variables, **with_missing_as_null(self._let_variables)}
 
     def pipeline_context(self) -> Context:
-        return Context(self.router, self.readable_name, self._system_variables, self._evaluate_let())
+        return Context(self.router, self.readable_name, self._system_variables, self._let_variables)
 
     @property
     def user(self) -> str:

@@ -17,6 +17,7 @@ from tenfold.node.engines.mongodb.language.filters import (
     BIT_TESTS,
     COMPARISONS,
     LOGICAL_OPERATORS,
+    REFERENCE_FIELDS,
     compile_filter,
     has_operators,
 )
@@ -82,7 +83,8 @@ def explain_mismatch(query: Document, document: Document, variables: Variables) 
 
 def _clauses(query: Document) -> Iterator[Document]:
     for name, operand in query.items():
-        if name.startswith("$") or not has_operators(operand):
+        is_path = not name.startswith("$") or name in REFERENCE_FIELDS
+        if not is_path or not has_operators(operand):
             if name != "$comment":
                 yield {name: operand}
             continue

@@ -236,7 +236,7 @@ def window(output, sort_by="t", **options):
 def densify(field, bounds, step, **options):
     unit = {"unit": options.pop("unit")} if "unit" in options else {}
     stage = {"field": field, "range": {"step": step, "bounds": bounds, **unit}, **options}
-    return aggregate({"$densify": stage}, {"$sort": {"shop": 1, field: 1}})
+    return aggregate({"$densify": stage}, {"$sort": {"shop": 1, field: 1, "_id": 1}})
 
 
 WINDOWS = [
@@ -355,7 +355,7 @@ STAGES = [
             1,
         )
     ),
-    aggregate({"$unionWith": {"coll": "other", "pipeline": [{"$unionWith": "c"}]}}, {"$sortByCount": "$shop"}),
+    aggregate({"$unionWith": {"coll": "other", "pipeline": [{"$unionWith": "c"}]}}, {"$sortByCount": "$shop"}, BY_ID),
     graph(),
     graph(depthField="depth", maxDepth=1),
     graph(restrictSearchWithMatch={"level": 1}, startWith=["Ada", "Bo"]),
