@@ -47,6 +47,7 @@ from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin, Site
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted
 from tenfold.chaos.programs.pytest_explore.roles import Role, Roles
+from tenfold.chaos.programs.pytest_explore.sites import Sites, Stack
 from tenfold.chaos.programs.pytest_explore.units import Unit
 from tenfold.client.dump import Record
 
@@ -108,11 +109,12 @@ class DataChange(NamedTuple):
 class InterruptedWork:
     """The `unit` in which a fault of `run` has hit. `clean` is a rerun without faults."""
 
-    def __init__(self, run: Recording, clean: Recording, unit: Unit, logs: LogUse) -> None:
+    def __init__(self, run: Recording, clean: Recording, unit: Unit, logs: LogUse, sites: Sites) -> None:
         self._run = run
         self._clean = clean
         self._unit = unit
         self._logs = logs
+        self._sites = sites
         self._fault, self._hit = list(run.trace.hits.items())[-1]
         self._requests = unit.requests_in(run)
         self._usual_requests = unit.requests_in(clean)
@@ -281,12 +283,18 @@ class InterruptedWork:
         return all(any(overlaps(read, part) for read in self._own_reads) for part in gap)
 
     def _is_within_one_function(self, gap: Gap) -> bool:
-        """The lines of a child process are unknown, so all that it does in one step counts as one function."""
-        is_of_child = all(self._clean.origin_of(part).is_from_child for part in gap)
-        return is_of_child or self._place_of(gap) is not None
+        """The lines of a child process are unknown, and so are those of a framework's generic view."""
+        first, second = map(self._clean.origin_of, gap)
+        is_of_child = first.is_from_child and second.is_from_child
+        is_of_generic_view = bool(first.own_callers) and first.own_callers == second.own_callers
+        return is_of_child or is_of_generic_view or self._place_of(gap) is not None
 
     def _place_of(self, gap: Gap) -> Site | None:
-        return _common_function(*(self._clean.origin_of(part).own_callers for part in gap))
+        return _common_function(*map(self._stack_within_view, gap))
+
+    def _stack_within_view(self, part: Request) -> Stack:
+        stack = self._clean.origin_of(part).own_callers
+        return stack if part.http is None else self._sites.without_middleware(stack)
 
     # -- an undo of nothing --------------------------------------------------------------------------------------------
 

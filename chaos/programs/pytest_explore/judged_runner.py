@@ -265,7 +265,7 @@ class JudgedRunner(CaseRunner):
         has_failed_openly = is_excused or (hit.http is not None and has_answered_with_failure(hit.http))
         if not has_failed_openly and not recording.has_failed_for_good(fault):
             return None
-        return await examiner.find_leftovers(self._logs, has_failed_openly=has_failed_openly)
+        return await examiner.find_leftovers(self._logs, self._sites, has_failed_openly=has_failed_openly)
 
     def damage_of(self, run: Run) -> Sequence[Difference]:
         """Return how the final data of a run with a fault differs, apart from what the services allow."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable
+from functools import cached_property
 from itertools import combinations
 
 from tenfold.chaos.programs.explore.causes.addressing import family_of
@@ -36,14 +37,35 @@ class Sites:
         """For each line that sends requests, what each stack has sent through it."""
         self._is_shared: dict[Stack, bool] = {}
         self._routes: dict[Hashable, set[str]] = defaultdict(set)  # by what `_write_of` returns
+        self._routes_through: dict[Site, set[str]] = defaultdict(set)
+        self._all_routes: set[str] = set()
 
     def observe(self, trace: Trace, origin_of: Callable[[Request], Origin]) -> None:
         for shape, calls in trace.shapes.items():
             for stack in filter(None, {origin_of(request).own_callers for request in calls.kept}):
                 self._statements[stack[0]][stack].add(_statement_of(shape))
         for http in trace.http:
-            for write in (request for request in http.requests if request.message.is_write):
-                self._routes[_write_of(write, origin_of(write))].add(http.route)
+            for request in http.requests:
+                origin = origin_of(request)
+                self._all_routes.add(http.route)
+                for line in origin.own_callers:
+                    self._routes_through[line].add(http.route)
+                if request.message.is_write:
+                    self._routes[_write_of(request, origin)].add(http.route)
+
+    def without_middleware(self, stack: Stack) -> Stack:
+        """Drop the outer functions through which most routes pass. They are around a view, and no part of its work."""
+        end = len(stack)
+        while end and (stack[end - 1].path, stack[end - 1].function) in self._widely_used_functions:
+            end -= 1
+        return stack[:end]
+
+    @cached_property
+    def _widely_used_functions(self) -> set[tuple[str, str]]:
+        routes_min = max(COMMON_ROUTES_MIN, len(self._all_routes) // 2 + 1)
+        return {
+            (line.path, line.function) for line, routes in self._routes_through.items() if len(routes) >= routes_min
+        }
 
     def is_common_to_routes(self, write: Request, origin: Origin) -> bool:
         return len(self._routes.get(_write_of(write, origin), ())) >= COMMON_ROUTES_MIN

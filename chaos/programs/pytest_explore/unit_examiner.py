@@ -26,6 +26,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer
 from tenfold.chaos.programs.pytest_explore.half_done import DataChange, InterruptedWork, Leftovers
 from tenfold.chaos.programs.pytest_explore.recording import Recording
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
+from tenfold.chaos.programs.pytest_explore.sites import Sites
 from tenfold.chaos.programs.pytest_explore.units import Boundary, Unit
 
 OBSERVED_RUNS = 2
@@ -91,9 +92,9 @@ class UnitExaminer:
                     return True
         return False
 
-    async def find_leftovers(self, logs: LogUse, *, has_failed_openly: bool) -> Leftovers | None:
+    async def find_leftovers(self, logs: LogUse, sites: Sites, *, has_failed_openly: bool) -> Leftovers | None:
         """Return what the interrupted unit has left behind, or None if the run cannot tell."""
-        work = InterruptedWork(self.attempt.recording, self.clean, self.unit, logs)
+        work = InterruptedWork(self.attempt.recording, self.clean, self.unit, logs, sites)
         if len(self.clean.trace.events) >= EVENTS_MAX:
             return None
         if has_failed_openly and (undo := work.needless_undo):

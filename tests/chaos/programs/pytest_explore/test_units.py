@@ -310,3 +310,32 @@ def test_such_a_row_is_a_warning_if_a_route_reads_it(tmp_path):
         await db.select("audit")
 
     assert len(explore(tmp_path, a=[http("POST /debit", audited_debit)], b=[http("GET /", list_audit)]).warnings) == 1
+
+
+# -- middleware --------------------------------------------------------------------------------------------------------
+
+
+def explore_behind_middleware(tmp_path, view):
+    def wrap(inner):
+        async def middleware(db):
+            if not await db.get("settings"):
+                await db.set("settings", 1)
+            await inner(db)
+
+        return middleware
+
+    async def show(db):
+        await db.get("nuts")
+
+    pages = {page: [http(f"GET /{page}", wrap(show))] for page in ("home", "help")}
+    return explore(tmp_path, **pages, a=[http("POST /", wrap(view))])
+
+
+def test_the_write_of_a_middleware_is_no_part_of_a_views_work(tmp_path):
+    suite = explore_behind_middleware(tmp_path, take_nut)
+    assert suite.warnings == [] and "SET settings stays without INCRBY nuts" in suite.notes[0]
+
+
+def test_half_done_work_in_the_view_behind_it_is_still_a_warning(tmp_path):
+    (warning,) = explore_behind_middleware(tmp_path, transfer).warnings
+    assert " in transfer: " in warning["headline"]
