@@ -36,7 +36,7 @@ from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
 from tenfold.chaos.programs.explore.search import Search, Settings
-from tenfold.chaos.programs.explore.sentences import describe_plan
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan, PlannedFault
@@ -76,6 +76,8 @@ class SharedKnowledge(NamedTuple):
     ledger: Ledger
     logs: LogUse
     sites: Sites
+    noted_gaps: set[str]
+    """The half-done work that some test has a note for. Many routes show the same gap before a session's write."""
 
 
 class CaseSearch:
@@ -87,7 +89,7 @@ class CaseSearch:
         self.case = case
         self._options = options
         self._runner = runner
-        self._ledger, self._logs, self._sites = shared
+        self._ledger, self._logs, self._sites, self._noted_gaps = shared
         self._is_started = False
         self._unfinished: list[Candidate] = []
         self._tried_routes: set[str] = set()
@@ -315,7 +317,10 @@ class CaseSearch:
         if work is None:
             return None
         if work.level is Level.NOTE:
-            exploration.add_note(work.text, f"after {describe_plan(judged.run.plan)}, {work.text}")
+            if work.text not in self._noted_gaps:
+                self._noted_gaps.add(work.text)
+                fault, hit = next(iter(judged.run.trace.hits.items()))
+                exploration.add_note(work.text, f"after {fault.label} at {describe_request(hit)}, {work.text}")
             return None
         entry = HalfDoneFinding.of(judged.run, work, self._search.knowledge.clean)
         if entry.id in self._options.accepted:

@@ -77,6 +77,7 @@ class SuiteSearch:
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
         self._logs = LogUse()
         self._sites = Sites()
+        self._noted_gaps: set[str] = set()
         self._progress = SuiteProgress(resources.process.show, options.budget_s)
 
     async def run_once(self, case: Case) -> CaseResult | None:
@@ -106,7 +107,7 @@ class SuiteSearch:
         return None
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
-        shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites)
+        shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites, self._noted_gaps)
         return CaseSearch(case, self._options, runner, first, shared)
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
