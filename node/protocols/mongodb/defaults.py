@@ -18,6 +18,7 @@ BY_COMMAND: Mapping[str, Document] = {
         **dict.fromkeys(("tailable", "awaitData", "oplogReplay", "returnKey", "showRecordId"), False),
         **{"min": {}, "max": {}},
     },
+    "count": {"fields": {}},
     "aggregate": {"explain": False},
     **dict.fromkeys(("insert", "update", "findAndModify"), WRITES),
     "create": {

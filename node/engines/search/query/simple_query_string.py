@@ -40,6 +40,8 @@ OPTIONS = (
     "flags",
 )
 """The options of a `simple_query_string` query besides `query` and `boost`."""
+ALL_FLAGS = -1
+"""`ALL` as a bit mask, which is how the query builders of Java send the default."""
 TOKEN = re.compile(
     r"""(?P<symbol>[+|()] | -(?=\S))
       | (?: "(?P<phrase>(?:[^"\\]|\\.)*)" | (?P<word>(?:[^\s+|()"~\\-]|\\.)(?:[^\s+|()"~\\]|\\.)*) )
@@ -59,7 +61,8 @@ class SimpleQueryString:
     """One `simple_query_string` query. The constructor validates its options."""
 
     def __init__(self, queries: FieldQueries, options: Mapping[str, Json]) -> None:
-        parse_choice("flags", options.get("flags", "all"), "all")  # operators cannot be turned off individually
+        if options.get("flags", ALL_FLAGS) != ALL_FLAGS:
+            parse_choice("flags", options["flags"], "all")  # operators cannot be turned off individually
         self._queries = queries
         self._text = check_text_length(parse_text("query", options["query"]))
         patterns = parse_field_patterns(options.get("fields"))

@@ -52,3 +52,10 @@ async def test_the_defaults_of_options_that_depend_on_others(tmp_path):
     assert (await world("GET", "/i/_count", lenient="true"))[0] == 400
     assert (await world("PUT", "/w/_doc/1", {}, version_type="internal"))[0] == 200
     assert (await world("PUT", "/w/_doc/1", {}, version_type="internal", version="2"))[0] == 400
+
+
+async def test_the_default_flags_of_a_simple_query_string_may_be_a_bit_mask(tmp_path):
+    world = await prepared_world(tmp_path)
+    for flags, status in (-1, 200), ("ALL", 200), (3, 400):
+        query = {"simple_query_string": {"query": "a", "flags": flags}}
+        assert (await world("POST", "/i/_search", {"query": query}))[0] == status

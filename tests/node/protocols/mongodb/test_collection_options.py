@@ -74,7 +74,7 @@ def test_an_option_that_only_has_its_default_is_otherwise_refused_by_name(databa
         index({"a": 1}),
         alter(),
     )
-    plain += ({"listIndexes": "c"}, {"dbStats": 1}, {"collStats": "c"}, rename("c", "d"))
+    plain += ({"count": "c"}, {"listIndexes": "c"}, {"dbStats": 1}, {"collStats": "c"}, rename("c", "d"))
     assert {next(iter(command)) for command in plain} == defaults.BY_COMMAND.keys()
     for command in plain:
         options = defaults.BY_COMMAND[next(iter(command))]

@@ -456,3 +456,24 @@ def test_a_client_must_log_in_with_the_current_secret():
         for user, password in (("tenfold", "right"), ("nobody", "rotated")):
             with pytest.raises(OperationFailure, match="Authentication failed"):
                 world.connect(username=user, password=password).test.things.find_one()
+
+
+def test_on_error_does_not_hide_a_date_that_mongodb_would_read(client):
+    def convert(text):
+        date = {"$convert": {"input": text, "to": "date", "onError": "invalid"}}
+        return client.test.aggregate([{"$documents": [{}]}, {"$project": {"date": date}}]).next()["date"]
+
+    for text in (
+        "2024/03/31",
+        "3/31/2024",
+        "31.03.2024",
+        "2024-3-31",
+        "2024-03",
+        "2024-03-31 10:00 UTC",
+        "May 1, 2024",
+    ):
+        with pytest.raises(OperationFailure, match="not a full date in ISO 8601"):
+            convert(text)
+    for text in ("", "maybe", "n/a 7", "31/03/2024", "2024-13-01"):
+        assert convert(text) == "invalid"
+    assert convert(" 2024-03-31 ") == datetime.datetime(2024, 3, 31)
