@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -181,7 +181,10 @@ def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diag
             steps = [_step(original), _step(repeat, ", so it takes effect twice")]
             assert repeat.http is not None
             return Diagnosis(non_idempotent_retry, repeat, steps, remedy=remedies.for_resend(repeat.http))
-    return _list_facts(race, first_write)
+    facts = _list_facts(race, first_write)
+    if verdict.harm is Harm.LOSER_FAILS:  # Nothing has overlapped, so no lock would help.
+        return replace(facts, remedy=remedies.FAILED_REPEAT)
+    return replace(facts, remedy=remedies.for_resend(trial.outcome.requests[Lane.A]))
 
 
 def _stale_decisions(race: Race) -> Iterator[StaleDecision]:

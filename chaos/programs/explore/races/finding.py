@@ -151,7 +151,8 @@ class RaceFinding(Finding):
 
     @property
     def headline(self) -> str:
-        name = "race" if self.cause is UNKNOWN else self.cause.title
+        general_name = "repeated request" if self.fault.action.kind == GateFault.RESEND else "race"
+        name = general_name if self.cause is UNKNOWN else self.cause.title
         routes = " and ".join(self.pairing.routes)
         if others := len(self.routes) - len(self.pairing.routes):
             routes += f" (and {others:,} more)"

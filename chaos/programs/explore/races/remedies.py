@@ -15,6 +15,9 @@ HALF_DONE = (
     "Let the request that loses undo all its writes: put them into one transaction, or do the refused one first."
 )
 EARLY_UNLOCK = "The lock is released before the transaction commits, so its next holder reads old data. Commit first."
+FAILED_REPEAT = (
+    "A client repeats this request after a lost response. Answer the repeat like the first, or with a 4xx such as 404."
+)
 HANG = (
     "Each request may be waiting for a lock or a connection that the other has. Take them in one order everywhere, and "
     "give each wait a timeout."

@@ -181,3 +181,12 @@ def test_an_optimistic_update_whose_result_is_ignored_is_a_step():
     finding = only(explore_web([edit], ["POST /edit"], COUNTER).findings)
     assert operations(finding) == [("A", "SELECT"), ("B", "UPDATE"), ("A", "UPDATE"), ("A", "INSERT")]
     assert "Check its result" in finding.remedy
+
+
+def test_a_resent_request_that_fails_is_not_called_a_race():
+    async def delete(db, code):
+        return 204 if await db.remove("checks", code) else 500
+
+    warning = only(explore_web([delete], ["DELETE /delete/c1"], CHECK, "resend").warnings)
+    assert warning.headline.startswith("Repeated request in DELETE /delete/{id}: B fails with 500")
+    assert "Answer the repeat" in warning.remedy
