@@ -34,7 +34,9 @@ class Round:
 def summarize(rounds: list[Round], budget_s: float, report: dict[str, Any]) -> dict[str, Any]:
     """Return the figures. Ratios are medians of the rounds' own, and `report` is that of the last round."""
     last, coverage = rounds[-1], report["coverage"]
-    not_passed = {test["test"] for test in report["tests"] if test["status"] == "not_passed"}
+    # A finding fails its test too, but that test has passed its first run.
+    not_passed = {test["test"]: test for test in report["tests"] if test["status"] == "not_passed"}
+    differing = sorted(not_passed.keys() & set(last.tenfold.failed).difference(last.real.failed))
     return {
         "first_run_ratio": median(pair.tenfold.first_run_s / pair.real.first_run_s for pair in rounds),
         "tests_ratio": median(pair.tenfold.tests_s / pair.real.tests_s for pair in rounds),
@@ -44,8 +46,7 @@ def summarize(rounds: list[Round], budget_s: float, report: dict[str, Any]) -> d
         "routes_tried": coverage["routes_tried"],
         "routes_raced": coverage["routes_raced"],
         "plans": coverage["tried"],
-        # A finding fails its test too, but that test has passed its first run.
-        "fail_only_on_tenfold": sorted(not_passed.intersection(last.tenfold.failed).difference(last.real.failed)),
+        "fail_only_on_tenfold": {test: not_passed[test]["notes"] or [not_passed[test]["reason"]] for test in differing},
         "load": max(side.load for pair in rounds for side in (pair.real, pair.tenfold)),
     }
 
@@ -66,7 +67,7 @@ def render(rounds: list[Round], figures: dict[str, Any]) -> str:
         f"routes that write: {figures['routes_tried']} of {figures['routes']} got a plan",
         f"plans: {figures['plans']}",
         f"highest load average: {figures['load']:.1f}",
-        *(f"fails only on Tenfold: {test}" for test in figures["fail_only_on_tenfold"]),
+        *(f"fails only on Tenfold: {test}: {notes[0]}" for test, notes in figures["fail_only_on_tenfold"].items()),
     ]
     return "\n".join(lines)
 

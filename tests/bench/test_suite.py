@@ -23,11 +23,13 @@ def test_ratios_are_paired_and_a_finding_is_no_failure_of_the_first_run():
     statuses = {"broken": "not_passed", "differs": "not_passed", "skipped": "not_passed", "has_finding": "explored"}
     report = {
         "coverage": {"routes": 4, "routes_tried": 3, "routes_raced": 2, "tried": 9},
-        "tests": [{"test": test, "status": status} for test, status in statuses.items()],
+        "tests": [
+            {"test": test, "status": status, "notes": ["INCR got an error"]} for test, status in statuses.items()
+        ],
     }
     figures = summarize(rounds, 60, report)
     assert (figures["first_run_ratio"], figures["tests_ratio"], figures["whole_ratio"]) == (2, 2.25, 0.5)
-    assert figures["fail_only_on_tenfold"] == ["differs"]
+    assert figures["fail_only_on_tenfold"] == {"differs": ["INCR got an error"]}
 
 
 @pytest.mark.extended

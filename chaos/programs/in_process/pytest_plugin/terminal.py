@@ -87,8 +87,8 @@ def advise_on_error(error: str) -> str:
     if missing := re.search(r'database "(\w+)" does not exist', error):
         return f"the cluster starts without your databases, so add --setup 'createdb {missing[1]}'"
     return (
-        "if that is new, the cluster answers unlike your usual server or mock, as `tenfold docs compatibility` may "
-        "explain"
+        "if that is new, a test needs the data of an earlier one, which Tenfold removes, or the cluster answers unlike "
+        "your usual server or mock, as `tenfold docs compatibility` may explain"
     )
 
 
