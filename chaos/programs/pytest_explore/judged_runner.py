@@ -18,8 +18,10 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
+from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
 from tenfold.chaos.programs.explore.evidence import count_write_calls, lasting_writes
@@ -206,10 +208,11 @@ class JudgedRunner(CaseRunner):
             return JudgedRun(run)
         excuse = failure and (self._find_excuse(attempt) or await self._excuse_delay(attempt, pacing))
         examiner = self._examiner_of(attempt, pacing)
-        surplus = await self._find_surplus(run, examiner)
         if failure is not None and excuse is None:
+            with suppress(OutOfTime):  # A surplus would only explain this failure.
+                await self._find_surplus(run, examiner)
             self._mark_violation(attempt, failure)
-        elif surplus:
+        elif surplus := await self._find_surplus(run, examiner):
             run.violation = self._failure_for_surplus(attempt, failure, surplus[0])
         if run.violation is not None:
             return JudgedRun(run)
