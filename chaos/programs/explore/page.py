@@ -206,11 +206,11 @@ def _cell(results: Counter[Result]) -> Html | str:
 
 
 def _other_races_section(exploration: Exploration) -> Html:
-    rows = [(", ".join(entry.routes), "harmless", entry.summary) for entry in exploration.race_notes]
+    rows = [(", ".join(entry.routes), "minor", entry.summary) for entry in exploration.race_notes]
     rows += [(routes, "not judged", as_sentence(reason)) for routes, reason in exploration.unjudged.items()]
     return section(
         "Other races between HTTP requests",
-        "These differ harmlessly from a serial order, or could not be compared with one.",
+        "These leave the data right, or could not be compared with a serial order.",
         table(("Routes", "Result", "Reason"), rows[:ROWS_MAX]),
         omission(min(len(rows), ROWS_MAX), len(rows), "races"),
     )
@@ -232,10 +232,12 @@ def _excused_section(exploration: Exploration) -> Html:
 
 def _gave_up_section(exploration: Exploration) -> Html:
     rows = [(describe_plan(plan), reason) for plan, reason in exploration.gave_up.items()]
-    options = "--invariant checks such runs, --rerun runs the command again, and --strict"
+    if exploration.is_of_test:
+        advice = "Only half-done work and doubled writes count then. --tenfold-strict"
+    else:
+        advice = "Its data was not checked. --invariant checks such runs, --rerun runs the command again, and --strict"
     return section(
         "Where the program gave up",
-        "It failed openly, so its data was not checked. "
-        f"{'--tenfold-strict' if exploration.is_of_test else options} makes each of them a finding.",
+        f"It failed openly. {advice} makes each of them a finding.",
         details(format_count(exploration.coverage.totals[Result.GAVE_UP], "plan"), table(("Plan", "Result"), rows)),
     )

@@ -197,7 +197,7 @@ class Report:
         exploration = self.exploration
         lines = []
         if exploration.race_notes:
-            lines.append(f"note: the report lists {format_count(len(exploration.race_notes), 'harmless race')}")
+            lines.append(f"note: the report lists {format_count(len(exploration.race_notes), 'minor race')}")
         unjudged = list(exploration.unjudged.items())[:TERMINAL_NOTES_MAX]
         return [*lines, *(f"not judged: {routes}: {reason}" for routes, reason in unjudged)]
 

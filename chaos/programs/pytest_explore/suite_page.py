@@ -150,8 +150,8 @@ def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Html | None:
 
 def _harmless_section(races: Sequence[Document]) -> Html | None:
     rows = dict.fromkeys((", ".join(race["routes"]), race["summary"]) for race in races)
-    introduction = "These differ from a serial order, but in nothing that matters."
-    return _table_section("Harmless races", introduction, ("Routes", "Difference"), list(rows))
+    introduction = "These differ from a serial order, but leave the data right."
+    return _table_section("Minor races", introduction, ("Routes", "Difference"), list(rows))
 
 
 def _sites_section(tests: Sequence[Document]) -> Html | None:

@@ -183,7 +183,9 @@ class RaceFinding(Finding):
                 actual, serial = (
                     _statuses(side) for side in (self.trial.outcome.statuses, self._serial.example.statuses)
                 )
-                return f"the requests get {actual} instead of {serial}; the data stays right"
+                caveat = ", but a token that is valid only once would be used twice"
+                harm = f"the requests get {actual} instead of {serial}; the data stays right"
+                return harm + caveat if self.harm_kind is Harm.BOTH_DELETE else harm
             case Harm.TIMES_OR_ORDER:
                 return "only times or the order of equal entries differ"
         return ", and ".join(self._describe_damage())

@@ -114,7 +114,7 @@ def _race_lines(summary: Summary) -> list[str]:
         ids, command = " ".join(warning["ids"]), warning["replay_command"]
         lines.append(f"warning {number}: {warning['headline']} Id {ids}; replay with {command}")
     if summary.harmless_races:
-        lines.append(f"note: the report lists {format_count(len(summary.harmless_races), 'harmless race')}")
+        lines.append(f"note: the report lists {format_count(len(summary.harmless_races), 'minor race')}")
     routes_by_reason: dict[str, list[str]] = {}  # One fixture or setting usually concerns all routes.
     for route, reason in summary.unjudged_races.items():
         routes_by_reason.setdefault(reason, []).append(route)
