@@ -174,8 +174,8 @@ def test_gevent_may_patch_everything(tmp_path):
 def test_a_web_application_that_answers_500_leaves_half_done_work(tmp_path):
     tests = "import app\ndef test_order():\n    assert app.shop.test_client().post('/').status_code == 201\n"
     report = explore(tmp_path, NEWEST, tests, app=FLASK)
-    assert (report["verdict"], {excuse["rule"] for excuse in report["excused"]}) == ("unknown", {"error-response"})
-    assert len(report["half_done"]) == 1
+    assert (report["verdict"], {excuse["rule"] for excuse in report["excused"]}) == ("ok", {"error-response"})
+    assert len(report["half_done"]) == len(report["warnings"]) == 1
 
 
 def test_django_migrates_once_and_both_kinds_of_test_case_can_lose_the_reply_to_a_commit(tmp_path):
