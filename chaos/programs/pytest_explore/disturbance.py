@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.fault_options import FAILURES
 from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
@@ -103,9 +104,11 @@ class Disturbance:
 
     @property
     def failed_http_request(self) -> HttpRequest | None:
-        """The HTTP request that got the fault, if its call failed for good and it then answered 5xx or 429."""
+        """The HTTP request that got the fault, if its call failed for good and its answer then showed that."""
         http = self.hit.http
-        if http is None or not has_answered_with_failure(http) or self.fault.action.kind in HOLDS:
+        if http is None or self.fault.action.kind in HOLDS:
+            return None
+        if not has_answered_with_failure(http) and not self._shows_form_again(http):
             return None
         if is_commit(self.hit) and self._is_repeated_transaction_refused():
             return None
@@ -114,6 +117,12 @@ class Disturbance:
         last = attempts[-1]
         is_injected = last.fault is not None and self.fault.action.kind in REPORTED_FAULTS
         return http if is_injected or last.outcome == IN_ABORTED_TRANSACTION else None
+
+    def _shows_form_again(self, http: HttpRequest) -> bool:
+        """In the pattern Post/Redirect/Get, a redirect reports success, and a page with 200 shows the form's error."""
+        usual = next((other for other in self.clean.trace.http if other.point == http.point), None)
+        is_usually_redirected = usual is not None and usual.status in (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
+        return http.call.method == "POST" and is_usually_redirected and http.status == HTTPStatus.OK
 
     # -- the injected error --------------------------------------------------------------------------------------------
 

@@ -64,3 +64,23 @@ def test_an_error_that_a_thread_of_the_test_collects_is_honest(tmp_path):
 
 def test_an_error_that_a_thread_of_the_application_swallows_is_a_finding(tmp_path):
     assert explore_worker(tmp_path, is_caught_by_test=False).findings
+
+
+def explore_form(tmp_path, status_after_error):
+    async def submit(db):
+        try:
+            await vote(db)
+        except ConnectionError:
+            return status_after_error
+        return 302
+
+    return Suite({"a": [http("POST /vote", submit, status=302), expect("votes", 1)]}).explore(tmp_path, "error")
+
+
+def test_a_post_that_shows_its_form_again_instead_of_redirecting_is_honest(tmp_path):
+    suite = explore_form(tmp_path, 200)
+    assert (suite.findings, suite.rules) == ([], {"error-response"})
+
+
+def test_a_post_that_redirects_as_usual_after_an_error_is_a_finding(tmp_path):
+    assert explore_form(tmp_path, 302).findings
