@@ -1,6 +1,7 @@
 """CLIENT TRACKING and CLIENT REPLY: the same messages as from a real redis-server, and no stale cache in a failure."""
 
 import asyncio
+import time
 from contextlib import asynccontextmanager
 
 import pytest
@@ -273,7 +274,11 @@ async def test_redis_py_caches_and_reads_the_writes_of_others_at_once():
             for number in range(1, 6):
                 other.incr("n")
                 assert [caching.get("n"), caching.get("n")] == [b"%d" % number] * 2
-            return other.info("commandstats")["cmdstat_get"]["calls"]
+            other.strlen("n")  # Commands are counted in bulk. Once this last one shows, all have been.
+            deadline_s = time.monotonic() + 30
+            while "cmdstat_strlen" not in (statistics := other.info("commandstats")):
+                assert time.monotonic() < deadline_s, statistics
+            return statistics["cmdstat_get"]["calls"]
 
     async with running(nodes=1, shards=1) as (world, _):
         assert await asyncio.to_thread(use, world.port("n1"), world.secret) == 5
