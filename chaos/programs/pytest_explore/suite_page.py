@@ -125,7 +125,7 @@ def _entry_section(entry: _Entry) -> Html:
     others = element("ul", (element("li", element("code", test)) for test in fields["also_in"][:ROWS_MAX]))
     also_in = details(f"{format_count(len(fields['also_in']), 'other test')} with the same cause", others)
     ids = element("p.muted", "To accept it, list ", element("code", " ".join(fields["ids"])), ".")
-    test = ["In ", element("code", fields["test"])]
+    test: Content = ["In ", element("code", fields["test"])]
     body = section(entry.title, test, part, ids, also_in if fields["also_in"] else None)
     return element("div", body, id=entry.anchor)
 
@@ -141,7 +141,7 @@ def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Html | None:
             races = badge("not judged", "warning")
         else:
             races = badge("not tried", "warning") if route in unraced else badge("judged", "good")
-        links = [[entry.link, " "] for entry in entries if route in entry.fields["routes"]]
+        links: list[Content] = [[entry.link, " "] for entry in entries if route in entry.fields["routes"]]
         reason = _sentence(reasons[route]) if route in reasons else ""
         rows.append([element("code", route), races, links or "", reason, test_counts[route] or ""])
     introduction = "A route is judged if at least one of its races was compared with the serial orders."
