@@ -17,11 +17,10 @@ __all__ = ["installed"]
 pytestmark = pytest.mark.long
 
 EXAMPLES = sorted(path.parent.name for path in REPOSITORY.glob("examples/*/experiment.yaml"))
-ALWAYS_RUN = ("shop",)
-"""Each experiment takes half a minute. The demo also runs that of the tickets."""
 EXPERIMENTS = [
+    # Each takes up to a minute, so all are extended. The demo runs that of the tickets.
     *(
-        pytest.param(name, "experiment.yaml", id=name, marks=() if name in ALWAYS_RUN else pytest.mark.extended)
+        pytest.param(name, "experiment.yaml", id=name, marks=pytest.mark.extended)
         for name in EXAMPLES
         if name != "failover"
     ),

@@ -83,6 +83,7 @@ def test_rolling_restarts_fail_no_operation(tmp_path):
     assert result["operations"] > 100 and "roll" in {event.f for event in history.faults}
 
 
+@pytest.mark.extended
 def test_sqs_messages_survive_kills_and_partitions(tmp_path):
     faults = "--faults", "kill,cut", "--duration", "8s"
     result, history = run_experiment(tmp_path / "run", "queue", "--nodes", 3, "--shards", 4, *faults, "--seed", 6)
@@ -114,6 +115,7 @@ def test_s3_objects_survive_full_disks_and_damaged_files(tmp_path):
     assert {operation.f for operation in history.operations if operation.type == "ok"} == {"put", "get", "cas"}
 
 
+@pytest.mark.extended
 def test_kafka_records_survive_faults_of_nodes_and_clients(tmp_path):
     result, history = run_experiment(
         tmp_path / "run", "stream", "--nodes", 3, "--shards", 4, "--duration", "12s", "--seed", 2

@@ -118,7 +118,7 @@ def test_a_lock_survives_a_race_but_not_a_stall(write, tmp_path):
     assert_ok(tmp_path, "--faults", "race")
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_command_that_hangs_is_a_finding(write, tmp_path):
     write(command="try: store.set('n', 1)\nexcept redis.RedisError: threading.Event().wait()")
     options = ("--faults", "error", "--timeout", "5s", "--fail-fast")
@@ -139,7 +139,7 @@ def test_an_interrupt_keeps_the_findings_and_leaves_no_process(write, tmp_path):
     assert [child for child in alive if child.status() != psutil.STATUS_ZOMBIE] == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.skipif(not shutil.which("node"), reason="Node.js is not installed")
 def test_a_program_in_javascript(tmp_path):
     (tmp_path / "index.mjs").write_text("""
@@ -154,7 +154,7 @@ def test_a_program_in_javascript(tmp_path):
     assert chaos(tmp_path, *words, "/orders/_doc/first")["verdict"] == "ok"
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_second_charge_at_a_stub_is_found_without_a_check(write, tmp_path):
     write(
         command="""

@@ -151,7 +151,7 @@ def test_standard_ports_serve_a_fixed_address_and_never_reach_another_server(pro
     assert project.left_behind() == []
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_tests_with_a_cluster_of_their_own_leave_no_data_of_shared_fixtures(project):
     project.write(
         "import app, pytest\n"
@@ -168,7 +168,7 @@ def test_tests_with_a_cluster_of_their_own_leave_no_data_of_shared_fixtures(proj
     assert project.exit_code == 0 and "3 passed" in output, output
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_neither_xfail_nor_a_thread_that_always_dies_hides_a_finding(project):
     project.write(
         "import app, pytest, threading\n"
@@ -212,7 +212,7 @@ def test_refund():
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_one_call_with_other_arguments_is_one_finding_and_another_caller_is_another(project):
     project.write(ARGUMENTS)
     tests = results(project.run(*EXPLORE))
@@ -261,7 +261,7 @@ def test_a_request_gets_the_line_of_its_sender_and_never_that_of_a_bystander(pro
     }
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_a_session_that_stops_early_names_the_error_and_is_not_complete(project):
     project.write("def test_first(): raise KeyError(1)\ndef test_second(): pass\n")
     output = project.run(*EXPLORE, "-x")
@@ -292,7 +292,7 @@ def test_a_worker_of_xdist_derives_its_own_variables_and_its_finding_replays(pro
     assert "violation: the test fails under the plan" in output, output
 
 
-@pytest.mark.long
+@pytest.mark.extended
 def test_an_injected_error_that_a_test_catches_is_a_finding_only_if_the_data_is_wrong(project):
     project.write(
         "import app, pytest, redis, unittest\n"

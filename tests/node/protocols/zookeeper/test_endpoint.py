@@ -176,7 +176,7 @@ zk.stop()
 """
 
 
-@pytest.mark.long
+@pytest.mark.extended
 @pytest.mark.parametrize(("is_sequential", "verdict"), [(True, "differs"), (False, "ok")])
 def test_exploration_finds_a_retried_sequential_create(is_sequential, verdict, tmp_path):
     options = "--faults", "lose-reply,expire", "--fail-fast", "--json", "--out", tmp_path
