@@ -82,9 +82,11 @@ $(COMPILED): $(READY)
 test: $(COMPILED) ## run the quick tests, and compare their CPU time with its budget
 	@$(BIN)/python -m pytest -n 3 -m "not long and not compatibility" -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
+# CI sets ALONE_UNTIL to the Unix time after which no further test of the second run may start.
+ALONE_DEADLINE = $(if $(ALONE_UNTIL),-p tests.rotation --rotation "$(ROTATION)" --rotation-seconds=$$(($(ALONE_UNTIL) - $$(date +%s))))
 test-long: $(COMPILED) ## run the long tests: sweeps of seeds, and real clusters under load and faults
 	@$(PYTEST) -n 4 -m "long and not extended and not alone"
-	@$(PYTEST) -m "alone and not extended"
+	@$(BIN)/python -m pytest --durations 10 -m "alone and not extended" $(ALONE_DEADLINE)
 
 test-extended: $(COMPILED) ## run the long tests that CI has no time for: more seeds, benchmarks and slow scenarios
 	@$(PYTEST) -n 4 -m "extended and not alone and not timed"

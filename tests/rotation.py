@@ -1,4 +1,7 @@
-"""A pytest plugin that runs a different sample of the selected tests each day. `make test-rotating` loads it."""
+"""A pytest plugin that runs a different sample of the selected tests each day.
+
+`make test-rotating` loads it, and so does CI for the long tests that run alone.
+"""
 
 import hashlib
 import time
@@ -6,6 +9,7 @@ import time
 import pytest
 
 DEADLINE = pytest.StashKey[float]()
+LEFT_OUT = pytest.StashKey[list]()
 
 
 def pytest_addoption(parser):
@@ -26,5 +30,11 @@ def pytest_runtest_protocol(item):
     if DEADLINE not in config.stash:
         config.stash[DEADLINE] = time.monotonic() + config.option.rotation_seconds
     elif time.monotonic() >= config.stash[DEADLINE]:
+        config.stash.setdefault(LEFT_OUT, []).append(item.nodeid)
         return True
     return None
+
+
+def pytest_terminal_summary(terminalreporter, config):
+    if left_out := config.stash.get(LEFT_OUT, []):
+        terminalreporter.line(f"test: no time was left for {len(left_out)} of the selected tests", yellow=True)

@@ -69,6 +69,7 @@ def test_the_rotation_depends_on_the_date_and_ends_when_its_time_is_used_up(tmp_
         result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
         names = re.findall(r"^test_many.py::(\w+)", result.stdout, re.MULTILINE)
         assert result.returncode == int("test_3" in names), result
+        assert ("no time was left for 7" in result.stdout) == (len(names) == 1), result
         return names
 
     first, second = run("2030-01-01", 600), run("2030-01-02", 600)
