@@ -77,8 +77,10 @@ def run_on_tenfold(suite: Suite, budget_s: float, log: Path) -> tuple[Timing, di
 
 def _inherited_variables() -> dict[str, str]:
     """Return this process's environment without the addresses and logins of the user's own servers."""
-    own = without_core_settings(os.environ)
-    return {name: own[name] for name in own if name not in DECLARED_NAMES and not name.startswith(HIDDEN_PREFIXES)}
+    variables = without_core_settings(os.environ).items()
+    return {
+        name: value for name, value in variables if name not in DECLARED_NAMES and not name.startswith(HIDDEN_PREFIXES)
+    }
 
 
 def _time(suite: Suite, command: list[str], log: Path, start_file: Path | None = None) -> Timing:

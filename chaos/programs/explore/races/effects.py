@@ -68,9 +68,10 @@ class Effects:
 
     def describe(self, differences: Sequence[tuple[Effect, Difference]]) -> str:
         """Count the records, beginning where the `differences` are. A count cannot show a wrong value, so add that."""
-        wrong = [describe_container(difference.record) for _, difference in differences]
+        damaged_containers = [describe_container(difference.record) for _, difference in differences]
         clauses = []
-        for (container, effect), count in sorted(self.counts().items(), key=lambda item: item[0][0] not in wrong):
+        counts = sorted(self.counts().items(), key=lambda item: item[0][0] not in damaged_containers)
+        for (container, effect), count in counts:
             values = self._describe_values(effect, container, [entry for kind, entry in differences if kind is effect])
             clauses.append(f"{count:,} {effect} in {container}{f' ({values})' if values else ''}")
         if len(clauses) > CONTAINERS_SHOWN_MAX + 1:
