@@ -49,6 +49,21 @@ LABELS: Mapping[str, str] = MappingProxyType(
         "batches of 100, against etcd's Txn from h2load": (
             "Keys: puts a second in batches of 100 ÷ those of etcd's transactions, called from C++"
         ),
+        "requests, Redis SET on one node, p50, against the real server": (
+            "One node: median latency of one caller's durable SETs ÷ that of a Redis that syncs every write"
+        ),
+        "requests, Redis EVALSHA that writes on one node, p50, against the real server": (
+            "One node: median latency of one caller's EVALSHAs that write ÷ that of a Redis that syncs every write"
+        ),
+        "requests, Redis GET on one node, p50, against the real server": (
+            "One node: median latency of one caller's GETs ÷ that of a Redis that syncs every write"
+        ),
+        "requests, SELECT 1 on one node, p50, against the real server": (
+            "One node: median latency of one caller's `SELECT 1` ÷ that of a plain Postgres"
+        ),
+        "requests, a new Postgres connection on one node, p50, against the real server": (
+            "One node: median latency of one caller's new connections with one query ÷ that of a plain Postgres"
+        ),
         "five idle nodes, twelve shards": "Idle cluster: CPU use of five nodes together",
         "five idle nodes, twelve shards, with --transport socket": (
             "Idle cluster: CPU use of five nodes together, with `--transport socket`"

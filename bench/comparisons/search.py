@@ -127,7 +127,7 @@ async def compare_with_fts5(rounds: int, seconds: float) -> list[Target]:
     `seconds` is how long the queries of a round run, and it also scales the number of documents per round. Both targets
     are skipped if elasticsearch-py is not installed.
     """
-    skip_reason = describe_missing_package("elasticsearch")
+    skip_reason = describe_missing_package("elasticsearch", extra="examples")
     results: list[Figures] = []
     if not skip_reason:
         texts = TextGenerator()

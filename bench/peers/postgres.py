@@ -11,6 +11,7 @@ import shutil
 import signal
 from asyncio.subprocess import PIPE, STDOUT
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from tenfold.bench.peers.servers import HOST, ServerGroup
 from tenfold.cluster.local.free_ports import free_ports
@@ -20,6 +21,11 @@ SOCKET_PORT = "1"
 """The port number in the name of the Unix socket of a node's server."""
 SHOWN_OUTPUT_CHARS_MAX = 300
 """An error message quotes this much of the end of a program's output."""
+AUTHENTICATION_RULES = f"""
+host all postgres {HOST}/32 trust
+host all all {HOST}/32 scram-sha-256
+"""
+"""As in the cluster, the clients' roles need a password."""
 
 
 def describe_missing() -> str:
@@ -50,9 +56,15 @@ class StandalonePostgres(ServerGroup):
         server = next(child for child in node_process.children() if child.name() == "postgres")
         self._bin_directory = Path(server.exe()).parent
 
+    def with_login_of(self, cluster_url: str) -> str:
+        """Return this server's URL with the role, password and database of the cluster's `DATABASE_URL`."""
+        parts = urlsplit(cluster_url)
+        return parts._replace(netloc=f"{parts.username}:{parts.password}@{HOST}:{self._port}").geturl()
+
     async def _start_servers(self) -> None:
         """Start the server on a copy of the source's data, without synchronous standbys, and wait until it responds."""
         await self._take_base_backup()
+        (self._data / "pg_hba.conf").write_text(AUTHENTICATION_RULES)
         settings = {
             "config_file": self._copy_configuration(),
             "hba_file": self._data / "pg_hba.conf",
@@ -88,9 +100,9 @@ class StandalonePostgres(ServerGroup):
         (self._data / "standby.signal").unlink(missing_ok=True)
 
     async def _is_ready(self) -> bool:
-        """Return whether the server answers one pgbench query."""
+        """Return whether the server accepts connections."""
         try:
-            await run_program("pgbench", "-n", "-b", "select-only", "-t", "1", self.url)
+            await run_program(str(self._bin_directory / "pg_isready"), "-d", self.url)
         except RuntimeError:
             return False
         return True

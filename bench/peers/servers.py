@@ -20,10 +20,13 @@ READY_TIMEOUT_S = 30.0
 READY_POLL_S = 0.1
 
 
-def describe_missing_package(package: str, module: str = "") -> str:
-    """Return a message if a Python package is not installed, or "". Pass `module` if its import name differs."""
+def describe_missing_package(package: str, module: str = "", *, extra: str = "peers") -> str:
+    """Return a message if a Python package of `extra` is not installed, or "".
+
+    Pass `module` if its import name differs.
+    """
     if importlib.util.find_spec(module or package) is None:
-        return f"{package} is not installed (pip install 'tenfold[peers]')"
+        return f"{package} is not installed (pip install 'tenfold[{extra}]')"
     return ""
 
 

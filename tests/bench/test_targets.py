@@ -7,7 +7,7 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench import compare, lock, move
-from tenfold.bench.comparisons import kv, resources, stream
+from tenfold.bench.comparisons import kv, requests, resources, stream
 from tenfold.bench.comparisons.stream import DeliveryDelay
 from tenfold.bench.load import Phase
 from tenfold.bench.lock import Expiry
@@ -70,6 +70,14 @@ def test_etcd_transactions_have_the_bytes_that_etcd_expects():
     # field 2 (success), holding field 2 (request_put), holding fields 1 (key) and 2 (value)
     assert request.SerializeToString() == b"\x12\x08\x12\x06\n\x01k\x12\x01v" + b"\x12\x05\x12\x03\n\x01l"
     assert reply_type.FromString(b"\n\x02\x08\x01\x10\x01").succeeded
+
+
+def test_the_sides_of_a_single_request_take_turns_and_each_gets_its_own_median(monkeypatch):
+    sent = []
+    monkeypatch.setattr(requests, "perf_counter", lambda: sum(sent))
+    sides = {"tenfold": lambda: sent.append(0.03), "real": lambda: sent.append(0.02)}
+    assert requests.measure_in_turns(sides, seconds=0.2) == pytest.approx({"tenfold_p50_ms": 30, "real_p50_ms": 20})
+    assert sent == [0.03, 0.03, 0.02, 0.02, 0.02] * 2
 
 
 # -- a node that joins -------------------------------------------------------------------------------------------------

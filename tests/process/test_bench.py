@@ -8,9 +8,9 @@ import pytest
 
 from tenfold.bench import lock, move
 from tenfold.bench.cluster import SHARDS, VALUE_BYTES, BenchCluster
-from tenfold.bench.comparisons import edge, kv, stream
+from tenfold.bench.comparisons import edge, kv, requests, stream
 from tenfold.bench.load import ProcessUsage, measure, measure_window
-from tenfold.bench.peers import etcd, h2load, nginx, zookeeper
+from tenfold.bench.peers import etcd, h2load, nginx, postgres, redis, zookeeper
 from tenfold.bench.peers.etcd import EtcdClient, EtcdCluster
 from tenfold.bench.peers.plain_client import PlainClient
 from tenfold.bench.replication.cases import Case, Followers, Setup, Work
@@ -83,6 +83,17 @@ async def test_streams_are_measured_by_every_client_and_their_batches_repeated_i
         (figures,), delays = await stream.measure_streams(1, 0.5, with_nats=False)
     assert min(figures[name] for name in ("kafka_client", "tenfold", "files")) > 0 and figures["batch_records"] >= 1
     assert len(delays) == 5 and all(late < since_sent > 0 for late, since_sent in delays)
+
+
+@pytest.mark.skipif(
+    bool(redis.describe_missing() or postgres.describe_missing()), reason="Redis or Postgres is missing"
+)
+@pytest.mark.extended
+async def test_single_requests_are_measured_on_one_node_and_on_the_real_servers():
+    async with asyncio.timeout(LIMIT_S):
+        results = await requests.compare_single_requests(rounds=1, seconds=0.1)
+    assert [len(result.rounds) for result in results] == [1] * len(requests.Request)
+    assert all(min(result.rounds[0]["tenfold_p50_ms"], result.rounds[0]["real_p50_ms"]) > 0 for result in results)
 
 
 @pytest.mark.skipif(not all(map(shutil.which, nginx.PROGRAMS)), reason="nginx or wrk is not installed")
