@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from tenfold.bench.ratios import CONFIDENCE, Ratio
 from tenfold.bench.replication.cases import (
     BASE_REPLICAS,
     ERASURE_CODING_NODES_MIN,
@@ -30,7 +31,6 @@ from tenfold.bench.replication.cases import (
 from tenfold.bench.replication.freshness import WRITES_PER_S
 from tenfold.bench.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
-from tenfold.bench.replication.ratios import CONFIDENCE, Ratio
 from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
 from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
 

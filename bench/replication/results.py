@@ -9,12 +9,12 @@ from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.load import Phase
+from tenfold.bench.ratios import Ratio, paired_ratio
 from tenfold.bench.replication.cases import Case, Setup, Work
 from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.freshness import FreshnessCurve
 from tenfold.bench.replication.modes import ModeResult
 from tenfold.bench.replication.plan import Metric, Plan
-from tenfold.bench.replication.ratios import Ratio, paired_ratio
 
 TOLERANCE_SHARE = 0.2
 TOLERANCE_MS = 3.0

@@ -24,12 +24,12 @@ from contextlib import AsyncExitStack
 from statistics import median
 
 from tenfold.bench.load import LoadGenerator, Phase, measure, measure_open_loop
+from tenfold.bench.ratios import PAIRS_MIN
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import count_per_write
 from tenfold.bench.replication.freshness import measure_freshness
 from tenfold.bench.replication.modes import measure_modes
 from tenfold.bench.replication.plan import Metric, Plan, format_callers, format_replicas
-from tenfold.bench.replication.ratios import PAIRS_MIN
 from tenfold.bench.replication.results import Results, compare_factors
 from tenfold.bench.replication.testbed import Testbed, open_testbed
 from tenfold.client.cli.output import note

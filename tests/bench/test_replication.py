@@ -15,6 +15,7 @@ import pytest
 from tenfold import compose
 from tenfold.bench import manual, replication
 from tenfold.bench.load import Phase
+from tenfold.bench.ratios import PAIRS_MIN, paired_ratio
 from tenfold.bench.replication import runner
 from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
@@ -24,7 +25,6 @@ from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshnes
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
 from tenfold.bench.replication.plan import Metric, Plan
-from tenfold.bench.replication.ratios import PAIRS_MIN, paired_ratio
 from tenfold.bench.replication.results import Figure, Results, compare_factors
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
 from tenfold.chaos.base.report.plots import NO_PLOT
