@@ -4,9 +4,8 @@ A baseline is another system that does the same work, such as etcd for keys. A m
 the baseline take turns. In each round, each system is measured for one window of a few seconds. The result is the
 median of the rounds' ratios.
 
-Each result has a guard: a limit that a host with two cores meets by a wide margin, so that missing it indicates a
-regression. The command consists of parts that can run separately: the comparisons, and two measurements of resource
-use.
+Each ratio has a guard against regression (see guards.py). The command consists of parts that can run separately. If a
+median is beyond its bound, its part runs once more before the guards decide.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.bench.bounds import read_bounds
 from tenfold.bench.comparisons import (
     blob,
     cache,
@@ -32,11 +32,11 @@ from tenfold.bench.comparisons import (
     stream,
     zookeeper,
 )
+from tenfold.bench.guards import Comparison, Guard, Verdict
 from tenfold.bench.options import parse_names
-from tenfold.bench.report import DEFAULT_OUT, OutOption, QuickOption, publish
-from tenfold.bench.targets import Target
+from tenfold.bench.report import DEFAULT_OUT, Document, OutOption, QuickOption, publish
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Output, render_table
+from tenfold.client.cli.output import Output, note, render_table
 
 app = typer.Typer()
 
@@ -44,14 +44,15 @@ ROUNDS = 5
 QUICK_ROUNDS = 2
 WINDOW_S = 4.0
 QUICK_WINDOW_S = 1.0
-IDLE_WINDOWS = 2.5
-"""Idle CPU use is measured for this many windows, but for at least `IDLE_S_MIN` seconds."""
-IDLE_S_MIN = 3.0
+DECIDING_ROUNDS_MIN = 9
+"""The fewest rounds whose confidence interval leaves one out, so that a single lucky round hides no regression."""
+FURTHER_ROUNDS_MIN = 3
+OPEN_ADVICE = "An open result has rounds on both sides of its guard. Raise --rounds, or use a quieter host."
 
-Comparison = Callable[[int, float], Awaitable[list[Target]]]
+Part = Callable[[int, float], Awaitable[list[Comparison]]]
 """Takes the number of rounds and the length of a measurement window in seconds."""
 
-COMPARISONS: dict[str, Comparison] = {
+COMPARISONS: dict[str, Part] = {
     "batches": kv.compare_batches,
     "singles": kv.compare_with_plain_client,
     "blob": blob.compare_with_files_and_tcp,
@@ -68,36 +69,59 @@ COMPARISONS: dict[str, Comparison] = {
     "memcached": memcached.compare_with_memcached,
     "mongodb": mongodb.compare_with_replica_set,
     "zookeeper": zookeeper.compare_with_zookeeper,
+    "idle": resources.compare_idle_cpu,
 }
-PARTS = (*COMPARISONS, "idle", "memory")
-"""The names that `--only` accepts. The parts `idle` and `memory` have no baseline and no rounds."""
+PARTS = (*COMPARISONS, "memory")
+"""The names that `--only` accepts. The part `memory` has no baseline and no rounds."""
 
 
-def render_results(targets: Sequence[Target]) -> str:
-    """Return a table of the results, each with the lowest and the highest round and with its guard."""
+def render_results(entries: Sequence[Document]) -> str:
+    """Return a table of the report's entries, each with the lowest and the highest round and with its guard."""
     rows = []
-    for target in targets:
-        name, figure, unit, guard, verdict = target.to_row()
-        spread = "-" if target.spread is None else f"{target.spread[0]:.2f} to {target.spread[1]:.2f}"
-        if target.met is not None:  # A skipped result keeps its verdict, which has the reason.
-            verdict = "ok" if target.met else "REGRESSION"
-        rows.append([name, figure, spread, unit, guard, verdict])
-    return render_table(("measurement", "result", "spread", "unit", "guard", "verdict"), rows)
+    for entry in entries:
+        figure = "-" if entry["figure"] is None else f"{entry['figure']:.2f}"
+        spread = "-" if entry["spread"] is None else " to ".join(f"{value:.2f}" for value in entry["spread"])
+        guard = f"{'>=' if entry['bound_is'] == 'at least' else '<'} {entry['bound']:g}"
+        verdict = f"skipped: {entry['skipped']}" if entry["skipped"] else entry["verdict"]
+        if verdict == Verdict.REGRESSION:
+            verdict = verdict.upper()
+        rows.append([entry["name"], figure, spread, entry["unit"], guard, verdict])
+    table = render_table(("measurement", "result", "spread", "unit", "guard", "verdict"), rows)
+    if any(entry["verdict"] == Verdict.OPEN for entry in entries):
+        return f"{table}\n\n{OPEN_ADVICE}"
+    return table
 
 
-def describe_regressions(targets: Sequence[Target]) -> str:
+def describe_regressions(entries: Sequence[Document]) -> str:
     """Return a message naming the results that are worse than their guards, or "" if there are none."""
-    names = [target.name for target in targets if target.met is False]
+    names = [entry["name"] for entry in entries if entry["verdict"] == Verdict.REGRESSION]
     return f"worse than the guard against regression: {'; '.join(names)}" if names else ""
 
 
-async def _run_part(name: str, rounds: int, window_s: float) -> list[Target]:
-    """Run one part of `--only`, and return its results."""
-    if name == "idle":
-        return await resources.measure_idle_cpu(seconds=max(IDLE_S_MIN, IDLE_WINDOWS * window_s))
+async def measure_guards(part: Part, rounds: int, window_s: float) -> list[Guard]:
+    """Run a part, and run it again for further rounds if a median is beyond its bound.
+
+    The second run has new processes, since all rounds of the first may share its bad luck. There is no third run:
+    measuring until a guard fails would turn noise into regressions.
+    """
+    bounds = read_bounds()
+    guards = [Guard(comparison, bounds[comparison.name]) for comparison in await part(rounds, window_s)]
+    suspects = [guard.comparison.name for guard in guards if guard.is_suspect]
+    if not suspects:
+        return guards
+    further_rounds = max(FURTHER_ROUNDS_MIN, DECIDING_ROUNDS_MIN - rounds)
+    note(f"bench: {further_rounds} further rounds, since these are beyond their guards so far: {'; '.join(suspects)}")
+    pairs = zip(guards, await part(further_rounds, window_s), strict=True)
+    return [Guard(guard.comparison.joined_with(later), guard.bound) for guard, later in pairs]
+
+
+async def _run_part(name: str, rounds: int, window_s: float) -> list[Document]:
+    """Run one part of `--only`, and return its entries of the report."""
     if name == "memory":
-        return await resources.measure_memory()
-    return await COMPARISONS[name](rounds, window_s)
+        target = await resources.measure_memory()
+        return [target.to_document() | {"verdict": (Verdict.OK if target.met else Verdict.REGRESSION).value}]
+    guards = await measure_guards(COMPARISONS[name], rounds, window_s)
+    return [entry for guard in guards for entry in guard.to_documents()]
 
 
 @command(app)
@@ -126,7 +150,8 @@ async def compare(
 
     The baselines are the bare disk, etcd, RabbitMQ, NATS, Redis, Memcached, MongoDB, ZooKeeper, nginx, Postgres and a
     plain client. Their runs alternate with Tenfold's. Each result is a ratio with its spread over the rounds. The
-    command also measures idle CPU use. It fails if a result is worse than its guard against regression.
+    command also measures idle CPU use. It fails if further rounds confirm that a ratio is beyond its guard against
+    regression. If the rounds do not decide that, the result is open.
     """
     parts = list(PARTS)
     if only:
@@ -137,9 +162,9 @@ async def compare(
         parts.remove("memory")
     default_rounds = QUICK_ROUNDS if quick else ROUNDS
     default_window_s = QUICK_WINDOW_S if quick else WINDOW_S
-    targets: list[Target] = []
+    entries: list[Document] = []
     for part in parts:
-        targets += await _run_part(part, rounds or default_rounds, seconds or default_window_s)
-    document = {"findings": [target.to_document() for target in targets]}
+        entries += await _run_part(part, rounds or default_rounds, seconds or default_window_s)
+    document = {"findings": entries}
     # The report is named after the command as it was typed: `compare` or its old name `peers`.
-    publish(output, out, context.info_name or "", document, render_results(targets), describe_regressions(targets))
+    publish(output, out, context.info_name or "", document, render_results(entries), describe_regressions(entries))

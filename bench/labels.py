@@ -68,6 +68,12 @@ LABELS: Mapping[str, str] = MappingProxyType(
         "five idle nodes, twelve shards, with --transport socket": (
             "Idle cluster: CPU use of five nodes together, with `--transport socket`"
         ),
+        "five idle nodes, twelve shards, against an idle process": (
+            "Idle cluster: CPU use of five nodes ÷ that of one Python process that wakes up 100 times a second"
+        ),
+        "five idle nodes, twelve shards, with --transport socket, against an idle process": (
+            "Idle cluster: the same ratio with `--transport socket`"
+        ),
         "a node with 1,000,000 keys": "Keys: memory of the largest of three nodes that each hold a million keys",
         "cache, GET with -P 1, CPU against Redis": "Redis in memory: the servers' CPU time for each GET ÷ Redis's",
         "cache, GET with -P 16, CPU against Redis": (
@@ -98,6 +104,9 @@ LABELS: Mapping[str, str] = MappingProxyType(
         "stream, a record at a Kafka client, after its acknowledgement (p99)": (
             "Streams: p99 time from a record's acknowledgement until a waiting Kafka consumer has it"
         ),
+        "stream, a record at a Kafka client, against its acknowledgement (p99)": (
+            "Streams: p99 time from sending a record until a waiting consumer has it ÷ that until it is acknowledged"
+        ),
         "blob, objects of 64 MiB stored, against three files": (
             "Blobs: bytes written a second in objects of 64 MiB ÷ those of appending and syncing them to three files"
         ),
@@ -113,6 +122,12 @@ LABELS: Mapping[str, str] = MappingProxyType(
         "search, documents loaded in bulk": "Search: documents indexed, in bulk requests of 1,000",
         "search, a match under load (p99)": (
             "Search: p99 latency of a query for two words, while 500 documents a second are indexed"
+        ),
+        "search, documents loaded in bulk, against FTS5": (
+            "Search: documents indexed a second ÷ those of SQLite's FTS5 in the caller's process"
+        ),
+        "search, a match under load (p99), against FTS5": (
+            "Search: p99 latency of a query while 500 documents a second are indexed ÷ that of an idle FTS5"
         ),
         "edge, requests proxied a second and core, against nginx": (
             "Edge: requests passed on to a server for each second of CPU time ÷ nginx's"

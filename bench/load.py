@@ -49,6 +49,12 @@ Figures = dict[str, float]
 """The results of one round, by name."""
 
 
+def _cpu_clock_of(pid: int) -> int:
+    """Return the id of a process's CPU clock on Linux, as `clock_getcpuclockid` does, which Python lacks."""
+    scheduler_clock = 2
+    return (~pid << 3) | scheduler_clock
+
+
 class ProcessUsage:
     """The CPU and memory use of some processes, read from the operating system so that the nodes get no requests."""
 
@@ -59,6 +65,10 @@ class ProcessUsage:
         """Return the total user and system time of the processes since they started."""
         cpu_times = [process.cpu_times() for process in self._processes]
         return sum(times.user + times.system for times in cpu_times)
+
+    def exact_cpu_seconds(self) -> float:
+        """Like `cpu_seconds`, whose steps of 10 ms are too coarse for idle processes. Raises OSError if one is gone."""
+        return sum(time.clock_gettime(_cpu_clock_of(process.pid)) for process in self._processes)
 
     def rss_bytes(self) -> list[int]:
         """Return the resident set size of each process."""

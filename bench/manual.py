@@ -78,7 +78,7 @@ def _render_replication(report: Document) -> str:
 
 
 def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
-    """Return `old_table` with the row of each measured target replaced, or appended if it is new."""
+    """Return `old_table` with the row of each measured target replaced, or added in the order of `LABELS`."""
     old_rows = old_table.splitlines()[TABLE_HEADER_LINES:]
     rows = {_first_cell(row): row for row in old_rows}
     for target in targets:
@@ -89,7 +89,8 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             name: str = target["name"]
             label = LABELS.get(name, name)
             rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
-    return _render_table(TARGET_COLUMNS, list(rows.values()))
+    ordered_labels = dict.fromkeys([*LABELS.values(), *rows])
+    return _render_table(TARGET_COLUMNS, [rows[label] for label in ordered_labels if label in rows])
 
 
 def _format_number(value: float) -> str:

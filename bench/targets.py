@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from statistics import median
 
 from tenfold.bench.load import Figures
@@ -61,43 +61,18 @@ class Target:
         return [self.name, figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
 
 
-def median_target(
-    name: str,
-    unit: str,
-    bound: float,
-    read_figure: Callable[[Figures], float],
-    rounds: list[Figures],
-    skip_reason: str = "",
-    *,
-    at_least: bool,
-) -> Target:
-    """Return a target for the median of a figure that each round gives, with the spread of the rounds.
-
-    `read_figure` extracts the figure from one of `rounds`. With `at_least`, the median must reach `bound`, and
-    otherwise stay below it. If `skip_reason` is not empty, the target has no figure and counts as skipped.
-    """
-    if skip_reason:
-        return Target(name, unit, bound, at_least, rounds=rounds, skip_reason=skip_reason)
-    values = [read_figure(figures) for figures in rounds]
-    return Target(name, unit, bound, at_least, median(values), rounds, spread=(min(values), max(values)))
-
-
 def ratio_at_least(
     name: str, bound: float, numerator: str, denominator: str, rounds: list[Figures], skip_reason: str = ""
 ) -> Target:
-    """Return the target that the ratio of two named figures, as a median over the rounds, is at least `bound`."""
-    return median_target(name, "times", bound, _ratio(numerator, denominator), rounds, skip_reason, at_least=True)
+    """Return the target that the ratio of two named figures, as a median over the rounds, is at least `bound`.
 
-
-def ratio_below(
-    name: str, bound: float, numerator: str, denominator: str, rounds: list[Figures], skip_reason: str = ""
-) -> Target:
-    """Return the target that the ratio of two named figures, as a median over the rounds, is below `bound`."""
-    return median_target(name, "times", bound, _ratio(numerator, denominator), rounds, skip_reason, at_least=False)
-
-
-def _ratio(numerator: str, denominator: str) -> Callable[[Figures], float]:
-    return lambda figures: figures[numerator] / figures[denominator]
+    If `skip_reason` is not empty, the target has no figure and counts as skipped.
+    """
+    target = Target(name, "times", bound, at_least=True, rounds=rounds, skip_reason=skip_reason)
+    if skip_reason:
+        return target
+    ratios = [figures[numerator] / figures[denominator] for figures in rounds]
+    return replace(target, figure=median(ratios), spread=(min(ratios), max(ratios)))
 
 
 def render_targets(targets: Sequence[Target]) -> str:

@@ -1,7 +1,7 @@
 """Compare the throughput of 64 MiB objects in the blob store with that of the disk and of the network.
 
 The baseline for writes appends the same bytes to three files, one for each replica, and syncs them. The baseline for
-reads is a bare TCP connection. The same transfers through boto3 are reported without a target.
+reads is a bare TCP connection. The same transfers through boto3 are reported without a guard.
 """
 
 from __future__ import annotations
@@ -13,14 +13,12 @@ from inspect import isawaitable
 from time import perf_counter
 
 from tenfold.bench.cluster import BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Figures, log_figures
 from tenfold.bench.peers.disk import measure_plain_files
 from tenfold.bench.peers.servers import describe_missing_package
 from tenfold.bench.peers.tcp import TcpSender
-from tenfold.bench.targets import Target, ratio_at_least
 
-PUT_RATIO_MIN = 0.54
-GET_RATIO_MIN = 0.52
 OBJECT_MIB = 64
 OBJECT_BYTES = OBJECT_MIB * 1024 * 1024
 COPIES = 3
@@ -30,7 +28,7 @@ Transfer = Callable[[], object]
 """Writes or reads one object. It either blocks or returns an awaitable."""
 
 
-async def compare_with_files_and_tcp(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_files_and_tcp(rounds: int, seconds: float) -> list[Comparison]:
     """Measure MiB per second while overwriting and reading the same object repeatedly."""
     results: list[Figures] = []
     data = os.urandom(OBJECT_BYTES)
@@ -52,8 +50,8 @@ async def compare_with_files_and_tcp(rounds: int, seconds: float) -> list[Target
             log_figures(f"round {number}, MiB/s", figures)
             results.append(figures)
     return [
-        ratio_at_least("blob, objects of 64 MiB stored, against three files", PUT_RATIO_MIN, "put", "files", results),
-        ratio_at_least("blob, objects of 64 MiB read, against plain TCP", GET_RATIO_MIN, "get", "tcp", results),
+        higher_is_better("blob, objects of 64 MiB stored, against three files", "put", "files", results),
+        higher_is_better("blob, objects of 64 MiB read, against plain TCP", "get", "tcp", results),
     ]
 
 

@@ -18,17 +18,16 @@ from itertools import cycle, islice
 from typing import NamedTuple
 
 from tenfold.bench.cluster import KEY_BYTES, VALUE_BYTES, BenchCluster, RandomData
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import Figures, ProcessUsage, log_figures, measure_window
 from tenfold.bench.peers.redis import RedisServers, describe_missing
 from tenfold.bench.peers.servers import HOST, capture_stdout, enter_temporary_directory
 from tenfold.bench.redis_connections import OK_REPLY, ONE_REPLICA_REPLY, WAIT_FOR_ONE_REPLICA, RedisConnections
-from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cache import CACHE_DATABASE, pack
 from tenfold.client.cache.connection import RedisCommand
 from tenfold.client.cache.settings import MAIN_DATABASE
 from tenfold.cluster.protocols import USER
 
-CPU_RATIO_MAX = {("get", 1): 4.0, ("get", 16): 5.1, ("set", 1): 3.0, ("set", 16): 6.6}
 COMMANDS_PER_S_BY_PIPELINE = {1: 15_000, 16: 60_000}
 """redis-benchmark takes a count, not a duration. It sends this many commands per second of the window."""
 BENCHMARK_CLIENTS = 64
@@ -37,7 +36,6 @@ PROBE_COMMANDS = 1000
 SHOWN_OUTPUT_CHARS_MAX = 300
 """An error message quotes this much of the end of redis-benchmark's output."""
 
-DURABLE_RATIO_MIN = 0.18
 WRITERS = 16
 SETS_PER_PIPELINE = 100
 PREPARED_PIPELINES = 64
@@ -57,10 +55,10 @@ class CpuCase(NamedTuple):
     pipeline: int
 
 
-CPU_CASES = tuple(CpuCase(command, pipeline) for command, pipeline in CPU_RATIO_MAX)
+CPU_CASES = tuple(CpuCase(command, pipeline) for command in ("get", "set") for pipeline in COMMANDS_PER_S_BY_PIPELINE)
 
 
-async def compare_with_redis(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_redis(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the CPU cost of GET and SET at two pipeline depths, and the throughput of durable SETs."""
     skip_reason = describe_missing()
     cpu_results: dict[CpuCase, list[Figures]] = {case: [] for case in CPU_CASES}
@@ -78,12 +76,12 @@ async def compare_with_redis(rounds: int, seconds: float) -> list[Target]:
                     cpu_results[case].append(costs)
                 durable_results.append(await _measure_durable_round(cluster, synced, seconds))
                 log_figures(f"round {number}, durable SET/s", durable_results[-1])
-    targets = []
+    comparisons = []
     for (command, pipeline), results in cpu_results.items():
         name = f"cache, {command.upper()} with -P {pipeline}, CPU against Redis"
-        targets.append(ratio_below(name, CPU_RATIO_MAX[command, pipeline], "tenfold", "redis", results, skip_reason))
+        comparisons.append(lower_is_better(name, "tenfold", "redis", results, skip_reason))
     name = "cache, SET on a majority of disks, against Redis with WAIT 1"
-    return [*targets, ratio_at_least(name, DURABLE_RATIO_MIN, "tenfold", "redis", durable_results, skip_reason)]
+    return [*comparisons, higher_is_better(name, "tenfold", "redis", durable_results, skip_reason)]
 
 
 async def _measure_cpu_round(
@@ -163,7 +161,7 @@ async def _run_redis_benchmark(endpoint: Endpoint, command: str, pipeline: int, 
 
 
 async def _measure_durable_round(cluster: BenchCluster, redis: RedisServers, seconds: float) -> Figures:
-    """Return both systems' durable SETs per second. The figures for redis-py, if it is installed, have no target."""
+    """Return both systems' durable SETs per second. The figures for redis-py, if it is installed, have no guard."""
     nodes = list(_endpoints_by_node(cluster).values())
     primary = [Endpoint(redis.primary_port)]
     redis_usage = ProcessUsage(redis.pids)

@@ -4,7 +4,7 @@ The first measurement is the number of requests per CPU second, for proxied and 
 much a saturated proxy slows down the cluster's key-value puts on the same host.
 
 The edge runs either inside a node or standalone, in its own processes. The report calls these "in_a_node" and "beside".
-Only the standalone edge has targets.
+Only the standalone edge has guards.
 """
 
 from __future__ import annotations
@@ -18,16 +18,14 @@ from pathlib import Path
 import psutil
 
 from tenfold.bench.cluster import BenchCluster, RandomData
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import Figures, ProcessUsage, log_figures, measure
 from tenfold.bench.peers.nginx import CONNECTIONS, Nginx, describe_missing, responds_ok
 from tenfold.bench.peers.servers import HOST, ServerGroup, capture_stdout, enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cli.output import note
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.local.free_ports import free_ports
 
-RATE_RATIO_MIN = {"proxied": 0.2, "cached": 0.28}
-P99_RATIO_MAX = 1.37
 WRITERS = 8
 ROUTES = ("proxied", "cached")
 CACHED_PATH = "/cached"
@@ -56,7 +54,7 @@ class StandaloneEdge(ServerGroup):
         return ProcessUsage([worker.pid for worker in psutil.Process(self.pids[0]).children()])
 
 
-async def compare_with_nginx(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_nginx(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the request rate of each route, and the p99 latency of puts next to each saturated proxy."""
     skip_reason = describe_missing()
     rates_by_route: dict[str, list[Figures]] = {route: [] for route in ROUTES}
@@ -79,12 +77,12 @@ async def compare_with_nginx(rounds: int, seconds: float) -> list[Target]:
                 p99_ms = {name: await _measure_put_p99_ms(cluster, proxy, seconds) for name, proxy in proxies.items()}
                 put_latencies.append(p99_ms)
                 note(f"bench: round {number}, p99 of puts in ms while the gateway is saturated: {p99_ms}")
-    targets = []
+    comparisons = []
     for route, results in rates_by_route.items():
         name = f"edge, requests {route} a second and core, against nginx"
-        targets.append(ratio_at_least(name, RATE_RATIO_MIN[route], "tenfold", "nginx", results, skip_reason))
+        comparisons.append(higher_is_better(name, "tenfold", "nginx", results, skip_reason))
     name = "edge beside the nodes, p99 of puts while it is busy, against a busy nginx"
-    return [*targets, ratio_below(name, P99_RATIO_MAX, "beside", "nginx", put_latencies, skip_reason)]
+    return [*comparisons, lower_is_better(name, "beside", "nginx", put_latencies, skip_reason)]
 
 
 async def _measure_route(edge: StandaloneEdge, nginx: Nginx, route: str, seconds: float) -> Figures:

@@ -8,14 +8,12 @@ from __future__ import annotations
 from functools import partial
 
 from tenfold.bench.cluster import BenchCluster, RandomData
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import Operation, measure_round, measure_window
-from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.client import Client
 from tenfold.cluster.formats.dynamodb_values import encode_value
 
 CALLERS = 64
-RATE_RATIO_MIN = 0.49
-LATENCY_RATIO_MAX = 3.55
 TABLE = "bench"
 PREPARED_PAIRS_PER_S = 500
 """The number of item pairs that are prepared in advance, per second of the run.
@@ -28,8 +26,8 @@ SUBROUNDS = 4
 Item = dict[str, bytes]
 
 
-async def compare_with_puts(rounds: int, seconds: float) -> list[Target]:
-    """Alternate between items and keys of the same size. Return the throughput target and the latency target."""
+async def compare_with_puts(rounds: int, seconds: float) -> list[Comparison]:
+    """Alternate between items and keys of the same size. Compare the throughput, and then the latency."""
     data = RandomData(seed=5)
     window_s = seconds / SUBROUNDS
     async with BenchCluster(nodes=3, replicas=3) as cluster:
@@ -58,8 +56,8 @@ async def compare_with_puts(rounds: int, seconds: float) -> list[Target]:
     rate_name = f"items, single writes by {CALLERS} callers, against puts"
     latency_name = "a transaction over two shards, one caller, against a put (p50)"
     return [
-        ratio_at_least(rate_name, RATE_RATIO_MIN, "items", "puts", results),
-        ratio_below(latency_name, LATENCY_RATIO_MAX, "transaction_p50_ms", "put_p50_ms", results),
+        higher_is_better(rate_name, "items", "puts", results),
+        lower_is_better(latency_name, "transaction_p50_ms", "put_p50_ms", results),
     ]
 
 

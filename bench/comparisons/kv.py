@@ -1,10 +1,10 @@
 """Compare key-value puts with three baselines: the write-ahead log alone, a plain client, and etcd.
 
 The plain client sends one RPC per put, whereas `Client` batches concurrent puts. etcd is driven both from Python and
-by h2load, a load generator in C++. The names of the figures and limits for h2load contain "native".
+by h2load, a load generator in C++. The names of the figures for h2load contain "native".
 
 In a closed loop, each caller waits for a reply before it sends its next put. An open loop sends puts at a given rate,
-however many are in flight. The constants `*_RATIO_*` are limits for Tenfold's figure divided by the baseline's.
+however many are in flight.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from functools import partial
 from typing import NamedTuple
 
 from tenfold.bench.cluster import BenchCluster, RandomData
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import (
     Figures,
     Measurement,
@@ -28,21 +29,12 @@ from tenfold.bench.peers import etcd, h2load
 from tenfold.bench.peers.disk import measure_wal
 from tenfold.bench.peers.plain_client import PlainClient
 from tenfold.bench.peers.servers import enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least, ratio_below
 from tenfold.client.cli.output import note
 
 BATCH = 100
 BATCH_CALLERS = 16
-BATCH_WAL_RATIO_MIN = 0.18
-BATCH_ETCD_RATIO_MIN = 1.25
-BATCH_NATIVE_ETCD_RATIO_MIN = 1.1
-PLAIN_RATIO_MIN_BY_CALLERS = {64: 1.55, 256: 2.3}
-ETCD_RATIO_MIN_BY_CALLERS = {64: 1.4, 256: 3.1}
-NATIVE_ETCD_RATIO_MIN_BY_CALLERS = {64: 0.55, 256: 0.9}
-ETCD_LATENCY_RATIO_MAX = 2.2
-NATIVE_ETCD_LATENCY_RATIO_MAX = 2.6
+MANY_CALLERS = (64, 256)
 OPEN_LOOP_RATE_PER_S = 1000
-OPEN_LOOP_RATIO_MAX = 1.1
 ONE_SHARD_PREFIX = b"{one}"
 """A hash tag. All keys that start with it belong to the same shard."""
 
@@ -68,10 +60,10 @@ class SinglePutRounds(NamedTuple):
     @classmethod
     def empty(cls) -> SinglePutRounds:
         """Return results without any round, with an entry for each number of callers that is measured."""
-        return cls({callers: [] for callers in (1, *ETCD_RATIO_MIN_BY_CALLERS)}, open_loop=[])
+        return cls({callers: [] for callers in (1, *MANY_CALLERS)}, open_loop=[])
 
 
-async def compare_batches(rounds: int, seconds: float) -> list[Target]:
+async def compare_batches(rounds: int, seconds: float) -> list[Comparison]:
     """Compare batched puts on three nodes with the write-ahead log alone and, if it is installed, with etcd."""
     data = RandomData(seed=2)
     skip_reason = etcd.describe_missing()
@@ -102,22 +94,20 @@ async def compare_batches(rounds: int, seconds: float) -> list[Target]:
             results.append({**rates, "nodes_cpu_us": phase.nodes_cpu_us, "client_cpu_us": phase.client_cpu_us})
     native_name = "batches of 100, against etcd's Txn from h2load"
     return [
-        ratio_at_least("batches of 100, against the log alone", BATCH_WAL_RATIO_MIN, "tenfold", "log_alone", results),
-        ratio_at_least(
-            "batches of 100, against etcd's Txn", BATCH_ETCD_RATIO_MIN, "tenfold", "etcd", results, skip_reason
-        ),
-        ratio_at_least(native_name, BATCH_NATIVE_ETCD_RATIO_MIN, "tenfold", "etcd_native", results, native_skip_reason),
+        higher_is_better("batches of 100, against the log alone", "tenfold", "log_alone", results),
+        higher_is_better("batches of 100, against etcd's Txn", "tenfold", "etcd", results, skip_reason),
+        higher_is_better(native_name, "tenfold", "etcd_native", results, native_skip_reason),
     ]
 
 
-async def compare_with_plain_client(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_plain_client(rounds: int, seconds: float) -> list[Comparison]:
     """Compare concurrent single puts through `Client`, which batches them, with one RPC per put."""
     data = RandomData(seed=3)
-    targets = []
+    comparisons = []
     async with BenchCluster(nodes=3, replicas=3) as cluster:
         batched_put = data.put_operation(cluster.client.kv.put)
         plain_put = data.put_operation(PlainClient(cluster.client).put)
-        for callers, bound in PLAIN_RATIO_MIN_BY_CALLERS.items():
+        for callers in MANY_CALLERS:
             results = []
             for number in range(1, rounds + 1):
                 batched = await measure_window(batched_put, callers, cluster.usage(), seconds)
@@ -128,11 +118,11 @@ async def compare_with_plain_client(rounds: int, seconds: float) -> list[Target]
                     f"batched {batched.per_second:,.0f}, one RPC per put {plain.per_second:,.0f} puts/s"
                 )
             name = f"single puts, {callers} callers, against one call per put"
-            targets.append(ratio_at_least(name, bound, "tenfold", "plain", results))
-    return targets
+            comparisons.append(higher_is_better(name, "tenfold", "plain", results))
+    return comparisons
 
 
-async def compare_with_etcd(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_etcd(rounds: int, seconds: float) -> list[Comparison]:
     """Compare single puts with etcd: latency for one caller and in an open loop, and throughput for many callers.
 
     Tenfold is driven from Python. etcd is driven from Python too, and also by h2load, which costs almost no CPU.
@@ -141,22 +131,23 @@ async def compare_with_etcd(rounds: int, seconds: float) -> list[Target]:
     native_skip_reason = skip_reason or h2load.describe_missing()
     results = SinglePutRounds.empty() if skip_reason else await _measure_single_puts(rounds, seconds)
     closed_loop_by_callers = results.closed_loop_by_callers
-    targets = _single_caller_targets(closed_loop_by_callers[1], skip_reason, native_skip_reason)
-    for callers in ETCD_RATIO_MIN_BY_CALLERS:
-        targets += _throughput_targets(callers, closed_loop_by_callers[callers], skip_reason, native_skip_reason)
+    comparisons = _single_caller_comparisons(closed_loop_by_callers[1], skip_reason, native_skip_reason)
+    for callers in MANY_CALLERS:
+        comparisons += _throughput_comparisons(
+            callers, closed_loop_by_callers[callers], skip_reason, native_skip_reason
+        )
     name = f"open loop of {OPEN_LOOP_RATE_PER_S:,} puts a second, p99, against etcd's"
-    open_loop = ratio_below(name, OPEN_LOOP_RATIO_MAX, "tenfold_p99_ms", "etcd_p99_ms", results.open_loop, skip_reason)
-    return [*targets, open_loop]
+    open_loop = lower_is_better(name, "tenfold_p99_ms", "etcd_p99_ms", results.open_loop, skip_reason)
+    return [*comparisons, open_loop]
 
 
-def _single_caller_targets(rounds: list[Figures], skip_reason: str, native_skip_reason: str) -> list[Target]:
-    """Return the targets for the median latency of one caller: against etcd from Python, and from h2load."""
+def _single_caller_comparisons(rounds: list[Figures], skip_reason: str, native_skip_reason: str) -> list[Comparison]:
+    """Compare the median latency of one caller with etcd from Python, and from h2load."""
     name = "a put of a single caller, p50, against etcd's"
     return [
-        ratio_below(name, ETCD_LATENCY_RATIO_MAX, "tenfold_p50_ms", "etcd_p50_ms", rounds, skip_reason),
-        ratio_below(
+        lower_is_better(name, "tenfold_p50_ms", "etcd_p50_ms", rounds, skip_reason),
+        lower_is_better(
             f"{name} from h2load",
-            NATIVE_ETCD_LATENCY_RATIO_MAX,
             "tenfold_p50_ms",
             "etcd_native_p50_ms",
             rounds,
@@ -165,15 +156,15 @@ def _single_caller_targets(rounds: list[Figures], skip_reason: str, native_skip_
     ]
 
 
-def _throughput_targets(callers: int, rounds: list[Figures], skip_reason: str, native_skip_reason: str) -> list[Target]:
-    """Return the targets for the throughput of `callers` callers: one for each transport, and one against h2load."""
+def _throughput_comparisons(
+    callers: int, rounds: list[Figures], skip_reason: str, native_skip_reason: str
+) -> list[Comparison]:
+    """Compare the throughput of `callers` callers: once for each transport, and once against h2load."""
     name = f"single puts, {callers} callers, against etcd"
-    bound = ETCD_RATIO_MIN_BY_CALLERS[callers]
-    native_bound = NATIVE_ETCD_RATIO_MIN_BY_CALLERS[callers]
     return [
-        ratio_at_least(name, bound, "tenfold", "etcd", rounds, skip_reason),
-        ratio_at_least(f"{name}, with --transport socket", bound, "socket", "etcd", rounds, skip_reason),
-        ratio_at_least(f"{name} from h2load", native_bound, "tenfold", "etcd_native", rounds, native_skip_reason),
+        higher_is_better(name, "tenfold", "etcd", rounds, skip_reason),
+        higher_is_better(f"{name}, with --transport socket", "socket", "etcd", rounds, skip_reason),
+        higher_is_better(f"{name} from h2load", "tenfold", "etcd_native", rounds, native_skip_reason),
     ]
 
 
@@ -222,7 +213,7 @@ def _closed_loop_measurements(
         measurements["etcd_native"] = partial(etcd_client.measure_natively, pairs, callers, etcd_usage, seconds)
     if callers > 1:  # The other transport and the single shard are compared only for throughput.
         measurements["socket"] = closed_loop(socket_cluster.client.kv.put, socket_cluster.usage())
-        # One log for all keys, as in etcd. This figure has no target.
+        # One log for all keys, as in etcd. This figure has no guard.
         measurements["one_shard"] = closed_loop(grpc_cluster.client.kv.put, grpc_cluster.usage(), ONE_SHARD_PREFIX)
     return measurements
 

@@ -10,22 +10,21 @@ import re
 from contextlib import closing
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Figures, log_figures
 from tenfold.bench.peers.memcached import MemcachedServer, describe_missing
 from tenfold.bench.peers.servers import HOST, capture_stdout
-from tenfold.bench.targets import Target, ratio_at_least
 from tenfold.cluster.security.addresses import split_address
 
 CONNECTIONS = 64
 KEYS_PER_GET = (1, 16)
-RATIO_MIN = 0.21
 SHOWN_OUTPUT_CHARS_MAX = 300
 """An error message quotes this much of the end of memcaslap's output."""
 SUMMARY = re.compile(r"Run time: (?P<seconds>[\d.]+)s")
 COUNTER = re.compile(rb"STAT (\w+) (\d+)\r\n")
 
 
-async def compare_with_memcached(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_memcached(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the rates of a mix of nine reads and one write, with one key and with many keys in a `get`."""
     skip_reason = describe_missing()
     results: dict[int, list[Figures]] = {keys_per_get: [] for keys_per_get in KEYS_PER_GET}
@@ -39,12 +38,12 @@ async def compare_with_memcached(rounds: int, seconds: float) -> list[Target]:
                     rates = {system: await _measure_rate(port, keys_per_get, seconds) for system, port in ports.items()}
                     figures.append(rates)
                     log_figures(f"round {number}, {keys_per_get} in a get, keys/s", rates)
-    targets = []
+    comparisons = []
     for keys_per_get, figures in results.items():
         reads = "single gets" if keys_per_get == 1 else f"gets of {keys_per_get} keys"
         name = f"memcached, {reads} and sets, against Memcached"
-        targets.append(ratio_at_least(name, RATIO_MIN, "tenfold", "memcached", figures, skip_reason))
-    return targets
+        comparisons.append(higher_is_better(name, "tenfold", "memcached", figures, skip_reason))
+    return comparisons
 
 
 async def _measure_rate(port: int, keys_per_get: int, seconds: float) -> float:

@@ -12,30 +12,29 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Figures, Operation, ProcessUsage, measure_round, measure_window
 from tenfold.bench.peers.mongodb import ReplicaSet, describe_missing
 from tenfold.bench.peers.servers import enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least
 
 if TYPE_CHECKING:
     from pymongo.asynchronous.collection import AsyncCollection
 
 CALLERS = 32
 DOCUMENTS = 10_000
-RATIO_MIN = {"insert": 1.05, "update": 0.71, "find": 0.33}
 TITLES = {"insert": "majority inserts", "update": "majority updates by _id", "find": "reads by _id"}
 """The kinds of operation that are measured, and their titles in the report."""
 
 
-async def compare_with_replica_set(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_replica_set(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the rates of single inserts, updates and reads."""
     skip_reason = describe_missing()
     results = {kind: [] for kind in TITLES} if skip_reason else await _measure_rounds(rounds, seconds)
-    targets = []
+    comparisons = []
     for kind, title in TITLES.items():
         name = f"mongodb, {title} by {CALLERS} callers, against a replica set"
-        targets.append(ratio_at_least(name, RATIO_MIN[kind], "tenfold", "mongodb", results[kind], skip_reason))
-    return targets
+        comparisons.append(higher_is_better(name, "tenfold", "mongodb", results[kind], skip_reason))
+    return comparisons
 
 
 async def _measure_rounds(rounds: int, seconds: float) -> dict[str, list[Figures]]:

@@ -14,18 +14,16 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Operation, ProcessUsage, measure_round, measure_window
 from tenfold.bench.peers.rabbitmq import PREFETCH, QuorumQueue, RabbitMqCluster, describe_missing
 from tenfold.bench.peers.servers import enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least
 from tenfold.client.cli.output import note
 from tenfold.client.core.tasks import cancel_and_wait, map_concurrently
 from tenfold.client.queue import Message, Queue, send_op
 
 CALLERS = 64
 BODY = bytes(VALUE_BYTES)
-RABBITMQ_RATIO_MIN = 0.7
-BACKLOG_RATIO_MIN = 0.6
 SMALL_BACKLOG = 1000
 LARGE_BACKLOG = 1_000_000
 FILL_BATCH = 100
@@ -96,7 +94,7 @@ def rabbitmq_cycle(queue: QuorumQueue) -> Operation:
     return cycle
 
 
-async def compare_with_rabbitmq(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_rabbitmq(rounds: int, seconds: float) -> list[Comparison]:
     """Alternate between two three-node clusters. Sends alone are also measured, as an upper limit for the cycle."""
     skip_reason = describe_missing()
     async with AsyncExitStack() as stack:
@@ -121,10 +119,10 @@ async def compare_with_rabbitmq(rounds: int, seconds: float) -> list[Target]:
             measurements["rabbitmq"] = partial(measure_window, rabbitmq_cycle(quorum_queue), CALLERS, usage, seconds)
         results = [await measure_round(f"round {number}, cycles/s", measurements) for number in range(1, rounds + 1)]
     name = f"queue, send + receive + delete by {CALLERS} callers, against RabbitMQ's quorum queue"
-    return [ratio_at_least(name, RABBITMQ_RATIO_MIN, "tenfold", "rabbitmq", results, skip_reason)]
+    return [higher_is_better(name, "tenfold", "rabbitmq", results, skip_reason)]
 
 
-async def compare_backlogs(rounds: int, seconds: float, large_backlog: int = LARGE_BACKLOG) -> list[Target]:
+async def compare_backlogs(rounds: int, seconds: float, large_backlog: int = LARGE_BACKLOG) -> list[Comparison]:
     """Compare a queue with a large backlog to a queue with a small one in another shard."""
     async with AsyncExitStack() as stack:
         cluster = await stack.enter_async_context(BenchCluster(nodes=3, replicas=3))
@@ -139,8 +137,8 @@ async def compare_backlogs(rounds: int, seconds: float, large_backlog: int = LAR
             cycle = await stack.enter_async_context(tenfold_cycle(queue, queue_name))
             measurements[queue_name] = partial(measure_window, cycle, CALLERS, cluster.usage(), seconds)
         results = [await measure_round(f"round {number}, cycles/s", measurements) for number in range(1, rounds + 1)]
-    target_name = f"queue, {large_backlog:,} messages waiting, against {SMALL_BACKLOG:,}"
-    return [ratio_at_least(target_name, BACKLOG_RATIO_MIN, long_queue, short_queue, results)]
+    name = f"queue, {large_backlog:,} messages waiting, against {SMALL_BACKLOG:,}"
+    return [higher_is_better(name, long_queue, short_queue, results)]
 
 
 async def _fill(queue: Queue, name: str, count: int) -> None:

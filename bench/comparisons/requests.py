@@ -17,10 +17,10 @@ from time import perf_counter
 from typing import TYPE_CHECKING
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.guards import Comparison, lower_is_better
 from tenfold.bench.load import Figures, log_figures
 from tenfold.bench.peers import postgres, redis
 from tenfold.bench.peers.servers import HOST, describe_missing_package, enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_below
 
 if TYPE_CHECKING:
     from psycopg import Connection
@@ -37,7 +37,6 @@ class Request(StrEnum):
 
 
 REDIS_REQUESTS = (Request.SET, Request.EVALSHA, Request.GET)
-LATENCY_RATIO_MAX = 8.0
 TURN_S = 0.05
 """Long enough that most requests find their server's caches warm, and short against drifts in the machine's speed."""
 WARMUP_S = 0.2
@@ -50,7 +49,7 @@ SendersBySide = Mapping[str, Sender]
 """The same request to "tenfold" and to the "real" server."""
 
 
-async def compare_single_requests(rounds: int, seconds: float) -> list[Target]:
+async def compare_single_requests(rounds: int, seconds: float) -> list[Comparison]:
     """Compare one caller's median latency. In a round, each kind of request takes `seconds` for both sides together."""
     redis_skip_reason = redis.describe_missing() or describe_missing_package("redis", extra="examples")
     postgres_skip_reason = postgres.describe_missing()
@@ -68,12 +67,12 @@ async def compare_single_requests(rounds: int, seconds: float) -> list[Target]:
             for request, sides in senders.items():
                 results[request].append(measure_in_turns(sides, seconds))
                 log_figures(f"round {number}, {request}", results[request][-1], ".3f")
-    targets = []
+    comparisons = []
     for request, figures in results.items():
         name = f"requests, {request} on one node, p50, against the real server"
         skip_reason = redis_skip_reason if request in REDIS_REQUESTS else postgres_skip_reason
-        targets.append(ratio_below(name, LATENCY_RATIO_MAX, "tenfold_p50_ms", "real_p50_ms", figures, skip_reason))
-    return targets
+        comparisons.append(lower_is_better(name, "tenfold_p50_ms", "real_p50_ms", figures, skip_reason))
+    return comparisons
 
 
 def measure_in_turns(sides: SendersBySide, seconds: float) -> Figures:

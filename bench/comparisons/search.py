@@ -1,32 +1,34 @@
 """Search through elasticsearch-py: the rate of bulk indexing, and the latency of a match query during writes.
 
-SQLite's FTS5 does the same work for reference. The targets are absolute and do not depend on its figures.
+The baseline is SQLite's FTS5 in this process, which indexes the same documents and answers queries without writes. Its
+latency grows faster with the index than Tenfold's, so each round builds new indexes of the same size.
 """
 
 from __future__ import annotations
 
+import asyncio
 import json
 import random
 import sqlite3
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
-from operator import itemgetter
 from pathlib import Path
 from string import ascii_lowercase
 from time import perf_counter
 from typing import Any
 
 from tenfold.bench.cluster import BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import Figures, LoadGenerator, Phase, ProcessUsage, log_figures, measure_window
 from tenfold.bench.peers.servers import describe_missing_package, enter_temporary_directory
-from tenfold.bench.targets import Target, median_target
 from tenfold.chaos.base.statistics import percentile
 from tenfold.client.core.tasks import map_concurrently
 
-LOAD_PER_S_MIN = 2500.0
-MATCH_MS_MAX = 50.0
-ROUND_DOCUMENTS_PER_S = 10_000
-"""Each round indexes this many documents for every second that its queries run."""
+DOCUMENTS = 20_000
+IDLE_CORE_SHARE = 0.1
+"""Nodes that use less of a core have finished indexing. Their heartbeats need a few percent."""
+IDLE_POLL_S = 0.2
+IDLE_WAIT_S_MAX = 10.0
 BULK_SIZE = 1000
 LOADERS = 4
 SHARDS = 3
@@ -75,6 +77,12 @@ class TenfoldIndex:
         settings = {"number_of_shards": SHARDS}
         await self._client.indices.create(index="bench", mappings={"properties": FIELDS}, settings=settings)
 
+    async def refresh(self) -> None:
+        await self._client.indices.refresh(index="bench")
+
+    async def delete(self) -> None:
+        await self._client.indices.delete(index="bench")
+
     async def close(self) -> None:
         await self._client.close()
 
@@ -107,6 +115,9 @@ class Fts5Index:
         self._connection.execute("PRAGMA synchronous=FULL")
         self._connection.execute("CREATE VIRTUAL TABLE line USING fts5(text, source UNINDEXED)")
 
+    def close(self) -> None:
+        self._connection.close()
+
     def load(self, documents: Sequence[bytes]) -> None:
         """Index the documents, with one transaction for each bulk."""
         for bulk in _split_into_bulks(documents):
@@ -121,35 +132,39 @@ class Fts5Index:
         self._connection.execute(query, (text.replace(" ", " OR "),)).fetchall()
 
 
-async def compare_with_fts5(rounds: int, seconds: float) -> list[Target]:
-    """Add documents in each round, and then search all that have been added so far.
-
-    `seconds` is how long the queries of a round run, and it also scales the number of documents per round. Both targets
-    are skipped if elasticsearch-py is not installed.
-    """
+async def compare_with_fts5(rounds: int, seconds: float) -> list[Comparison]:
+    """In each round, index `DOCUMENTS` documents and search them for `seconds`. It needs elasticsearch-py."""
     skip_reason = describe_missing_package("elasticsearch", extra="examples")
     results: list[Figures] = []
     if not skip_reason:
         texts = TextGenerator()
         async with AsyncExitStack() as stack:
-            fts5 = Fts5Index(enter_temporary_directory(stack))
             cluster = await stack.enter_async_context(BenchCluster(nodes=3, replicas=3))
             index = TenfoldIndex(cluster.local.env()["ELASTICSEARCH_URL"])
             stack.push_async_callback(index.close)
-            await index.create()
             for number in range(1, rounds + 1):
-                documents = [texts.next_document() for _ in range(round(seconds * ROUND_DOCUMENTS_PER_S))]
-                figures = await _measure_indexing(index, fts5, cluster.usage(), documents)
-                figures |= await _measure_queries(index, fts5, cluster.usage(), texts, documents, seconds)
-                results.append(figures)
-                log_figures(f"round {number}", figures, ",.1f")
-
+                results.append(await _measure_new_indexes(index, cluster.usage(), texts, seconds))
+                log_figures(f"round {number}", results[-1], ",.1f")
     load_name = "search, documents loaded in bulk"
     match_name = "search, a match under load (p99)"
-    return [
-        median_target(load_name, "a second", LOAD_PER_S_MIN, itemgetter("load"), results, skip_reason, at_least=True),
-        median_target(match_name, "ms", MATCH_MS_MAX, itemgetter("match_p99_ms"), results, skip_reason, at_least=False),
-    ]
+    load = higher_is_better(f"{load_name}, against FTS5", "load", "fts5_load", results, skip_reason)
+    match = lower_is_better(f"{match_name}, against FTS5", "match_p99_ms", "fts5_p99_ms", results, skip_reason)
+    return [load.with_absolute(load_name, "a second", "load"), match.with_absolute(match_name, "ms", "match_p99_ms")]
+
+
+async def _measure_new_indexes(
+    index: TenfoldIndex, usage: ProcessUsage, texts: TextGenerator, seconds: float
+) -> Figures:
+    """Run one round: create both indexes, fill them, search them, and delete them."""
+    documents = [texts.next_document() for _ in range(DOCUMENTS)]
+    async with AsyncExitStack() as stack:
+        fts5 = Fts5Index(enter_temporary_directory(stack))
+        stack.callback(fts5.close)
+        await index.create()
+        figures = await _measure_indexing(index, fts5, usage, documents)
+        figures |= await _measure_queries(index, fts5, usage, texts, documents, seconds)
+        await index.delete()
+    return figures
 
 
 async def _measure_indexing(
@@ -160,6 +175,9 @@ async def _measure_indexing(
     phase.start_timers(usage)
     await index.load(documents)
     phase.stop_timers(usage)
+    # A bulk is acknowledged before it is indexed. That backlog would delay FTS5 and the first queries.
+    await index.refresh()
+    await _wait_until_idle(usage)
     started = perf_counter()
     fts5.load(documents)
     fts5_s = perf_counter() - started
@@ -169,6 +187,16 @@ async def _measure_indexing(
         "load_client_cpu_us": phase.client_cpu_us,
         "fts5_load": len(documents) / fts5_s,
     }
+
+
+async def _wait_until_idle(usage: ProcessUsage) -> None:
+    """Wait until the nodes hardly use the CPU, but for at most `IDLE_WAIT_S_MAX`."""
+    gives_up_at = perf_counter() + IDLE_WAIT_S_MAX
+    while perf_counter() < gives_up_at:
+        cpu_before_s = usage.exact_cpu_seconds()
+        await asyncio.sleep(IDLE_POLL_S)
+        if usage.exact_cpu_seconds() - cpu_before_s < IDLE_CORE_SHARE * IDLE_POLL_S:
+            return
 
 
 async def _measure_queries(

@@ -10,27 +10,26 @@ from contextlib import AsyncExitStack
 from typing import NamedTuple
 
 from tenfold.bench.cluster import BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Figures, log_figures
 from tenfold.bench.peers.postgres import StandalonePostgres, describe_missing, run_program
 from tenfold.bench.peers.servers import enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least
 
 
 class Workload(NamedTuple):
-    """A built-in pgbench script, and the share of the standalone server's rate that Tenfold must reach with it."""
+    """A built-in pgbench script, and its title in the report."""
 
     title: str
     script: str
-    ratio_min: float
 
 
 CLIENTS = 8
 SCALE = 10
 """pgbench's scale factor: 100,000 accounts for each unit."""
-WORKLOADS = (Workload("TPC-B", "tpcb-like", ratio_min=0.18), Workload("selects", "select-only", ratio_min=0.35))
+WORKLOADS = (Workload("TPC-B", "tpcb-like"), Workload("selects", "select-only"))
 
 
-async def compare_with_postgres(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_postgres(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the transactions per second of each workload."""
     results: dict[Workload, list[Figures]] = {workload: [] for workload in WORKLOADS}
     skip_reason = describe_missing()
@@ -49,11 +48,11 @@ async def compare_with_postgres(rounds: int, seconds: float) -> list[Target]:
                     }
                     log_figures(f"round {number}, {workload.title}/s", rates)
                     results[workload].append(rates)
-    targets = []
+    comparisons = []
     for workload in WORKLOADS:
         name = f"sql, pgbench's {workload.title} by {CLIENTS} clients, against one plain server"
-        targets.append(ratio_at_least(name, workload.ratio_min, "tenfold", "plain", results[workload], skip_reason))
-    return targets
+        comparisons.append(higher_is_better(name, "tenfold", "plain", results[workload], skip_reason))
+    return comparisons
 
 
 async def _measure_tps(url: str, script: str, seconds: float) -> float:

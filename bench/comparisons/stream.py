@@ -2,6 +2,7 @@
 
 Throughput is the acknowledged records per second of one producer process with thousands of records in flight. Its
 baselines are NATS JetStream, and three plain files that are written and synced in batches of the size that Tenfold got.
+The baseline for the time from sending a record until its delivery is the time until its acknowledgement.
 """
 
 from __future__ import annotations
@@ -16,20 +17,16 @@ from time import perf_counter
 from typing import NamedTuple
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better, lower_is_better
 from tenfold.bench.load import Figures, Phase, ProcessUsage, measure_round, measure_window
 from tenfold.bench.peers import nats
 from tenfold.bench.peers.disk import measure_plain_files
 from tenfold.bench.peers.servers import describe_missing_package, enter_temporary_directory
-from tenfold.bench.targets import Target, ratio_at_least
 from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
 from tenfold.client.stream import Stream
 from tenfold.cluster.formats.record_batches import HEADER, split
 from tenfold.proto.gen.stream_pb2 import StreamQuery
-
-JETSTREAM_RATIO_MIN = 1.5
-FILES_RATIO_MIN = 0.26
-DELIVERY_MS_MAX = 20.0
 
 # The names of the two throughput figures that measure Tenfold. They are keys in the JSON report, so they cannot change.
 KAFKA_CLIENT = "kafka_client"
@@ -45,7 +42,8 @@ RECORDS_PER_CALL = 500
 """Each asyncio caller sends this many and waits. In total, that is about what JetStream's client allows in flight."""
 SAMPLED_RECORDS = 40_000
 """The average batch size is taken from this many of the newest records."""
-LATENCY_SAMPLES = 300
+LATENCY_SAMPLES = 200
+"""The records whose delivery is timed in each round."""
 POLL_INTERVAL_S = 0.0005
 TIMEOUT_S = 30.0
 
@@ -100,33 +98,33 @@ class KafkaProducer:
         return phase
 
 
-async def compare_with_nats(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_nats(rounds: int, seconds: float) -> list[Comparison]:
     """Compare Tenfold's throughput with NATS JetStream and with plain files, and measure its delivery delay.
 
     Tenfold is measured through a Kafka client and through its Python client, and each is compared with JetStream. The
     Kafka client is also compared with three plain files. The delay is that of a waiting Kafka consumer.
 
-    All four targets are skipped without confluent-kafka, and the two against JetStream are skipped without NATS.
+    All four comparisons are skipped without confluent-kafka, and the two against JetStream are skipped without NATS.
     """
     kafka_skip_reason = describe_missing_package("confluent-kafka", "confluent_kafka")
     nats_skip_reason = kafka_skip_reason or nats.describe_missing()
     results: list[Figures] = []
-    delays: list[DeliveryDelay] = []
+    delays: list[Figures] = []
     if not kafka_skip_reason:
         results, delays = await measure_streams(rounds, seconds, with_nats=not nats_skip_reason)
     kafka_name = "stream, records of a Kafka client against NATS JetStream"
     python_name = "stream, records of `client.stream` against NATS JetStream"
     files_name = "stream, those of a Kafka client against three files"
     return [
-        ratio_at_least(kafka_name, JETSTREAM_RATIO_MIN, KAFKA_CLIENT, "jetstream", results, nats_skip_reason),
-        ratio_at_least(python_name, JETSTREAM_RATIO_MIN, PYTHON_CLIENT, "jetstream", results, nats_skip_reason),
-        ratio_at_least(files_name, FILES_RATIO_MIN, KAFKA_CLIENT, "files", results, kafka_skip_reason),
-        build_delivery_target(delays, kafka_skip_reason),
+        higher_is_better(kafka_name, KAFKA_CLIENT, "jetstream", results, nats_skip_reason),
+        higher_is_better(python_name, PYTHON_CLIENT, "jetstream", results, nats_skip_reason),
+        higher_is_better(files_name, KAFKA_CLIENT, "files", results, kafka_skip_reason),
+        compare_delivery(delays, kafka_skip_reason),
     ]
 
 
-async def measure_streams(rounds: int, seconds: float, *, with_nats: bool) -> tuple[list[Figures], list[DeliveryDelay]]:
-    """Return each round's throughput figures, and the delivery delays, which are measured after the last round.
+async def measure_streams(rounds: int, seconds: float, *, with_nats: bool) -> tuple[list[Figures], list[Figures]]:
+    """Return each round's throughput figures, and its delivery delays, which are measured after all throughputs.
 
     Each system has three nodes, which are idle while the other is measured. NATS is started only with `with_nats`.
     """
@@ -164,7 +162,8 @@ async def measure_streams(rounds: int, seconds: float, *, with_nats: bool) -> tu
             figures["batch_records"] = batch_records
             note(f"bench: three plain files: {figures['files']:,.0f} records/s in batches of {batch_records:,.0f}")
             results.append(figures)
-        return results, list(_measure_delivery_delays(servers, record))
+        topics = [f"single-{number}" for number in range(rounds)]
+        return results, [summarize_delays(list(_measure_delivery_delays(servers, topic, record))) for topic in topics]
 
 
 async def _average_batch_size(stream: Stream, topic: str) -> tuple[float, float]:
@@ -177,14 +176,13 @@ async def _average_batch_size(stream: Stream, topic: str) -> tuple[float, float]
     return fmean(record_counts), fmean(len(batch) for batch in batches)
 
 
-def _measure_delivery_delays(servers: str, record: bytes) -> Iterator[DeliveryDelay]:
-    """Send one record at a time to a waiting consumer and yield its delays. Both clients poll every 0.5 ms.
+def _measure_delivery_delays(servers: str, topic: str, record: bytes) -> Iterator[DeliveryDelay]:
+    """Send one record at a time to a waiting consumer of a new topic, and yield its delays. Both poll every 0.5 ms.
 
     Raises RuntimeError if a delivery fails or times out, or if the consumer receives an error instead of a record.
     """
     from confluent_kafka import Consumer, Producer, TopicPartition  # An optional dependency.
 
-    topic = "single"
     consumer = Consumer({"bootstrap.servers": servers, "group.id": topic, "enable.auto.commit": False})
     with closing(consumer), Producer({"bootstrap.servers": servers, "linger.ms": 0}) as producer:
 
@@ -218,25 +216,23 @@ def _measure_delivery_delays(servers: str, record: bytes) -> Iterator[DeliveryDe
             yield send_and_receive()
 
 
-def build_delivery_target(delays: Sequence[DeliveryDelay], skip_reason: str = "") -> Target:
-    """Return the target for the p99 delay after the acknowledgement. Negative delays count as zero.
-
-    The target's figures call this delay "late". They also include the delay after the send, which has no limit.
-    """
+def summarize_delays(delays: Sequence[DeliveryDelay]) -> Figures:
+    """Return the median and the p99 of a round's delays. "late" is the one after the acknowledgement, at least 0."""
     samples = {
         "late": [max(delay.after_ack_s, 0.0) for delay in delays],
         "sent_to_received": [delay.after_send_s for delay in delays],
+        "sent_to_acknowledged": [delay.after_send_s - delay.after_ack_s for delay in delays],
     }
     figures: Figures = {}
     for name, delays_s in samples.items():
         for percent in (50, 99):
             figures[f"{name}_p{percent}_ms"] = round(percentile(delays_s, percent / 100) * 1000, 3)
-    return Target(
-        "stream, a record at a Kafka client, after its acknowledgement (p99)",
-        "ms",
-        DELIVERY_MS_MAX,
-        at_least=False,
-        figure=None if skip_reason else figures["late_p99_ms"],
-        rounds=[figures],
-        skip_reason=skip_reason,
-    )
+    return figures
+
+
+def compare_delivery(rounds: list[Figures], skip_reason: str = "") -> Comparison:
+    """Compare the p99 time until a consumer has a record with the p99 time until the producer has its reply."""
+    name = "stream, a record at a Kafka client, against its acknowledgement (p99)"
+    delivery = lower_is_better(name, "sent_to_received_p99_ms", "sent_to_acknowledged_p99_ms", rounds, skip_reason)
+    late_name = "stream, a record at a Kafka client, after its acknowledgement (p99)"
+    return delivery.with_absolute(late_name, "ms", "late_p99_ms")

@@ -6,23 +6,22 @@ from contextlib import AsyncExitStack
 from functools import partial
 
 from tenfold.bench.cluster import BenchCluster
+from tenfold.bench.guards import Comparison, higher_is_better
 from tenfold.bench.load import Figures, Measurement, default_warmup_s, log_figures
 from tenfold.bench.lock import start_zookeeper
 from tenfold.bench.peers.zookeeper import ZooKeeperClient, describe_missing
-from tenfold.bench.targets import Target, ratio_at_least
 
 CALLERS = 48
-RATIO_MIN = 0.92
 WARM_WINDOW_SHARE = 1.25
 """The default window of four seconds gives ZooKeeper the longest warm-up that `bench lock` allows."""
 
 
-async def compare_with_zookeeper(rounds: int, seconds: float) -> list[Target]:
+async def compare_with_zookeeper(rounds: int, seconds: float) -> list[Comparison]:
     """Compare the rates at which callers create and delete a znode each, after ZooKeeper's JIT has warmed up."""
     skip_reason = describe_missing()
     results = [] if skip_reason else await _measure_rounds(rounds, seconds)
     name = f"zookeeper, creates and deletes by {CALLERS} callers, against ZooKeeper"
-    return [ratio_at_least(name, RATIO_MIN, "tenfold", "zookeeper", results, skip_reason)]
+    return [higher_is_better(name, "tenfold", "zookeeper", results, skip_reason)]
 
 
 async def _measure_rounds(rounds: int, seconds: float) -> list[Figures]:

@@ -1,19 +1,19 @@
 """How the benchmarks turn figures into verdicts and reports."""
 
+import os
 import sys
+import time
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
-from tenfold import compose
-from tenfold.bench import compare, lock, move
-from tenfold.bench.comparisons import kv, requests, resources, stream
+from tenfold.bench import lock, move
+from tenfold.bench.comparisons import requests, resources, stream
 from tenfold.bench.comparisons.stream import DeliveryDelay
-from tenfold.bench.load import Phase
+from tenfold.bench.load import Phase, ProcessUsage
 from tenfold.bench.lock import Expiry
 from tenfold.bench.peers.etcd import build_message_classes
 from tenfold.bench.targets import Target, describe_missed, ratio_at_least
-from tenfold.client.cli.output import run_app
 from tenfold.cluster.ring.shard_map import first_map
 
 
@@ -44,20 +44,6 @@ def test_a_ratio_is_the_median_of_the_rounds_ratios():
     rounds = [{"a": 10.0, "b": 1.0}, {"a": 4.0, "b": 2.0}, {"a": 9.0, "b": 3.0}]
     target = ratio_at_least("x", 1.0, "a", "b", rounds)
     assert target.figure == 3.0 and target.to_document()["spread"] == [2.0, 10.0]
-
-
-@pytest.mark.parametrize(("bound", "verdict", "exit_code"), [(1.0, "ok", 0), (4.0, "REGRESSION", 1)])
-def test_compare_prints_the_spread_and_fails_on_a_regression(bound, verdict, exit_code, tmp_path, monkeypatch, capsys):
-    async def part(rounds, seconds):
-        figures = [{"a": number + seconds, "b": 1.0} for number in range(rounds)]
-        return [ratio_at_least("x", bound, "a", "b", figures), ratio_at_least("y", 9, "a", "b", [], "no peer")]
-
-    monkeypatch.setitem(compare.COMPARISONS, "sql", part)
-    arguments = ["bench", "compare", "--only", "sql", "--rounds", "3", "--seconds", "2", "--out", str(tmp_path)]
-    assert run_app(compose(arguments), arguments) == exit_code
-    measured, skipped = capsys.readouterr().out.splitlines()[2:]
-    assert measured.split() == ["x", "3.00", "2.00", "to", "4.00", "times", ">=", f"{bound:g}", verdict]
-    assert skipped.endswith("skipped: no peer")
 
 
 def test_etcd_transactions_have_the_bytes_that_etcd_expects():
@@ -180,21 +166,17 @@ def test_locks_have_targets_for_throughput_and_for_early_and_late_expiry():
 # -- streams -----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("late", "met"), [(0.019, True), (0.021, False)])
-def test_a_consumer_is_late_by_what_it_waits_after_the_acknowledgement(late, met):
-    soon = [DeliveryDelay(-0.1, 0.4)] * 98  # The consumer may have a record before its acknowledgement.
-    target = stream.build_delivery_target([*soon, *[DeliveryDelay(late, 0.5 + late)] * 2])
-    assert target.met is met and target.figure == pytest.approx(late * 1000)
-    (figures,) = target.rounds
-    assert figures["late_p50_ms"] == 0 and figures["sent_to_received_p50_ms"] == 400
+def test_a_consumer_is_late_by_what_it_waits_after_the_acknowledgement():
+    soon = [DeliveryDelay(-0.001, 0.004)] * 98  # The consumer may have a record before its acknowledgement.
+    figures = stream.summarize_delays([*soon, *[DeliveryDelay(0.02, 0.025)] * 2])
+    assert (figures["late_p50_ms"], figures["late_p99_ms"], figures["sent_to_received_p50_ms"]) == (0, 20, 4)
+    assert stream.compare_delivery([figures]).ratios == [25 / 5]
 
 
 async def test_the_stream_comparison_is_skipped_without_confluent_kafka(monkeypatch):
     monkeypatch.setitem(sys.modules, "confluent_kafka", None)
-    targets = await stream.compare_with_nats(rounds=1, seconds=0.1)
-    assert [(target.met, "confluent-kafka is not installed" in target.skip_reason) for target in targets] == [
-        (None, True)
-    ] * 4
+    comparisons = await stream.compare_with_nats(rounds=1, seconds=0.1)
+    assert ["confluent-kafka is not installed" in comparison.skip_reason for comparison in comparisons] == [True] * 4
 
 
 @pytest.mark.parametrize(
@@ -211,20 +193,23 @@ def test_a_kafka_error_is_not_measured_as_a_delivery(monkeypatch, delivery_error
     kafka.Consumer().poll().error.return_value = consumer_error
     monkeypatch.setitem(sys.modules, "confluent_kafka", kafka)
     with pytest.raises(RuntimeError, match=message):
-        next(stream._measure_delivery_delays("unused", b"record"))
+        next(stream._measure_delivery_delays("unused", "topic", b"record"))
 
 
-@pytest.mark.parametrize(("percentages", "met"), [((2.6, 1.5), True), ((3.4, 1.9), False)])
-async def test_the_idle_guards_accept_a_quiet_host_and_refuse_a_third_more(percentages, met, monkeypatch):
+async def test_idle_clusters_are_compared_with_the_idle_process_of_the_same_window(monkeypatch):
     cluster = MagicMock()
     cluster.__aenter__.return_value = cluster
-    cluster.usage().cpu_seconds.side_effect = [reading for percent in percentages for reading in (0, percent)]
+    cluster.usage().exact_cpu_seconds.side_effect = [0, 0, 6, 4]  # Both transports, before and after the window.
+    process_usage = MagicMock()
+    process_usage.exact_cpu_seconds.side_effect = [1, 3]
     monkeypatch.setattr(resources, "BenchCluster", lambda **_: cluster)
+    monkeypatch.setattr(resources, "IdleProcess", MagicMock)
+    monkeypatch.setattr(resources, "ProcessUsage", lambda pids: process_usage)
     monkeypatch.setattr(resources, "asyncio", AsyncMock())
-    assert [target.met for target in await resources.measure_idle_cpu(100)] == [met, met]
+    grpc, socket = await resources.compare_idle_cpu(rounds=1, seconds=1)
+    assert grpc.ratios + socket.ratios == pytest.approx([3, 2])
 
 
-@pytest.mark.parametrize(("ratio", "met"), [(1.7, True), (2.27, False)])
-def test_the_guard_on_a_single_put_accepts_grpcio_and_refuses_a_third_more(ratio, met):
-    against_etcd, _ = kv._single_caller_targets([{"tenfold_p50_ms": ratio, "etcd_p50_ms": 1.0}], "", "no h2load")
-    assert against_etcd.met is met
+def test_the_exact_cpu_time_is_that_of_the_process_clock():
+    usage = ProcessUsage([os.getpid()])
+    assert time.process_time() <= usage.exact_cpu_seconds() <= time.process_time()

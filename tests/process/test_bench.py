@@ -80,9 +80,9 @@ async def test_streams_are_measured_by_every_client_and_their_batches_repeated_i
     monkeypatch.setattr(stream, "LATENCY_SAMPLES", 5)
     monkeypatch.setattr(stream, "RECORDS_PER_CALL", 10)
     async with asyncio.timeout(LIMIT_S):
-        (figures,), delays = await stream.measure_streams(1, 0.5, with_nats=False)
+        (figures,), (delays,) = await stream.measure_streams(1, 0.5, with_nats=False)
     assert min(figures[name] for name in ("kafka_client", "tenfold", "files")) > 0 and figures["batch_records"] >= 1
-    assert len(delays) == 5 and all(late < since_sent > 0 for late, since_sent in delays)
+    assert 0 <= delays["late_p99_ms"] < delays["sent_to_received_p99_ms"]
 
 
 @pytest.mark.skipif(
@@ -101,8 +101,8 @@ async def test_single_requests_are_measured_on_one_node_and_on_the_real_servers(
 @pytest.mark.timed
 async def test_the_edge_is_measured_beside_nginx_and_so_are_puts_beside_both():
     async with asyncio.timeout(LIMIT_S):
-        targets = await edge.compare_with_nginx(1, 1.0)
-    assert len(targets) == 3 and all(target.figure is not None and target.figure > 0 for target in targets)
+        comparisons = await edge.compare_with_nginx(1, 1.0)
+    assert len(comparisons) == 3 and all(comparison.ratio.median > 0 for comparison in comparisons)
 
 
 @pytest.mark.skipif(bool(etcd.describe_missing()), reason=etcd.describe_missing() or "nothing is missing")
@@ -118,8 +118,8 @@ async def test_etcd_takes_our_transactions(tmp_path):
         phase = await measure_window(operation, 2, ProcessUsage(cluster.pids), 0.2)
     assert phase.operations > 0 and phase.nodes_cpu_us > 0
     async with asyncio.timeout(3 * LIMIT_S):
-        targets = await kv.compare_with_etcd(1, 0.2)
-    assert all(target.figure or target.skip_reason == h2load.describe_missing() != "" for target in targets)
+        comparisons = await kv.compare_with_etcd(1, 0.2)
+    assert all(result.ratios or result.skip_reason == h2load.describe_missing() != "" for result in comparisons)
 
 
 @pytest.mark.skipif(bool(zookeeper.describe_missing()), reason=zookeeper.describe_missing() or "nothing is missing")
