@@ -212,7 +212,7 @@ async def _requests_per_s(request: Callable[[], Awaitable[object]], callers: int
 async def _measure_writes(
     put: Callable[[bytes, bytes], Awaitable[object]], put_all: Callable[[Pairs], Awaitable[None]], seconds: float
 ) -> Samples:
-    """Return the keys per second that are written singly by 64 and by 256 callers, and in batches."""
+    """Return the keys per second that are written singly by 1, 64 and 256 callers, and in batches."""
 
     def put_one() -> Awaitable[object]:
         return put(random.randbytes(KEY_BYTES), VALUE)
@@ -220,7 +220,7 @@ async def _measure_writes(
     def put_batch() -> Awaitable[None]:
         return put_all([(random.randbytes(KEY_BYTES), VALUE) for _ in range(BATCH_SIZE)])
 
-    samples = {f"puts-{callers}": [await _requests_per_s(put_one, callers, seconds)] for callers in (64, 256)}
+    samples = {f"puts-{callers}": [await _requests_per_s(put_one, callers, seconds)] for callers in (1, 64, 256)}
     return {**samples, "batches": [BATCH_SIZE * await _requests_per_s(put_batch, BATCH_CALLERS, seconds)]}
 
 

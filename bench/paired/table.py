@@ -77,6 +77,7 @@ ROWS: tuple[Row, ...] = (
     DurationRow("first-sqs", "first request to SQS"),
     *(RateRow(f"{service}-1", f"boto3, {title}, 1 node", "moto", service) for service, title in SERVICES),
     *(RateRow(f"{service}-3", f"boto3, {title}, 3 nodes", "moto", service) for service, title in SERVICES),
+    RateRow("puts-1", "puts, 1 caller", "etcd", "puts-1"),
     RateRow("puts-64", "puts, 64 callers", "etcd", "puts-64"),
     RateRow("puts-256", "puts, 256 callers", "etcd", "puts-256"),
     RateRow("batches", "puts in batches of 100", "etcd", "batches"),
