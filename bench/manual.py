@@ -2,6 +2,7 @@
 
 The page marks the place for a benchmark's figures with the lines `<!-- figures: NAME -->` and `<!-- end -->`. A report
 of targets replaces the rows that it has measured and keeps the others, so the parts of `compare` can run separately.
+A report of `replication --only` likewise replaces only the answers that it has.
 
 A target is a measured figure with its bound. Reports list their targets under the released name `findings`.
 """
@@ -34,7 +35,7 @@ def update_page(page: str, report: Document) -> str:
     if block is None:
         raise LookupError(f"the page has no block for the benchmark {name!r}")
     if name == "replication":
-        figures = _render_replication(report)
+        figures = _merge_replication(old_text=block[1], report=report)
     else:
         figures = _merge_targets(old_table=block[1], targets=report["findings"])
     return f"{page[: block.start(1)]}{figures}\n{page[block.end(1) :]}"
@@ -53,28 +54,39 @@ def _render_table(columns: Sequence[str], rows: Sequence[str]) -> str:
     return "\n".join([_render_row(columns), "|" + "---|" * len(columns), *rows])
 
 
-def _render_replication(report: Document) -> str:
-    """Return the machine's description, and the first conclusion and table of each topic in `MANUAL_TOPICS`.
+def _merge_replication(old_text: str, report: Document) -> str:
+    """Return `old_text` with the report's answers. Only a whole run replaces the introduction and drops old answers."""
+    answers = [_render_answer(section) for section in report["sections"] if section["topic"] in MANUAL_TOPICS]
+    if not report.get("only"):
+        return "\n\n".join([_render_introduction(report), *answers])
+    introduction, *old_answers = re.split(r"\n\n(?=\*\*)", old_text.rstrip("\n"))
+    answers_by_question = {answer.splitlines()[0]: answer for answer in [*old_answers, *answers]}
+    return "\n\n".join([introduction, *answers_by_question.values()])
 
-    In the sections of this report, `findings` are conclusions in prose, not targets.
-    """
+
+def _render_introduction(report: Document) -> str:
+    """Return the machine's description, and how many latencies of the replication report were as expected."""
     machine = report["machine"]
     within_count = sum(check["within"] for check in report["checks"])
-    blocks = [
+    return (
         f"These figures are from {machine['cpus']} cores, Python {machine['python']}, and a disk that syncs in "
         f"{report['disk_fsync_ms']:.2f} ms. The lowest and the highest round are in parentheses.\n"
         f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within the tolerance."
-    ]
-    for section in report["sections"]:
-        if section["topic"] in MANUAL_TOPICS:
-            table = section["tables"][0]
-            conclusion = section["findings"][0].replace(". ", ".\n")  # One sentence per line.
-            blocks.append(f"**{section['question']}**\n{conclusion}")
-            if section["topic"] in TOPICS_WITHOUT_TABLE:
-                continue
-            headings = [table["title"], *table["columns"][1:]]  # The title replaces the first column's heading.
-            blocks.append(_render_table(headings, list(map(_render_row, table["rows"]))))
-    return "\n\n".join(blocks)
+    )
+
+
+def _render_answer(section: Document) -> str:
+    """Return a section's question in bold, its first conclusion and its first table.
+
+    In the sections of the replication report, `findings` are conclusions in prose, not targets.
+    """
+    conclusion = section["findings"][0].replace(". ", ".\n")  # One sentence per line.
+    answer = f"**{section['question']}**\n{conclusion}"
+    if section["topic"] in TOPICS_WITHOUT_TABLE:
+        return answer
+    table = section["tables"][0]
+    headings = [table["title"], *table["columns"][1:]]  # The title replaces the first column's heading.
+    return f"{answer}\n\n{_render_table(headings, list(map(_render_row, table['rows'])))}"
 
 
 def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:

@@ -21,7 +21,7 @@ from tenfold.bench.cluster import VALUE_BYTES
 from tenfold.bench.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
 from tenfold.bench.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
 from tenfold.bench.replication.page import build_sections, render_summary, render_text, write_page
-from tenfold.bench.replication.plan import GRID_CALLERS, Plan
+from tenfold.bench.replication.plan import GRID_CALLERS, SWEPT_TOPICS, Plan
 from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.replication.results import Results
 from tenfold.bench.replication.runner import run_plan
@@ -48,7 +48,7 @@ BATCH_MAX = 1000
 RATE_PER_S_MAX = 50_000
 ROUNDS = 3
 SECONDS = 0.15
-SAMPLING_S = 90
+SAMPLING_S = 150
 QUICK_ROUNDS = 2
 QUICK_SECONDS = 0.03
 GRID_COLUMNS = (
@@ -63,8 +63,8 @@ GRID_COLUMNS = (
     Column("failed", "failed"),
 )
 GRID_NOTE = (
-    "The table above adds up the rounds of each case, and those below show the median round. The question on replicas "
-    "has longer rounds of its own. One case can therefore have several figures."
+    "The table above adds up the rounds of each case, and those below show the median round. Ratios with a "
+    "confidence interval have longer rounds of their own. One case can therefore have several figures."
 )
 QUICK_CAUTION = "This was a short trial, so its figures are noisy. Leave out --quick for figures to quote."
 
@@ -96,8 +96,11 @@ SamplingSeconds = Annotated[
         "--sampling-seconds",
         min=1,
         max=3600,
-        help=f"Narrow the ratios between replication factors for at most this many seconds. Default: {SAMPLING_S}.",
+        help=f"Narrow the confidence intervals of the ratios for at most this many seconds. Default: {SAMPLING_S}.",
     ),
+]
+Only = Annotated[
+    str, typer.Option("--only", help=f"Answer only these questions, separated by commas: {', '.join(SWEPT_TOPICS)}.")
 ]
 
 
@@ -118,13 +121,14 @@ async def replication(
     rounds: Rounds = None,
     seconds: Seconds = None,
     sampling_seconds: SamplingSeconds = None,
+    only: Only = "",
 ) -> None:
     """Measure what replication costs, and write a page that explains it.
 
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
     fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results
     beside the theoretical minimum in replication.html. It also measures how soon followers return a write, and counts
-    what weaker modes lose in a failover. The default run takes about five minutes.
+    what weaker modes lose in a failover. The default run takes about six minutes.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
@@ -147,7 +151,11 @@ async def replication(
         seconds=seconds or (QUICK_SECONDS if quick else SECONDS),
         sampling_s=sampling_seconds or (0 if quick else SAMPLING_S),
         mixes=tuple(MIXES[name] for name in parse_names("--mix", mix, MIXES)),
+        only=tuple(parse_names("--only", only, SWEPT_TOPICS)) if only else (),
     )
+    for topic in plan.only:
+        if topic not in plan.sweeps():
+            raise invalid("--only", f"{topic} has nothing to compare; give its setting at least two values")
     if len(plan.rates_per_s) < 2:
         raise invalid("--rate", "give at least two rates to compare, as in 200,2000")
     if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
@@ -175,6 +183,21 @@ def _choose_services(option: str | None) -> list[str]:
     return services
 
 
+def _list_ratios(results: Results, topic: str) -> list[Document]:
+    """Return the JSON of a topic's ratios, each with its confidence interval."""
+    return [
+        {
+            "metric": series.metric.name.lower(),
+            "factor": setup.replicas,
+            "baseline_factor": baseline.replicas,
+            **ratio._asdict(),
+        }
+        for series in results.plan.paired_series()
+        if series.topic == topic
+        for (baseline, setup), ratio in results.ratios(topic, series.metric).items()
+    ]
+
+
 def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool) -> None:
     """Write the page, the plots, and the figures as JSON and text. Print a summary."""
     sections = build_sections(results)
@@ -182,24 +205,25 @@ def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool
     cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
     plots = []
     for name, write_plot in PLOTS.items():
-        if write_plot(out / name, cells):  # False if matplotlib is missing.
+        if cells and write_plot(out / name, cells):  # False if matplotlib is missing.
             plots.append(out / name)
-    grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
-    text = f"{grid}\n\n{GRID_NOTE}\n\n{render_text(results, sections)}"
+    text = render_text(results, sections)
+    if cells:
+        grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
+        text = f"{grid}\n\n{GRID_NOTE}\n\n{text}"
     caution = f"{QUICK_CAUTION}\n" if is_quick else ""
     summary = f"{render_summary(results, sections)}\n\n{caution}Open {out / PAGE} for the charts."
     document = {
         "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
+        "only": results.plan.only,
         "cells": cells,
         "rounds": results.plan.rounds,
         "disk_fsync_ms": round(results.disk_fsync_ms, 3),
         "points": [results.to_row(case) for case in results.rounds],
         "checks": [check.to_document() for check in results.checks()],
-        "factors": [
-            {"metric": metric.name.lower(), "factor": more, "baseline_factor": fewer, **ratio._asdict()}
-            for metric in results.plan.factor_series()
-            for (fewer, more), ratio in results.factor_ratios(metric).items()
-        ],
+        "factors": _list_ratios(results, "replicas"),
+        "followers": _list_ratios(results, "followers"),
+        "transport": _list_ratios(results, "transport"),
         "counts": [
             {"factor": case.setup.replicas, "callers": case.callers, **counts._asdict()}
             for case, counts in results.counts.items()

@@ -104,6 +104,13 @@ def _describe_ratio(ratio: Ratio, multiple: str) -> str:
     return phrase if ratio.is_significant else f"{phrase}, {NO_CLEAR_DIFFERENCE}"
 
 
+def _compare_paired_latencies(results: Results, topic: str, work: Work, setup: Setup) -> str:
+    """Return a phrase such as "4.4 ms against 3.8 ms, or 1.15 times as long (...)". The baseline is `Setup()`."""
+    latency, baseline = (format_ms(results.figure(Case(work, compared)).median) for compared in (setup, Setup()))
+    ratio = results.ratios(topic, Metric.P50)[Setup(), setup]
+    return f"{latency} against {baseline}, or {_describe_ratio(ratio, 'as long')}"
+
+
 def describe_anomalies(mode: str, tally: Tally) -> str:
     return f"{tally.anomalies:,} of {tally.requests:,} {'lost' if mode in DATABASES else 'stale'}"
 
@@ -139,7 +146,7 @@ def _findings_on_replicas(results: Results) -> list[str]:
     plan = results.plan
     steps = list(pairwise(plan.replicas))
     findings = [_describe_more_replicas(results, fewer, more) for fewer, more in reversed(steps)]
-    if rtt_ms := plan.rtts_ms[-1]:
+    if plan.includes("rtt") and (rtt_ms := plan.rtts_ms[-1]):
         fewer, more = steps[-1]
         puts = _compare_setups(results, Work.PUT, Setup(more, rtt_ms=rtt_ms), Setup(fewer, rtt_ms=rtt_ms))
         findings.append(f"Over links of {rtt_ms:g} ms, a put to {more} replicas instead of {fewer} takes {puts}.")
@@ -153,7 +160,7 @@ def _findings_on_replicas(results: Results) -> list[str]:
 def summarize_replicas(results: Results) -> str:
     """Return what the last step up in replicas does to latency, without the statistics."""
     *_, fewer, more = results.plan.replicas
-    ratio = results.factor_ratios(Metric.P50)[fewer, more]
+    ratio = results.ratios("replicas", Metric.P50)[Setup(fewer), Setup(more)]
     change = f"takes {ratio.median:.2f} times as long" if ratio.is_significant else "is not clearly slower or faster"
     return (
         f"With {more} replicas instead of {fewer}, a {results.plan.writes[0]} {change}. "
@@ -164,8 +171,10 @@ def summarize_replicas(results: Results) -> str:
 def _describe_more_replicas(results: Results, fewer: int, more: int) -> str:
     """Return how `more` replicas instead of `fewer` change latency, throughput, disk space and fault tolerance."""
     work = results.plan.writes[0]
-    latency = _describe_ratio(results.factor_ratios(Metric.P50)[fewer, more], "as long")
-    rate = _describe_ratio(results.factor_ratios(Metric.THROUGHPUT)[fewer, more], "as many puts per second")
+    latency = _describe_ratio(results.ratios("replicas", Metric.P50)[Setup(fewer), Setup(more)], "as long")
+    rate = _describe_ratio(
+        results.ratios("replicas", Metric.THROUGHPUT)[Setup(fewer), Setup(more)], "as many puts per second"
+    )
     return (
         f"With {more} replicas instead of {fewer}, a {work} takes {latency}. {MANY_CALLERS} callers get {rate}. "
         f"The data takes {more / fewer:.1f} times the disk space, and the number of nodes that may fail goes from "
@@ -238,8 +247,8 @@ def _findings_on_followers(results: Results) -> list[str]:
     return [
         "A commit needs only a majority, and the leader and the faster follower are two of three. "
         f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
-        f"{_compare_setups(results, work, slow, Setup())}. With both followers slow, every majority includes a slow "
-        f"one, and it takes {format_ms(all_slow.median)}.",
+        f"{_compare_paired_latencies(results, 'followers', work, slow)}. "
+        f"With both followers slow, every majority includes a slow one, and it takes {format_ms(all_slow.median)}.",
         _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
         f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
     ]
@@ -286,7 +295,7 @@ def _findings_on_open_loop(results: Results) -> list[str]:
     findings = [
         f"At {highest:,} puts per second instead of {lowest:,}, the 99th percentile is {compare_latencies(busy, calm)}."
     ]
-    if rtt_ms := results.plan.rtts_ms[-1]:
+    if results.plan.includes("rtt") and (rtt_ms := results.plan.rtts_ms[-1]):
         far = Setup(rtt_ms=rtt_ms)
         open_loop = results.figure(Case(Work.PUT, far, rate_per_s=lowest))
         closed_loop = results.figure(Case(Work.PUT, far))
@@ -300,10 +309,13 @@ def _findings_on_open_loop(results: Results) -> list[str]:
 def _findings_on_transport(results: Results) -> list[str]:
     """Return how Unix sockets between the nodes change the latency and the throughput of puts, against gRPC."""
     socket = Setup(transport="socket")
-    rates = [results.figure(Case(Work.PUT, setup, MANY_CALLERS), Metric.THROUGHPUT) for setup in (socket, Setup())]
+    latencies = _compare_paired_latencies(results, "transport", Work.PUT, socket)
+    cases = (Case(Work.PUT, setup, MANY_CALLERS) for setup in (socket, Setup()))
+    rate, baseline = (results.figure(case, Metric.THROUGHPUT).median for case in cases)
+    rate_ratio = _describe_ratio(results.ratios("transport", Metric.THROUGHPUT)[Setup(), socket], "as many")
     return [
-        f"Over sockets instead of gRPC, a put takes {_compare_setups(results, Work.PUT, socket, Setup())}. "
-        f"{MANY_CALLERS} callers get {compare_rates(*rates)}."
+        f"Over sockets instead of gRPC, a put takes {latencies}. "
+        f"{MANY_CALLERS} callers get {rate:,.0f} puts per second against {baseline:,.0f}, or {rate_ratio}."
     ]
 
 
@@ -361,7 +373,7 @@ def summarize_checks(results: Results) -> str:
     """Return a sentence on how many latencies with injected delay are as the theory expects."""
     checks = results.checks()
     if not checks:
-        return "No delay was injected."
+        return "No latency was compared with the theoretical minimum."
     within = sum(check.is_within for check in checks)
     noisy = sum(check.verdict == TOO_NOISY for check in checks)
     noise = f" For {noisy} more, the run was {TOO_NOISY}." if noisy else ""

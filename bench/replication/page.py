@@ -47,7 +47,10 @@ def build_sections(results: Results) -> list[Section]:
     }
     if results.freshness:
         tables["freshness"] = [tabulate_freshness(results)]
-    tables |= {"counts": [tabulate_counts(results)], "modes": [tabulate_modes(results)]}
+    if results.counts:
+        tables["counts"] = [tabulate_counts(results)]
+    if results.modes:
+        tables["modes"] = [tabulate_modes(results)]
     return [
         Section(name, TOPICS[name].question, TOPICS[name].find(results.for_topic(name)), tables[name])
         for name in tables
@@ -84,9 +87,9 @@ def _format_check(check: Check) -> list[str]:
 
 
 def render_summary(results: Results, sections: Sequence[Section]) -> str:
-    """Return the answers that head the page, as plain text. A figure that two of them share has the same value."""
+    """Return the answers that head the page, or those that `--only` selects, as plain text."""
     answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
-    headlines = [part for part in sections if part.topic in HEADLINE_TOPICS]
+    headlines = [part for part in sections if part.topic in (results.plan.only or HEADLINE_TOPICS)]
     blocks = [f"{part.question}\n{answer.fill(part.findings[0])}" for part in headlines]
     blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
     if failures := results.count_failures():
@@ -228,8 +231,8 @@ def _render_method(results: Results) -> Html:
         "How this was measured",
         "Each cluster has one real process per replica on this host, a single shard, and fsync on. Unless a chart "
         "says otherwise, there are three replicas, one caller and values of 100 bytes. The charts show each point's "
-        "median round. Two figures count as different only if their rounds do not overlap. The question on replicas "
-        "is measured separately: its longer rounds continue until the confidence intervals are narrow or "
-        "--sampling-seconds have passed, and each of its ratios gives their number. All other points have "
+        "median round. Two figures count as different only if their rounds do not overlap. The ratios for replicas, "
+        "one slow follower and sockets have longer, paired rounds, which continue until the confidence intervals are "
+        "narrow or --sampling-seconds have passed. Each ratio gives their number. All other points have "
         f"{plan.rounds} rounds of at least {plan.seconds:g} s. For steadier figures, raise --seconds and --rounds.",
     )

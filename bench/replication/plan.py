@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from tenfold.bench.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
 from tenfold.cluster.formats.counts import format_count
@@ -18,6 +18,20 @@ GRID_CALLERS = (1, 64)
 GRID_BATCH = 100
 MANY_CALLERS = 64
 TRANSPORTS = ("grpc", "socket")
+SWEPT_TOPICS = (
+    "replicas",
+    "rtt",
+    "zones",
+    "followers",
+    "fsync",
+    "reads",
+    "mixes",
+    "batches",
+    "values",
+    "open_loop",
+    "transport",
+)
+"""The topics that have sweeps, in the order of the report."""
 
 Line = TypeVar("Line")
 """What is fixed along one line of a chart, such as a setup."""
@@ -48,6 +62,14 @@ class Sweep:
     is_logarithmic: bool = False
 
 
+class Series(NamedTuple):
+    """Cases that are sampled in paired rounds of their own, so that the ratio of each to the one before it is known."""
+
+    topic: str
+    metric: Metric
+    cases: tuple[Case, ...]
+
+
 @dataclass(frozen=True, slots=True)
 class Plan:
     """The values of each setting, in ascending order, and the time spent on a case.
@@ -67,8 +89,13 @@ class Plan:
     rounds: int
     seconds: float
     sampling_s: float = 0.0
-    """The time limit for narrowing the confidence intervals of `factor_series`."""
+    """The time limit for narrowing the confidence intervals of `paired_series`."""
     mixes: tuple[Work, ...] = ()
+    only: tuple[str, ...] = ()
+    """If not empty, only these of `SWEPT_TOPICS` are measured, without the grid and the topics that have no sweep."""
+
+    def includes(self, topic: str) -> bool:
+        return not self.only or topic in self.only
 
     @property
     def zone_layouts(self) -> dict[str, Setup]:
@@ -85,22 +112,34 @@ class Plan:
             "both far": Setup(rtt_ms=far_ms),
         }
 
-    def factor_series(self) -> dict[Metric, list[Case]]:
-        """Return the cases that answer what more replicas cost: for latency and for throughput, one for each factor."""
-        if len(self.replicas) < 2:
-            return {}
-        setups = list(map(Setup, self.replicas))
-        return {
-            Metric.P50: [Case(self.writes[0], setup) for setup in setups],
-            Metric.THROUGHPUT: [Case(Work.PUT, setup, MANY_CALLERS) for setup in setups],
-        }
+    def paired_series(self) -> list[Series]:
+        """Return the series whose ratios the report quotes. These differences are too small for a few short rounds."""
+        factors = list(map(Setup, self.replicas))
+        followers = [Setup(), Setup(followers=Followers.ONE_SLOW)]
+        transports = [Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS]
 
-    def other_factor_series(self) -> list[list[Case]]:
-        """Return the cases by replication factor of each kind of write that `factor_series` leaves out."""
-        cases = set(self.cases())
+        def latencies(topic: str, work: Work, setups: Sequence[Setup]) -> Series:
+            return Series(topic, Metric.P50, tuple(Case(work, setup) for setup in setups))
+
+        def throughputs(topic: str, setups: Sequence[Setup]) -> Series:
+            return Series(topic, Metric.THROUGHPUT, tuple(Case(Work.PUT, setup, MANY_CALLERS) for setup in setups))
+
+        candidates = [
+            latencies("replicas", self.writes[0], factors),
+            throughputs("replicas", factors),
+            latencies("followers", self.writes[0], followers),
+            latencies("transport", Work.PUT, transports),
+            throughputs("transport", transports),
+        ]
+        return [series for series in candidates if self.includes(series.topic) and len(series.cases) > 1]
+
+    def other_factor_series(self) -> list[Series]:
+        """Return the latency by replication factor of each kind of write that `paired_series` leaves out."""
+        if not self.includes("replicas"):
+            return []
         lines = _lines_by_work(self.writes[1:], list(map(Setup, self.replicas))).values()
-        series = [[case for case in line if case in cases] for line in lines]
-        return [line for line in series if len(line) > 1]
+        possible_lines = [tuple(case for case in line if case.is_possible) for line in lines]
+        return [Series("replicas", Metric.P50, cases) for cases in possible_lines if len(cases) > 1]
 
     def counted_cases(self) -> list[Case]:
         """Return the cases whose messages, bytes and fsyncs are counted."""
@@ -108,6 +147,8 @@ class Plan:
 
     def grid(self) -> list[Case]:
         """Return the cases of the report's `cells`: keys by replication factor, operation and number of callers."""
+        if self.only:
+            return []
         cases: list[Case] = []
         for setup in map(Setup, self.replicas):
             cases += [Case(Work.PUT, setup, callers) for callers in self.callers]
@@ -130,7 +171,8 @@ class Plan:
             "open_loop": _sweep_rates(self),
             "transport": _sweep_transports(self),
         }
-        return {topic: sweeps for topic, sweeps in topics.items() if len(sweeps[0].ticks) > 1 and sweeps[0].lines}
+        included = {topic: topics[topic] for topic in SWEPT_TOPICS if self.includes(topic)}
+        return {topic: sweeps for topic, sweeps in included.items() if len(sweeps[0].ticks) > 1 and sweeps[0].lines}
 
     def cases(self) -> list[Case]:
         """Return every case that the report needs, once."""

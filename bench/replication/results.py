@@ -14,7 +14,7 @@ from tenfold.bench.replication.cases import Case, Setup, Work
 from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.freshness import FreshnessCurve
 from tenfold.bench.replication.modes import ModeResult
-from tenfold.bench.replication.plan import Metric, Plan
+from tenfold.bench.replication.plan import Metric, Plan, Series
 
 TOLERANCE_SHARE = 0.2
 TOLERANCE_MS = 3.0
@@ -92,12 +92,10 @@ def _values(phases: Sequence[Phase], metric: Metric) -> list[float]:
     return [phase.latency_ms(0.5 if metric is Metric.P50 else 0.99) for phase in phases]
 
 
-def compare_factors(
-    cases: Sequence[Case], rounds: Mapping[Case, Sequence[Phase]], metric: Metric
-) -> dict[tuple[int, int], Ratio]:
-    """Return the ratio of each case to the one before it, by their replication factors, the lower one first."""
-    values = {case.setup.replicas: _values(rounds[case], metric) for case in cases}
-    return {(fewer, more): paired_ratio(values[more], values[fewer]) for fewer, more in pairwise(values)}
+def compare_neighbours(series: Series, rounds: Mapping[Case, Sequence[Phase]]) -> dict[tuple[Setup, Setup], Ratio]:
+    """Return the ratio of each case to the one before it, by their setups, the earlier one first."""
+    values = {case.setup: _values(rounds[case], series.metric) for case in series.cases}
+    return {(baseline, setup): paired_ratio(values[setup], values[baseline]) for baseline, setup in pairwise(values)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,8 +105,8 @@ class Results:
     plan: Plan
     rounds: Mapping[Case, Sequence[Phase]]
     disk_fsync_ms: float
-    factor_rounds: Mapping[Case, Sequence[Phase]] = field(default_factory=dict)
-    """The rounds of `Plan.factor_series` and `Plan.other_factor_series`."""
+    paired_rounds: Mapping[Series, Mapping[Case, Sequence[Phase]]] = field(default_factory=dict)
+    """The rounds of `Plan.paired_series` and `Plan.other_factor_series`."""
     counts: Mapping[Case, Counts] = field(default_factory=dict)
     modes: Sequence[ModeResult] = ()
     freshness: Sequence[FreshnessCurve] = ()
@@ -119,13 +117,17 @@ class Results:
         return Figure(median(values), min(values), max(values))
 
     def for_topic(self, topic: str) -> Results:
-        """Return the results that a topic's charts show. The topic of replicas has its own, longer rounds."""
-        if topic != "replicas":
-            return self
-        return replace(self, rounds={**self.rounds, **self.factor_rounds})
+        """Return the results that a topic's charts show: its paired rounds replace the other rounds of their cases."""
+        rounds = dict(self.rounds)
+        for series, series_rounds in self.paired_rounds.items():
+            if series.topic == topic:
+                rounds |= series_rounds
+        return replace(self, rounds=rounds)
 
-    def factor_ratios(self, metric: Metric) -> dict[tuple[int, int], Ratio]:
-        return compare_factors(self.plan.factor_series()[metric], self.factor_rounds, metric)
+    def ratios(self, topic: str, metric: Metric) -> dict[tuple[Setup, Setup], Ratio]:
+        """Return the ratios of one of `Plan.paired_series`, as `compare_neighbours` does."""
+        (series,) = (series for series in self.plan.paired_series() if (series.topic, series.metric) == (topic, metric))
+        return compare_neighbours(series, self.paired_rounds[series])
 
     def check(self, case: Case) -> Check:
         """Check whether the injected delay of a case raises its latency by as much as theory predicts.
@@ -142,14 +144,17 @@ class Results:
     def checks(self) -> list[Check]:
         """Return the check of each kind of write at each injected delay."""
         # Both lists of delays start with 0, which is the baseline and has no check.
-        setups = [Setup(rtt_ms=rtt_ms) for rtt_ms in self.plan.rtts_ms[1:]]
-        setups += [Setup(fsync_ms=fsync_ms) for fsync_ms in self.plan.fsyncs_ms[1:]]
+        setups = []
+        if self.plan.includes("rtt"):
+            setups += [Setup(rtt_ms=rtt_ms) for rtt_ms in self.plan.rtts_ms[1:]]
+        if self.plan.includes("fsync"):
+            setups += [Setup(fsync_ms=fsync_ms) for fsync_ms in self.plan.fsyncs_ms[1:]]
         return [self.check(Case(work, setup)) for work in self.plan.writes for setup in setups]
 
     def count_failures(self) -> int:
         """Return the number of failed requests in all rounds of all cases."""
-        series = [*self.rounds.values(), *self.factor_rounds.values()]
-        return sum(phase.failures.total() for phases in series for phase in phases)
+        all_rounds = [self.rounds, *self.paired_rounds.values()]
+        return sum(phase.failures.total() for rounds in all_rounds for phases in rounds.values() for phase in phases)
 
     def to_row(self, case: Case) -> dict[str, object]:
         """Return the JSON of one case: its settings, the totals of its rounds, and the spread of its median.

@@ -1,6 +1,6 @@
 """Measure the cases of a plan.
 
-All clusters run from the start. The replication factors are compared first, while the clusters are equally empty.
+All clusters run from the start. The series with paired rounds come first, while the clusters are nearly empty.
 
 The other cases form three groups: light, heavy, and those with a dead follower. Each round of a group visits all its
 cases once. Within a group, a drift in the machine's speed therefore shows as spread between the rounds, instead of as a
@@ -21,6 +21,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from statistics import median
 
 from tenfold.bench.load import LoadGenerator, Phase, measure, measure_open_loop
@@ -29,8 +30,8 @@ from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, S
 from tenfold.bench.replication.counts import count_per_write
 from tenfold.bench.replication.freshness import measure_freshness
 from tenfold.bench.replication.modes import measure_modes
-from tenfold.bench.replication.plan import Metric, Plan, format_callers, format_replicas
-from tenfold.bench.replication.results import Results, compare_factors
+from tenfold.bench.replication.plan import Plan, Series, format_callers, format_replicas
+from tenfold.bench.replication.results import Results, compare_neighbours
 from tenfold.bench.replication.testbed import Testbed, open_testbed
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import Code, TenfoldError
@@ -44,8 +45,8 @@ SAMPLES_TIMEOUT_S = 60.0
 WARMUP_SHARE = 0.2
 OPEN_LOOP_WINDOWS = 3
 """An open loop runs this many times longer than a closed one, so that a backlog can build up."""
-FACTOR_WINDOWS = 2
-"""A round that compares replication factors runs this many times longer than the others."""
+PAIRED_WINDOWS = 2
+"""A paired round runs this many times longer than the others."""
 SETTLE_S = 0.5
 """The time in which a busy leader finds out which follower answers first. See cluster/raft/thrift.py."""
 PROGRESS_STEP = 0.2
@@ -68,14 +69,17 @@ async def run_plan(plan: Plan) -> Results:
         testbeds = {}
         for setup, works in works_by_cluster.items():
             testbeds[setup] = await stack.enter_async_context(open_testbed(setup, works))
-        factor_rounds = await _sample_factors(plan, testbeds)
-        note("bench: counting messages, bytes and fsyncs")
+        paired_rounds = await _sample_pairs(plan, testbeds)
         counts = {}
-        for case in plan.counted_cases():
-            testbed = testbeds[case.setup]
-            counts[case] = await count_per_write(testbed.cluster, testbed.operation(case), case.callers)
-        note("bench: the share of fresh reads by the time since a write")
-        freshness = [await measure_freshness(testbeds[Setup()], rtt_ms, plan) for rtt_ms in plan.rtts_ms]
+        if plan.includes("counts"):
+            note("bench: counting messages, bytes and fsyncs")
+            for case in plan.counted_cases():
+                testbed = testbeds[case.setup]
+                counts[case] = await count_per_write(testbed.cluster, testbed.operation(case), case.callers)
+        freshness = []
+        if plan.includes("freshness"):
+            note("bench: the share of fresh reads by the time since a write")
+            freshness = [await measure_freshness(testbeds[Setup()], rtt_ms, plan) for rtt_ms in plan.rtts_ms]
         next_note_at = 0.0
         for cases in steps:
             progress = sum(len(case_rounds) for case_rounds in rounds.values()) / total_measurements
@@ -85,36 +89,39 @@ async def run_plan(plan: Plan) -> Results:
             phases = await measure_setup(testbeds[cases[0].setup.without_faults], cases, plan.seconds)
             for case, phase in phases.items():
                 rounds[case].append(phase)
-    modes = await measure_modes(plan.rounds, plan.seconds)
+    modes = await measure_modes(plan.rounds, plan.seconds) if plan.includes("modes") else []
     disk_fsync_ms = min(disk_fsync_ms, measure_disk_fsync_ms())  # A busy disk must not raise the theoretical minimum.
-    return Results(plan, dict(rounds), disk_fsync_ms, factor_rounds, counts, modes, freshness)
+    return Results(plan, dict(rounds), disk_fsync_ms, paired_rounds, counts, modes, freshness)
 
 
-async def _sample_factors(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[Case, list[Phase]]:
-    """Measure the series of `Plan.factor_series`. Each gets an equal part of the time that is left.
+async def _sample_pairs(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[Series, dict[Case, list[Phase]]]:
+    """Measure the series of `Plan.paired_series`. Each gets an equal part of the time that is left.
 
     The other kinds of write then get the fewest rounds that give a confidence interval.
     """
 
-    async def measure_case(case: Case) -> Phase:
-        return await _measure_case(testbeds[case.setup], case, FACTOR_WINDOWS * plan.seconds)
+    async def measure_case(series: Series, case: Case) -> Phase:
+        testbed = testbeds[case.setup.without_faults]
+        if series.topic == "followers" and case.setup.followers is Followers.HEALTHY:
+            await _let_leader_find_fastest_follower(testbed)  # The slow case gets this load first, so both must.
+        return (await measure_setup(testbed, [case], PAIRED_WINDOWS * plan.seconds))[case]
 
-    series = plan.factor_series()
+    quoted_series = plan.paired_series()
     end = time.monotonic() + plan.sampling_s
-    rounds: dict[Case, list[Phase]] = {}
-    for position, (metric, cases) in enumerate(series.items()):
-        limit_s = max(0.0, end - time.monotonic()) / (len(series) - position)
+    rounds = {}
+    for position, series in enumerate(quoted_series):
+        limit_s = max(0.0, end - time.monotonic()) / (len(quoted_series) - position)
         duration = f", for up to {limit_s:.0f} s" if limit_s >= 1 else ""  # The fewest rounds run in any case.
-        note(f"bench: comparing replication factors with {format_callers(cases[0].callers)}{duration}")
-        rounds |= await sample_until_narrow(cases, metric, measure_case, limit_s)
-    for cases in plan.other_factor_series():
-        note(f"bench: comparing replication factors: {cases[0].work_name}")
-        rounds |= await sample_until_narrow(cases, Metric.P50, measure_case, limit_s=0)
+        note(f"bench: paired rounds for {series.topic}, with {format_callers(series.cases[0].callers)}{duration}")
+        rounds[series] = await sample_until_narrow(series, partial(measure_case, series), limit_s)
+    for series in plan.other_factor_series():
+        note(f"bench: paired rounds for {series.topic}: {series.cases[0].work_name}")
+        rounds[series] = await sample_until_narrow(series, partial(measure_case, series), limit_s=0)
     return rounds
 
 
 async def sample_until_narrow(
-    cases: Sequence[Case], metric: Metric, measure_case: Callable[[Case], Awaitable[Phase]], limit_s: float
+    series: Series, measure_case: Callable[[Case], Awaitable[Phase]], limit_s: float
 ) -> dict[Case, list[Phase]]:
     """Measure rounds, each in a random order, until the ratios between neighbouring cases are narrow or time is up.
 
@@ -122,12 +129,13 @@ async def sample_until_narrow(
     """
     end = time.monotonic() + limit_s
     order = random.Random(1)
+    cases = series.cases
     rounds: dict[Case, list[Phase]] = {case: [] for case in cases}
     while True:
         for case in order.sample(cases, len(cases)):
             rounds[case].append(await measure_case(case))
         if len(rounds[cases[0]]) >= PAIRS_MIN:
-            ratios = compare_factors(cases, rounds, metric).values()
+            ratios = compare_neighbours(series, rounds).values()
             if time.monotonic() >= end or all(ratio.is_narrow for ratio in ratios):
                 return rounds
 

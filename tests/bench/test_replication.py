@@ -4,7 +4,7 @@ import asyncio
 import json
 import random
 import sys
-from collections import Counter
+from collections import ChainMap, Counter, defaultdict
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -24,8 +24,8 @@ from tenfold.bench.replication.findings import NO_CLEAR_DIFFERENCE, UNCONFIRMED,
 from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
-from tenfold.bench.replication.plan import Metric, Plan
-from tenfold.bench.replication.results import Figure, Results, compare_factors
+from tenfold.bench.replication.plan import SWEPT_TOPICS, Metric, Plan, Series
+from tenfold.bench.replication.results import Figure, Results, compare_neighbours
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.output import Exit, run_app
@@ -45,13 +45,16 @@ def model_results(plan, model, lossy_mode=""):
         latency_s = model(case) / 1000
         return Phase("", latency_s, case.callers * case.batch, latencies=[latency_s])
 
+    modes = [ModeResult(mode, 1.0, dict.fromkeys(LeaderFault, Tally(int(mode == lossy_mode), 9))) for mode in MODES]
     return Results(
         plan,
         {case: [phase(case)] * plan.rounds for case in plan.cases()},
         disk_fsync_ms=0.1,
-        factor_rounds={case: [phase(case)] * PAIRS_MIN for cases in plan.factor_series().values() for case in cases},
-        counts=dict.fromkeys(plan.counted_cases(), Counts(2, 300, 2)),
-        modes=[ModeResult(mode, 1.0, dict.fromkeys(LeaderFault, Tally(int(mode == lossy_mode), 9))) for mode in MODES],
+        paired_rounds={
+            series: {case: [phase(case)] * PAIRS_MIN for case in series.cases} for series in plan.paired_series()
+        },
+        counts=dict.fromkeys(plan.counted_cases(), Counts(2, 300, 2)) if plan.includes("counts") else {},
+        modes=modes if plan.includes("modes") else [],
     )
 
 
@@ -115,7 +118,8 @@ def test_the_sentences_answer_the_three_questions(run):
     assert "instead of 3, a put takes 1.67 times as long (95% confidence: 1.67 to 1.67" in findings(report, "replicas")
     assert "64 callers get 0.60 times as many" in findings(report, "replicas")
     assert "a put takes 43.0 ms instead of 3.0 ms (14 times as long)" in findings(report, "rtt")
-    assert f"40 ms slower, a put takes 3.0 ms against 3.0 ms, {NO_CLEAR_DIFFERENCE}" in findings(report, "followers")
+    assert "40 ms slower, a put takes 3.0 ms against 3.0 ms, or 1.00 times as long" in findings(report, "followers")
+    assert f"from 6 rounds), {NO_CLEAR_DIFFERENCE}. With both" in findings(report, "followers")
     assert "no kind of write was clearly slower" in findings(report, "followers")
     assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
 
@@ -189,21 +193,24 @@ def test_the_interval_has_the_ranks_of_the_sign_tests_tables(pairs, ranks):
 @pytest.mark.parametrize(("noise", "limit_s", "is_extended"), [(0.01, 600, False), (0.3, 600, True), (0.3, 0, False)])
 async def test_sampling_ends_when_the_interval_is_narrow_or_the_time_is_up(noise, limit_s, is_extended):
     rng = random.Random(1)
-    cases = [Case(Work.PUT, Setup(replicas)) for replicas in (3, 5)]
+    series = Series("replicas", Metric.P50, (Case(Work.PUT, Setup(3)), Case(Work.PUT, Setup(5))))
 
     async def measure_case(case):
         return Phase(latencies=[case.setup.replicas * rng.lognormvariate(0, noise)])
 
-    rounds = await sample_until_narrow(cases, Metric.P50, measure_case, limit_s)
-    ratio = compare_factors(cases, rounds, Metric.P50)[3, 5]
+    rounds = await sample_until_narrow(series, measure_case, limit_s)
+    ratio = compare_neighbours(series, rounds)[Setup(3), Setup(5)]
     assert (ratio.pairs > PAIRS_MIN, ratio.is_narrow) == (is_extended, limit_s > 0)
     assert ratio.low < 5 / 3 < ratio.high
 
 
 def test_every_kind_of_write_is_compared_across_factors_in_rounds_of_its_own(run, monkeypatch):
     run()
-    monkeypatch.setattr(runner, "_measure_case", AsyncMock(return_value=Phase("", 1, 1, latencies=[1])))
-    rounds = asyncio.run(runner._sample_factors(run.plan, MagicMock()))
+    plan = replace(run.plan, only=("replicas",))
+    monkeypatch.setattr(
+        runner, "measure_setup", AsyncMock(return_value=defaultdict(lambda: Phase("", 1, 1, 0, 0, [1])))
+    )
+    rounds = ChainMap(*asyncio.run(runner._sample_pairs(plan, MagicMock())).values())
     assert [len(rounds[Case(Work.SEND, Setup(factor))]) for factor in (1, 3, 5)] == [PAIRS_MIN] * 3
     assert {case.setup.replicas for case in rounds if case.work is Work.BLOB_CODED} == {3, 5}
 
@@ -274,15 +281,49 @@ def test_every_case_is_measured_in_every_round_and_a_follower_is_killed_last(run
         ("--value-size=2MiB", "must be from 1 to 1,048,576 B"),
         ("--service=mail", "'mail' is not one of keys"),
         ("--mix=a,e", "'e' is not one of a, b, c"),
+        ("--only=modes", "'modes' is not one of replicas"),
+        ("--only=rtt --rtt=0", "rtt has nothing to compare"),
         ("--rate=100", "at least two rates"),
         ("--seconds=nan", "must be above 0"),
     ],
 )
 def test_a_bad_option_is_named_before_anything_starts(option, message, tmp_path, capsys):
-    arguments = ["bench", "replication", option, "--out", str(tmp_path / "out")]
+    arguments = ["bench", "replication", *option.split(), "--out", str(tmp_path / "out")]
     assert run_app(compose(arguments), arguments) == Exit.USAGE
     error = capsys.readouterr().err
     assert option.partition("=")[0] in error and message in error and not (tmp_path / "out").exists()
+
+
+def test_paired_rounds_show_a_difference_that_a_drifting_machine_hides_in_the_ranges(run):
+    run("--only=transport")
+    results = model_results(run.plan, ideal_ms)
+    latencies = run.plan.paired_series()[0]
+    drift = [1, 4, 2, 8, 3, 2]
+    rounds = {
+        case: [Phase(latencies=[latency_s * factor]) for factor in drift]
+        for case, latency_s in zip(latencies.cases, (0.002, 0.001), strict=True)
+    }
+    (section,) = build_sections(replace(results, paired_rounds=results.paired_rounds | {latencies: rounds}))
+    expected = (
+        "a put takes 2.5 ms against 5.0 ms, or 0.50 times as long (95% confidence: 0.50 to 0.50, from 6 rounds). "
+    )
+    assert expected in section.findings[0]
+
+
+def test_each_question_can_be_answered_alone(run):
+    run("--only=followers")
+    for topic in SWEPT_TOPICS:
+        sections = build_sections(model_results(replace(run.plan, only=(topic,)), ideal_ms))
+        assert [section.topic for section in sections] == [topic]
+
+
+def test_a_run_of_some_questions_replaces_only_their_answers_in_the_manual(run):
+    page = tree.read("docs/benchmarks.md")
+    report = run("--only=followers,transport", "--service=keys", model=lambda case: 77.7)
+    assert [len(report[key]) for key in ("factors", "followers", "transport", "cells")] == [0, 1, 2, 0]
+    paragraphs = zip(page.split("\n\n"), manual.update_page(page, report).split("\n\n"), strict=True)
+    slow_follower, sockets = (new for old, new in paragraphs if new != old)
+    assert "slower, a put takes 77.7 ms" in slow_follower and "gRPC, a put takes 77.7 ms" in sockets
 
 
 def test_the_manual_takes_its_figures_from_reports(run):
