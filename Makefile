@@ -5,7 +5,6 @@ VENV := .venv
 BIN := $(VENV)/bin
 DEMO_READY := $(VENV)/.demo-ready
 READY := $(VENV)/.ready
-COMPILED := $(VENV)/.tests-compiled
 SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 NIGHT ?= 60m
 JOBS ?= 2
@@ -25,46 +24,29 @@ MAKEFLAGS += --no-print-directory
 # If this were set, each of the hundreds of processes that the tests start would compile the project again.
 export PYTHONDONTWRITEBYTECODE :=
 
-PIP := $(BIN)/python -m pip --disable-pip-version-check --no-input install --progress-bar off
-# Shortens pip's output to its progress lines.
-BRIEF := sed -u -n -E '/^(Collecting|Building|Installing|Successfully)/{s/ \(from .*//;s/^(.{100}).*/\1/;p}'
-
 .PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
 
-# Prints what the demo needs: Tenfold's dependencies, its build backend, and the ticket shop's clients.
-DEMO_PACKAGES := $(BIN)/python -c 'import tomllib; \
-  print(*tomllib.load(open("pyproject.toml", "rb"))["project"]["dependencies"], \
-  "hatchling", "editables", "boto3", "elasticsearch", "redis", sep="\n")'
 SETUP_INPUTS := requirements.txt pyproject.toml tenfold/old_names.py
 
-# Installs Tenfold and the packages that the pip options $(1) select.
-# The pinned pip is installed first, because it is twice as fast as the one that comes with Python 3.11.
+# Installs Tenfold and the pinned packages. $(1) are options of the script.
 define install
 	@[ "$$(uname -s)" = Linux ] || { echo "Tenfold needs Linux; run it in a Linux container or virtual machine." >&2; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(0 if sys.version_info >= (3, 11) else "Python 3.11 or newer is needed; run make PYTHON=...")'
-	@echo "setup: virtual environment in $(VENV)"
-	@$(BIN)/python -m pip --version >/dev/null 2>&1 || $(PYTHON) -m venv --clear $(VENV)
-	@echo "setup: pinned packages, hashes checked"
-	@$(PIP) --no-compile --require-hashes -r <(sed -n '/^pip==/,/[^\\]$$/p' requirements.txt) | $(BRIEF)
-	@$(PIP) --no-compile --require-hashes $(1) | $(BRIEF)
-	@echo "setup: installing Tenfold"
-	@$(PIP) --no-deps --no-build-isolation -e . | $(BRIEF)
+	@echo "setup: installing Tenfold and the pinned packages into $(VENV), hashes checked"
+	@$(PYTHON) .ci/install.py $(VENV) $(1)
+	@touch $@
 endef
 
 $(DEMO_READY): $(SETUP_INPUTS)
-	$(call install,-c requirements.txt -r <($(DEMO_PACKAGES)))
-	@touch $@
+	$(call install,--demo)
 
 $(READY): $(SETUP_INPUTS)
-	$(call install,-r requirements.txt)
-	@echo "setup: compiling bytecode"
-	@$(BIN)/python -m compileall -qq -j 0 $(VENV)/lib >/dev/null 2>&1 || true # like pip, skip files that do not compile
-	@touch $@
+	$(call install)
 
-setup: $(COMPILED) ## build .venv from requirements.txt
+setup: $(READY) ## build .venv from requirements.txt
 	@echo "setup: ready; the command is $(BIN)/tenfold"
 
 demo: $(firstword $(wildcard $(READY)) $(DEMO_READY)) ## kill nodes and lock holders under load, then run a ticket shop under faults
@@ -72,27 +54,21 @@ demo: $(firstword $(wildcard $(READY)) $(DEMO_READY)) ## kill nodes and lock hol
 
 PYTEST := $(BIN)/pytest --durations 10
 
-# Compile the tests once, instead of in every worker at the same time. The test run reports collection errors.
-$(COMPILED): $(READY)
-	@echo "setup: bytecode of the tests"
-	@$(BIN)/pytest --collect-only >/dev/null 2>&1 || true
-	@touch $@
-
 # Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get four.
-test: $(COMPILED) ## run the quick tests, and compare their CPU time with its budget
+test: $(READY) ## run the quick tests, and compare their CPU time with its budget
 	@$(BIN)/python -m pytest -n 3 -m "not long and not compatibility" -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
 # CI sets ALONE_UNTIL to the Unix time after which no further test of the second run may start.
 ALONE_DEADLINE = $(if $(ALONE_UNTIL),-p tests.rotation --rotation "$(ROTATION)" --rotation-seconds=$$(($(ALONE_UNTIL) - $$(date +%s))))
-test-long: $(COMPILED) ## run the long tests: sweeps of seeds, and real clusters under load and faults
+test-long: $(READY) ## run the long tests: sweeps of seeds, and real clusters under load and faults
 	@$(PYTEST) -n 4 -m "long and not extended and not alone"
 	@$(BIN)/python -m pytest --durations 10 -m "alone and not extended" $(ALONE_DEADLINE)
 
-test-extended: $(COMPILED) ## run the long tests that CI has no time for: more seeds, benchmarks and slow scenarios
+test-extended: $(READY) ## run the long tests that CI has no time for: more seeds, benchmarks and slow scenarios
 	@$(PYTEST) -n 4 -m "extended and not alone and not timed"
 	@$(PYTEST) -m "extended and (alone or timed)"
 
-test-rotating: $(COMPILED) ## run today's sample of the extended tests; ROTATION=YYYY-MM-DD repeats another day's
+test-rotating: $(READY) ## run today's sample of the extended tests; ROTATION=YYYY-MM-DD repeats another day's
 	@echo "test: extended tests for ROTATION=$(ROTATION) ROTATION_SECONDS=$(ROTATION_SECONDS)"
 	@$(BIN)/python -m pytest -vv -m "extended and not timed" -p tests.rotation \
 	  --rotation "$(ROTATION)" --rotation-seconds $(ROTATION_SECONDS) $$(grep -rlF --include 'test_*.py' mark.extended tests | sort)
@@ -225,7 +201,7 @@ test-lowest: ## run the quick tests with every direct dependency at its lower bo
 	@$(LOWEST)/bin/pytest -n 4 -m "not long and not compatibility"
 
 static: $(READY) ## check format, lint, types, import contracts and generated code
-	@$(MAKE) types & $(MAKE) format-check lint contracts generated $(COMPILED) || { wait; exit 1; }; wait $$!
+	@$(MAKE) types & $(MAKE) format-check lint contracts generated || { wait; exit 1; }; wait $$!
 
 check: static test-all ## run everything that a change must pass
 
@@ -283,7 +259,7 @@ sim-night: $(READY) ## simulate all workloads for an hour on two cores
 	@$(BIN)/tenfold sim run --workload all --for $(NIGHT) --jobs $(JOBS) $(if $(SEED),--seed $(SEED))
 
 fuzz: $(READY) ## fuzz each parser for ten CPU minutes with atheris; findings go to build/fuzz
-	@$(PIP) --quiet --upgrade --target build/fuzz/lib 'atheris>=3'
+	@$(BIN)/pip --disable-pip-version-check install --quiet --upgrade --target build/fuzz/lib 'atheris>=3'
 	@printf '%s\n' $(FUZZ) | PYTHONPATH=build/fuzz/lib xargs -n 1 -P $(JOBS) $(BIN)/python -m tests.fuzz.run --seconds $(FUZZ_SECONDS)
 
 bench: $(READY) ## benchmark replication, rebalancing, the simulator and locks; results go to build/bench
