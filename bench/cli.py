@@ -20,6 +20,7 @@ from tenfold.bench import (
     simulator,
 )
 from tenfold.bench.explore import command as explore
+from tenfold.bench.hops import command as hops
 from tenfold.bench.paired import command as paired
 from tenfold.bench.space import growth, soak
 from tenfold.bench.suite import command as suite
@@ -49,5 +50,6 @@ app.add_typer(dashboard.app)
 app.add_typer(soak.app)
 app.add_typer(growth.app)
 app.add_typer(paired.app)
+app.add_typer(hops.app)
 app.add_typer(simulator.app)
 app.add_typer(costs.app)

@@ -17,12 +17,9 @@ import json
 import os
 import random
 import sys
-import tempfile
-from asyncio.subprocess import Process
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, closing
 from math import exp, log, sqrt
-from pathlib import Path
 from statistics import mean, stdev
 from typing import NamedTuple
 from urllib.parse import urlsplit
@@ -30,13 +27,13 @@ from urllib.parse import urlsplit
 import uvloop
 
 from tenfold.bench import switchable_node
-from tenfold.bench.cluster import SHARDS, RandomData
+from tenfold.bench.cluster import RandomData
+from tenfold.bench.instrumented_cluster import instrumented_cluster
 from tenfold.bench.load import LoadGenerator, Operation, Phase, ProcessUsage
 from tenfold.bench.redis_connections import OK_REPLY, RedisConnections
 from tenfold.client.cache import pack
 from tenfold.client.client import Client
 from tenfold.cluster.local.layout import RunFile
-from tenfold.cluster.local.local_cluster import LocalCluster
 
 NODES = 3
 PUT_CALLERS = 64
@@ -45,20 +42,10 @@ PIPELINE_COMMANDS = 100
 WINDOW_S = 0.1
 WARMUP_S = 2.0
 SCRAPES = 200
-START_TIMEOUT_S = 60.0
-POLL_S = 0.1
 Z_95 = 1.96
 """The half-width of a 95% confidence interval, in standard errors."""
 PAIRS_MIN = 2
 """A standard deviation needs this many ratios."""
-SHOWN_STDERR_CHARS_MAX = 1000
-
-
-class StartedNode(NamedTuple):
-    """The process of a switchable node, and the file that receives its standard error."""
-
-    process: Process
-    stderr_path: Path
 
 
 class WindowPair(NamedTuple):
@@ -66,59 +53,6 @@ class WindowPair(NamedTuple):
 
     on: Phase
     off: Phase
-
-
-@asynccontextmanager
-async def switchable_cluster() -> AsyncIterator[tuple[LocalCluster, list[RunFile]]]:
-    """Run a temporary cluster of switchable nodes, and yield it with their run files (process IDs and addresses)."""
-    async with AsyncExitStack() as stack:
-        directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        cluster = LocalCluster(NODES, NODES, SHARDS, directory / "cluster")
-        stack.push_async_callback(cluster.close)
-        await cluster.up()  # The launcher writes the nodes' configuration, but can start only ordinary nodes.
-        await cluster.down()
-        started_nodes = {}
-        for node in cluster.nodes:
-            cluster.layout.delete_run_file(node)
-            started_nodes[node] = await _start_node(cluster.layout.node_directory(node), directory / f"{node}.stderr")
-            stack.push_async_callback(kill_and_wait, started_nodes[node].process)
-        yield cluster, await _wait_for_run_files(cluster, started_nodes)
-
-
-async def _start_node(node_directory: Path, stderr_path: Path) -> StartedNode:
-    command = [sys.executable, "-m", switchable_node.__name__, "--die-with-parent", "--dir", str(node_directory)]
-    with stderr_path.open("wb") as stderr:
-        return StartedNode(await asyncio.create_subprocess_exec(*command, stderr=stderr), stderr_path)
-
-
-async def kill_and_wait(process: Process) -> None:
-    """Kill a process unless it has already exited, and wait for it."""
-    if process.returncode is None:
-        process.kill()
-    await process.wait()
-
-
-async def _wait_for_run_files(cluster: LocalCluster, started_nodes: Mapping[str, StartedNode]) -> list[RunFile]:
-    """Return each node's run file, which it writes once it serves requests.
-
-    Raises RuntimeError, with the end of the node's standard error, if a node exits or does not start in time.
-    """
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + START_TIMEOUT_S
-    runs = []
-    for node, (process, stderr_path) in started_nodes.items():
-        while (run := cluster.layout.read_run(node)) is None:
-            if process.returncode is not None:
-                raise _start_error(f"{node} exited with code {process.returncode}", stderr_path)
-            if clock() > deadline:
-                raise _start_error(f"{node} did not start within {START_TIMEOUT_S:g} s", stderr_path)
-            await asyncio.sleep(POLL_S)
-        runs.append(run)
-    return runs
-
-
-def _start_error(problem: str, stderr_path: Path) -> RuntimeError:
-    return RuntimeError(f"{problem}:\n{stderr_path.read_text(errors='replace')[-SHOWN_STDERR_CHARS_MAX:]}")
 
 
 async def redis_operation(stack: AsyncExitStack, url: str, commands: int) -> Operation:
@@ -202,7 +136,7 @@ async def measure_scrape_ms(run: RunFile) -> float:
 
 async def measure_overhead(seconds: float) -> dict[str, object]:
     """Measure each load for `seconds`, and then the cost of a scrape."""
-    async with switchable_cluster() as (cluster, runs), AsyncExitStack() as stack:
+    async with instrumented_cluster(switchable_node.__name__, NODES) as (cluster, runs), AsyncExitStack() as stack:
         client = await stack.enter_async_context(Client([run.address for run in runs]))
         assert cluster.settings.protocols is not None
         urls = cluster.settings.protocols.variables("redis", runs[0].endpoints["redis"])

@@ -23,8 +23,8 @@ from typing import NamedTuple
 import uvloop
 
 from tenfold.bench.cluster import SHARDS, RandomData
+from tenfold.bench.instrumented_cluster import kill_and_wait
 from tenfold.bench.load import Operation, Phase, ProcessUsage, measure_window
-from tenfold.bench.overhead import kill_and_wait
 from tenfold.client.client import Client
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.local.free_ports import PortClaims, free_ports
