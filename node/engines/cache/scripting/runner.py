@@ -12,11 +12,12 @@ import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from functools import partial
 from hashlib import sha1
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import NamedTuple, NoReturn
 
 from lupa import lua51
@@ -85,28 +86,33 @@ class Call(NamedTuple):
     proto: int
 
 
-def _new_step() -> Future[Call | bytes]:
-    """Return the future for a script's next step: a command to run, or the script's encoded reply."""
-    step: Future[Call | bytes] = Future()
-    step.set_running_or_notify_cancel()  # A running future cannot be cancelled, so the thread can always finish it.
-    return step
+Step = Call | bytes | Exception
+"""How a step ends: with a command to run, with the script's encoded reply, or with its failure."""
 
 
 @dataclass(slots=True)
 class Invocation:
-    """One run of a script. The thread completes `step` with the next command, or with the script's reply."""
+    """One run of a script. Its thread and the event loop take turns through two queues, the cheapest hand-over."""
 
     source: bytes
     keys: Sequence[bytes]
     argv: Sequence[bytes]
     proto: int
-    step: Future[Call | bytes]
-    replies: SimpleQueue[tuple[bytes, Future[Call | bytes]] | None]
-    """The reply to each command with the future for the next step, or None to stop the script."""
+    steps: SimpleQueue[Step] = field(default_factory=SimpleQueue)
+    replies: SimpleQueue[bytes | None] = field(default_factory=SimpleQueue)
+    """The reply to each command, or None to stop the script."""
+    wake_loop: Callable[[], object] | None = None
+    """Set while the event loop waits for a step without blocking."""
     stopped: bool = False
     """Whether the script must stop, because it has exceeded a limit or the event loop no longer waits for it."""
     out_of_memory: bool = False
     """Whether it was stopped because the result of a callback did not fit into its memory."""
+
+    def end_step(self, step: Step) -> None:
+        """Hand the end of a step to the event loop. The script's thread calls this."""
+        self.steps.put(step)
+        if (wake_loop := self.wake_loop) is not None:
+            wake_loop()
 
 
 def _refuse_attribute(target: object, name: object, is_setting: bool) -> NoReturn:
@@ -221,11 +227,10 @@ class Interpreter:
         invocation = self._invocation
         if invocation.stopped:
             return None
-        invocation.step.set_result(Call(decode(command), proto))
-        reply_and_step = invocation.replies.get()
-        if reply_and_step is None:
+        invocation.end_step(Call(decode(command), proto))
+        reply = invocation.replies.get()
+        if reply is None:
             return None
-        reply, invocation.step = reply_and_step
         self._cpu_deadline = time.thread_time() + BUSY_S
         return self._pass_to_script(reply)
 
@@ -263,23 +268,21 @@ class ScriptRunner:
         `keys` and `argv` become KEYS and ARGV, and `proto` is the RESP version of the reply.
         Raises RedisError if the script does not compile, and ScriptAborted if it exceeds a limit.
         """
-        step = _new_step()
-        invocation = Invocation(source, keys, argv, proto, step, SimpleQueue())
+        invocation = Invocation(source, keys, argv, proto)
         self._threads.submit(self._run_on_thread, invocation)
         started_at = time.monotonic()
         yielded_at = started_at
         commands = 0
         try:
-            while isinstance(result := await _next_step(step), Call):
+            while isinstance(result := await _next_step(invocation), Call):
                 commands += 1
                 if commands > MANY_COMMANDS and time.monotonic() - started_at > RUN_S_MAX:
                     raise _too_long()
                 reply = await call(result)
-                step = _new_step()
                 if time.monotonic() - yielded_at > INLINE_S:
                     await asyncio.sleep(0)
                     yielded_at = time.monotonic()
-                invocation.replies.put((reply, step))
+                invocation.replies.put(reply)
             return result
         finally:
             # After a timeout, an error or a cancellation, the thread still runs Lua code or waits for a reply.
@@ -297,14 +300,14 @@ class ScriptRunner:
             self._local.interpreter = interpreter if interpreter.is_reusable else None
 
     def _run_on_thread(self, invocation: Invocation) -> None:
-        """Run a script, and complete its last step with the reply or the exception."""
+        """Run a script, and end its last step with the reply or the exception."""
         try:
             with self._interpreter() as interpreter:
                 reply = interpreter.run(invocation)
-            invocation.step.set_result(reply)
         except Exception as failure:
-            if not invocation.step.done():  # Otherwise it was stopped during a command, and `run` has ended.
-                invocation.step.set_exception(failure)
+            invocation.end_step(failure)
+        else:
+            invocation.end_step(reply)
 
 
 def _out_of_memory() -> ScriptAborted:
@@ -315,13 +318,28 @@ def _too_long() -> ScriptAborted:
     return ScriptAborted(f"BUSY the script ran for more than {RUN_S_MAX:g} s")
 
 
-async def _next_step(step: Future[Call | bytes]) -> Call | bytes:
-    """Wait for a step, first by blocking briefly and then asynchronously. Raises ScriptAborted after RUN_S_MAX."""
+async def _next_step(invocation: Invocation) -> Call | bytes:
+    """Wait for a step, first by blocking briefly and then asynchronously. Raises the script's failure."""
     try:
-        return step.result(INLINE_S)
-    except TimeoutError:
-        pass
+        step = invocation.steps.get(timeout=INLINE_S)
+    except Empty:
+        step = await _slow_step(invocation)
+    if isinstance(step, Exception):
+        raise step
+    return step
+
+
+async def _slow_step(invocation: Invocation) -> Step:
+    """Wait for a step without blocking the event loop. Raises ScriptAborted after RUN_S_MAX."""
+    woken = asyncio.Event()
+    invocation.wake_loop = partial(asyncio.get_running_loop().call_soon_threadsafe, woken.set)
     try:
-        return await asyncio.wait_for(asyncio.wrap_future(step), RUN_S_MAX)
+        async with asyncio.timeout(RUN_S_MAX):
+            while invocation.steps.empty():  # The wake-up for the previous step can arrive late.
+                await woken.wait()
+                woken.clear()
     except TimeoutError:  # Lua's debug hook cannot interrupt a pattern match, so the thread stays busy until it ends.
         raise _too_long() from None
+    finally:
+        invocation.wake_loop = None
+    return invocation.steps.get_nowait()
