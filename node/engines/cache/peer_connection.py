@@ -75,7 +75,7 @@ class PeerConnection(asyncio.Protocol):
                 replies.append(answer_read(engine, args[1]))
             elif args[0] == REQUEST:  # A request for a durable database whose shard this node should lead.
                 handling = engine.durable.handle(self._context, args[1], self._transport.is_closing)
-                replies.append(engine.spawn_reply(handling))
+                replies.append(engine.start_reply(handling))
             else:
                 replies.append(engine.serve(self._context, args, forwarded=True))
         if replies and not self._transport.is_closing():

@@ -88,6 +88,12 @@ class PendingReply:
                 self.wake()
 
 
+class TaskReply(PendingReply):
+    """A pending reply that its own task sets. No command is running then, so `wake` may start the client's next."""
+
+    __slots__ = ()
+
+
 Reply = bytes | PendingReply
 """An encoded reply, now or later."""
 
@@ -135,19 +141,22 @@ async def wait_for_reply(reply: Reply) -> bytes:
 
 
 def reply_of_task(task: asyncio.Task[bytes]) -> bytes:
-    """Return the encoded reply for a finished task, whether it returned or raised.
-
-    It is OUTCOME_UNKNOWN after a cancellation, a ConnectionError or an unexpected exception, which is also logged.
-    """
+    """Return the encoded reply for a finished task, whether it returned or raised."""
     if task.cancelled():
         return OUTCOME_UNKNOWN
     error = task.exception()
-    if error is None:
-        return task.result()
+    return task.result() if error is None else reply_of_error(error)
+
+
+def reply_of_error(error: BaseException) -> bytes:
+    """Return the encoded reply for a command that has raised an exception.
+
+    It is OUTCOME_UNKNOWN after a cancellation, a ConnectionError or an unexpected exception, which is also logged.
+    """
     if isinstance(error, TimeoutError):  # Only waits time out, so the command was not executed.
         return b"-CLUSTERDOWN the keys are not served in time\r\n"
     if isinstance(error, RedisError):
         return encode(error, RESP2)
-    if not isinstance(error, ConnectionError):
+    if not isinstance(error, ConnectionError | asyncio.CancelledError):
         log.error("command failed", exc_info=error)
     return OUTCOME_UNKNOWN

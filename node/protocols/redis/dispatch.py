@@ -286,9 +286,9 @@ class DispatchingConnection(Connection):
             return blocking.start(self, spec, args)
         if self.durable and (first := self._as_pipeline_command(args)) is not None:
             if is_alone or self.muting is Muting.NEXT:
-                return self.engine.spawn_reply(self.session.command(self.context, *first))
+                return self.engine.start_reply(self.session.command(self.context, *first))
             tickets = [self._watch(args)] if self.hook.is_active else []
-            return self.engine.spawn_reply(self._run_pipeline(self._read_pipeline(first, tickets), tickets))
+            return self.engine.start_reply(self._run_pipeline(self._read_pipeline(first, tickets), tickets))
         if name in PUBLIC:
             return self.engine.serve(self.context, args)
         # The command is one of CONNECTION_COMMANDS.

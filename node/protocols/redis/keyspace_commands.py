@@ -21,7 +21,7 @@ from tenfold.node.engines.cache.commands.arguments import keyword, scan_cursor, 
 from tenfold.node.engines.cache.durable.listing import KeyCounts
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import syntax_error
-from tenfold.node.engines.cache.reply import Context
+from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, array, concatenate, decode, encode, split_array
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
 from tenfold.node.engines.cache.transactions.locks import retry_until_served
@@ -82,7 +82,9 @@ async def count_keys(connection: Connection) -> dict[int, KeyCounts]:
     engine = connection.engine
     counts = {}
     for db in filter(engine.is_durable, range(DATABASES)):
-        total, expiring = decode(await connection.session.command(Context(db=db), b"_COUNT"))
+        # In a task of its own, because INFO may time out, and cancelling a running request closes its database.
+        counting = engine.start_reply(connection.session.command(Context(db=db), b"_COUNT"))
+        total, expiring = decode(await wait_for_reply(counting))
         counts[db] = KeyCounts(total, expiring)
     distributed_dbs = [db for db in range(DATABASES) if db not in counts]
     replies = await _run_on_all_shards(connection, b"COUNT", *(b"%d" % db for db in distributed_dbs))

@@ -30,7 +30,7 @@ from hiredis import HiredisError, Reader
 from tenfold.client.cache import pack
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.engine import CacheEngine
-from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply
+from tenfold.node.engines.cache.reply import OUTCOME_UNKNOWN, Context, PendingReply, Reply, TaskReply
 from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest, write_pieces
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.metrics.requests import OTHER_OPERATION
@@ -222,6 +222,7 @@ class RespStream(asyncio.Protocol):
     def resume_writing(self) -> None:
         self.write_paused = False
         self._resume()
+        self.schedule_flush()  # A connection that is closing may have waited only for this.
 
     # Parsing
 
@@ -388,6 +389,11 @@ class RespStream(asyncio.Protocol):
                 latest.wake = self.schedule_flush
                 self._paused_for = latest
                 break
+            elif latest.blocks_connection:  # Its task had nothing to wait for, but may have run for milliseconds.
+                if self.backlog or self.reader.has_data():
+                    self._yield_to_others()
+                    return
+                break
         if len(replies) > replies_before:  # The fast path has completed requests just before the input ran out.
             self._request_bytes = 0
         self.flush()
@@ -404,7 +410,7 @@ class RespStream(asyncio.Protocol):
 
     def _resume(self) -> None:
         """Continue after a pause: first with what the parser holds, and then with some of the buffered input."""
-        if self._may_execute():
+        if (self.backlog or self.reader.has_data()) and self._may_execute():
             self._execute_requests()
         if not self._unparsed or not self._may_execute():
             return
@@ -445,7 +451,8 @@ class RespStream(asyncio.Protocol):
             if isinstance(oldest, bytes):
                 reply = oldest
             elif oldest.reply is None:  # It has not arrived, and later replies must not overtake it.
-                oldest.wake = self.schedule_flush
+                # No later command starts behind a task's reply, so there is no other reply to send with it.
+                oldest.wake = self.flush if type(oldest) is TaskReply else self.schedule_flush
                 break
             else:
                 reply = oldest.reply
@@ -462,8 +469,9 @@ class RespStream(asyncio.Protocol):
             replies.popleft()
         if self.ended or self.transport.is_closing():
             return
-        self.sent_bytes += sum(map(len, ready))
-        write_pieces(self.transport, ready)
+        if ready:
+            self.sent_bytes += sum(map(len, ready))
+            write_pieces(self.transport, ready)
         if self._sample_started_at and (not replies or len(self.uncounted) > SAMPLED_COMMANDS_MAX):
             self.end_sample()
         if self._paused_for is not None and self._paused_for.reply is not None:  # The pause is over.

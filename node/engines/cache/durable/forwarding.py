@@ -19,6 +19,7 @@ import os
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 
 from msgspec import msgpack
 
@@ -34,7 +35,14 @@ from tenfold.node.engines.cache.durable.messages import (
 )
 from tenfold.node.engines.cache.durable.service import DurableService
 from tenfold.node.engines.cache.errors import RedisError
-from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply, wait_for_reply
+from tenfold.node.engines.cache.reply import (
+    NOT_LEADER,
+    OUTCOME_UNKNOWN,
+    Context,
+    PendingReply,
+    reply_of_error,
+    wait_for_reply,
+)
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.broadcast import publish
 from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, RETRY_PAUSE_S, LeaderTable
@@ -58,7 +66,9 @@ class Attempt:
     node: str
     sent_at: float
     """The monotonic time in seconds."""
-    pending: PendingReply
+    interrupt: Callable[[], object]
+    """Ends the wait for its reply, with an unknown outcome."""
+    is_given_up: bool = False
 
 
 class Forwarder:
@@ -84,7 +94,9 @@ class Forwarder:
             leader = table.leader(attempt.shard)  # Empty if no leader is known.
             has_other_leader = leader != "" and leader != attempt.node
             if has_other_leader or now_s - attempt.sent_at > ATTEMPT_S_MAX:
-                attempt.pending.set_reply(OUTCOME_UNKNOWN)
+                self._attempts.remove(attempt)
+                attempt.is_given_up = True
+                attempt.interrupt()
             elif not leader and attempt.shard not in table.shards.replicas:
                 table.refresh_leaders()
 
@@ -103,7 +115,10 @@ class Forwarder:
         may_have_run = False
         while (sent_at := time.monotonic()) < deadline and table.is_durable(context.db):
             node = table.leader(shard)
-            reply = await self._attempt(shard, node, context, request) if node else NOT_LEADER
+            if node == table.node_id:
+                reply = await self._attempt_here(shard, context, request)
+            else:
+                reply = await self._attempt_on(node, shard, context, request) if node else NOT_LEADER
             is_refusal = reply == NOT_LEADER or reply.startswith(NOT_EXECUTED)
             if reply == OUTCOME_UNKNOWN:
                 request.repeated = True
@@ -124,22 +139,37 @@ class Forwarder:
             raise RedisError(f"TRYAGAIN the settings of database {context.db} have just changed")
         raise RedisError("CLUSTERDOWN the database's shard has no leader; a majority of its nodes must be up")
 
-    async def _attempt(self, shard: int, node: str, context: Context, request: Request) -> bytes:
-        """Send a request to one node. Returns the encoded response, an error reply, NOT_LEADER or OUTCOME_UNKNOWN."""
-        table = self.table
-        payload = msgpack.encode(request)
+    async def _attempt_on(self, node: str, shard: int, context: Context, request: Request) -> bytes:
+        """Send a request to a peer. Returns the encoded response, an error reply, NOT_LEADER or OUTCOME_UNKNOWN."""
         pending = PendingReply()
-        if node == table.node_id:
-            # If `pending` has a reply before the handler ends, `tick` has given up, and nobody awaits the response.
-            pending = table.spawn_reply(self.local_service.handle(context, payload, lambda: pending.reply is not None))
-        else:
-            table.link(node).send(context, [REQUEST, payload], pending)
-        attempt = Attempt(shard, node, time.monotonic(), pending)
+        self.table.link(node).send(context, [REQUEST, msgpack.encode(request)], pending)
+        attempt = Attempt(shard, node, time.monotonic(), partial(pending.set_reply, OUTCOME_UNKNOWN))
         self._attempts.add(attempt)
         try:
             return await wait_for_reply(pending)
         except ConnectionError:
             return OUTCOME_UNKNOWN
+        finally:
+            self._attempts.discard(attempt)
+
+    async def _attempt_here(self, shard: int, context: Context, request: Request) -> bytes:
+        """Execute a request on this node, in the caller's task. Returns what `_attempt_on` would.
+
+        To give up, `tick` cancels that task, as `asyncio.timeout` does. The request may still be committed.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        attempt = Attempt(shard, self.table.node_id, time.monotonic(), task.cancel)
+        self._attempts.add(attempt)
+        try:
+            return await self.local_service.handle(context, msgpack.encode(request), lambda: attempt.is_given_up)
+        except asyncio.CancelledError:
+            if attempt.is_given_up and not task.uncancel():
+                return OUTCOME_UNKNOWN
+            attempt.is_given_up = True  # The caller is gone, so nothing may be popped for it.
+            raise
+        except Exception as error:
+            return reply_of_error(error)
         finally:
             self._attempts.discard(attempt)
 

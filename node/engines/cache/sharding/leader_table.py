@@ -23,6 +23,7 @@ from msgspec import msgpack
 
 from tenfold.client.cache import DATABASES, default_settings
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.cluster.eager import start_task
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.raft.heartbeat import quorum_stamp
 from tenfold.cluster.raft.state import STAMP_SHIFT
@@ -33,7 +34,15 @@ from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
 from tenfold.node.engines.cache.memory.memcached import MemcachedState
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.reply import NOT_LEADER, Context, PendingReply, reply_of_task, wait_for_reply
+from tenfold.node.engines.cache.reply import (
+    NOT_LEADER,
+    Context,
+    PendingReply,
+    TaskReply,
+    reply_of_error,
+    reply_of_task,
+    wait_for_reply,
+)
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.link import PeerLink
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
@@ -74,6 +83,15 @@ class LeaderReport(NamedTuple):
     node: str = ""
 
 
+async def _compute_reply(work: Coroutine[object, None, bytes], pending: PendingReply) -> None:
+    """Set the reply from within the task, which is one iteration of the event loop sooner than from its callback."""
+    try:
+        reply = await work
+    except (Exception, asyncio.CancelledError) as error:
+        reply = reply_of_error(error)
+    pending.set_reply(reply)
+
+
 class LeaderTable:
     """One node's view of the shards, its links to the other nodes, and the settings of the databases."""
 
@@ -102,6 +120,7 @@ class LeaderTable:
         self.links: dict[str, PeerLink] = {}
         self.tasks: set[asyncio.Task[object]] = set()
         self._ready_loop = node.ready_loop
+        self._loop = asyncio.get_running_loop()
         self._routes: dict[int, Route] = {}
         """The cache of routes that the subclass `Router` fills. It is valid until `LocalExecutor.turn` changes."""
         self._retired_states: dict[int, ShardState] = {}
@@ -137,7 +156,7 @@ class LeaderTable:
 
     def spawn(self, work: Coroutine[object, None, T]) -> asyncio.Task[T]:
         """Start a task, and keep a reference to it until it ends."""
-        task = asyncio.get_running_loop().create_task(work)
+        task = self._loop.create_task(work)
         self.tasks.add(task)
         task.add_done_callback(self.tasks.discard)
         return task
@@ -150,9 +169,18 @@ class LeaderTable:
             self.tasks.discard(task)
             pending.set_reply(reply_of_task(task))
 
-        task = asyncio.get_running_loop().create_task(work)  # `spawn` would add a second callback to each request.
+        task = self._loop.create_task(work)  # `spawn` would add a second callback to each request.
         self.tasks.add(task)
         task.add_done_callback(finish)
+        return pending
+
+    def start_reply(self, work: Coroutine[object, None, bytes]) -> PendingReply:
+        """Like `spawn_reply`, but begin at once. The reply has already arrived if `work` has nothing to wait for."""
+        pending = TaskReply(blocks_connection=True)
+        task = start_task(_compute_reply(work, pending), self._loop)
+        if pending.reply is None:
+            self.tasks.add(task)
+            task.add_done_callback(self.tasks.discard)
         return pending
 
     async def run_maintenance(self) -> None:
