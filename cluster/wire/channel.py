@@ -294,15 +294,22 @@ class CallMultiplexer:
             self._end(error)
 
     async def _read_loop(self) -> None:
-        """Hand each reply to the call that waits for it."""
+        """Hand each reply to the call that waits for it. Over a Unix socket, that does not wake this task."""
+        if isinstance(self._stream, ClientFrameStream):
+            self._stream.intercept = self._deliver
         try:
             while (frame := await self._stream.read()) is not None:
-                reply_future = self._reply_futures.get(frame.number)
-                if reply_future is not None and not reply_future.done():
-                    reply_future.set_result(frame)
+                self._deliver(frame)
             self._end(ChannelBroken("the stream has ended"))
         except (Exception, asyncio.CancelledError) as error:
             self._end(error)
+
+    def _deliver(self, frame: CallFrame) -> bool:
+        """Give a reply to its call, unless that has ended. Returns True, by which an interceptor consumes a message."""
+        reply_future = self._reply_futures.get(frame.number)
+        if reply_future is not None and not reply_future.done():
+            reply_future.set_result(frame)
+        return True
 
     def _end(self, error: BaseException) -> None:
         """Close the stream and fail all pending calls.

@@ -15,6 +15,7 @@ from typing import Any
 import grpc.aio
 from google.protobuf.message import DecodeError
 
+from tenfold.cluster.eager import start_task
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.identity import Identity
@@ -62,6 +63,7 @@ class CallMultiplexer:
         identity: Identity | None = None,
         origin: Origin | None = None,
     ) -> None:
+        self._loop = asyncio.get_running_loop()
         self._origin = origin
         self._identity = identity
         self._method = method
@@ -109,11 +111,24 @@ class CallMultiplexer:
             elif running is not None:
                 raise TenfoldError(Code.INVALID_ARGUMENT, f"number: {number} is still being served")
             else:
-                task = asyncio.create_task(self._serve_call(frame))
-                self._tasks[number] = task
-                task.add_done_callback(partial(self._remove_task, number))
+                self._add_task(number, asyncio.create_task(self._serve_call(frame)))
             while len(self._tasks) >= self._calls_max:
                 await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
+
+    def start_at_once(self, frame: CallFrame) -> bool:
+        """Start a call as its frame arrives, two iterations of the event loop before `_read_loop` could.
+
+        Returns False, and leaves the frame to that loop, unless it is a call and no other is running. So a client that
+        sends many calls at once cannot keep the event loop to itself.
+        """
+        if self._tasks or not frame.timeout_ms:
+            return False
+        self._add_task(frame.number, start_task(self._serve_call(frame), self._loop))
+        return True
+
+    def _add_task(self, number: int, task: asyncio.Task[None]) -> None:
+        self._tasks[number] = task
+        task.add_done_callback(partial(self._remove_task, number))
 
     def _remove_task(self, number: int, _: asyncio.Task[None]) -> None:
         del self._tasks[number]
@@ -124,7 +139,7 @@ class CallMultiplexer:
         The deadline covers the wait for the write lock, but not the write, whose cancellation would end the stream.
         """
         timeout_s = frame.timeout_ms / 1000
-        context = MultiplexedContext(asyncio.get_running_loop().time() + timeout_s, self._identity, self._origin)
+        context = MultiplexedContext(self._loop.time() + timeout_s, self._identity, self._origin)
         try:
             async with asyncio.timeout(timeout_s):
                 reply_frame = await self._run_handler(frame, context)

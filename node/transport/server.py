@@ -260,6 +260,7 @@ class Server:
                 identity=context.identity,
                 origin=context.origin,
             )
+            context.set_interceptor(multiplexer.start_at_once)
             await multiplexer.run(lambda: self._stopping)
 
         return self._streaming_handler(carrier, run_stream, self._callers)

@@ -9,6 +9,7 @@ import pytest
 from tenfold.cluster.errors import Code, Overloaded, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.wire import local
+from tenfold.node.transport.calls import CallMultiplexer
 from tenfold.proto.gen import node_pb2
 from tests.refused import refused
 
@@ -185,3 +186,26 @@ async def test_malformed_request_fails_alone(channel):
         answer = await stream.read()
         assert (answer.number, answer.code) == (number, code)
     stream.cancel()
+
+
+async def test_only_a_lone_call_starts_as_its_frame_arrives(channel, gates, monkeypatch):
+    started_on_arrival = []
+    start_at_once = CallMultiplexer.start_at_once
+
+    def record(multiplexer, frame):
+        is_started = start_at_once(multiplexer, frame)
+        started_on_arrival.append([event.is_set() for event in gates.entered[:2]])
+        return is_started
+
+    monkeypatch.setattr(CallMultiplexer, "start_at_once", record)
+    gates.open[3].set()
+    await ask(channel, 3)  # This opens the stream.
+    for _ in range(2):  # The server forgets a call in the iteration after its reply.
+        await asyncio.sleep(0)
+    started_on_arrival.clear()
+    calls = await gates.held(channel, 2)
+    is_over_grpc = "nobody" in local.socket_name("")
+    assert started_on_arrival == ([] if is_over_grpc else [[True, False], [True, False]])
+    for number in range(2):
+        gates.open[number].set()
+    await asyncio.gather(*calls)
