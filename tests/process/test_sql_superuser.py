@@ -71,6 +71,26 @@ def test_the_owner_does_what_fixtures_and_migrations_do(cluster):
         run(cluster, "alter system set synchronous_standby_names = ''")
 
 
+def test_the_roles_of_new_connections_are_looked_up_by_one_backend_which_sees_every_change(cluster):
+    lookups = "from pg_stat_activity where usename = 'postgres' and query like 'select rolname from pg_roles %'"
+    password = psycopg.conninfo.conninfo_to_dict(cluster.env()["DATABASE_URL"])["password"]
+
+    def log_in():
+        with connect(cluster, user="visitor") as connection:
+            return connection.execute("select current_user").fetchone()[0]
+
+    with connect(cluster) as owner:
+        assert log_in() == "tenfold"
+        [backend] = owner.execute(f"select pid {lookups}").fetchall()
+        owner.execute(f"create role visitor login password '{password}'")
+        assert log_in() == "visitor"
+        assert owner.execute(f"select pid {lookups}").fetchall() == [backend]
+        owner.execute(f"select pg_terminate_backend(pid, 10000) {lookups}")
+        assert log_in() == "visitor"
+        owner.execute("drop role visitor")
+        assert log_in() == "tenfold"
+
+
 def test_a_reset_undoes_the_work_of_a_superuser_and_restores_the_privilege(cluster):
     run(cluster, f"create extension postgres_fdw; create server far foreign data wrapper postgres_fdw; {REFUSE_DROPS}")
     run(cluster, "create role admin superuser; create table theirs (); alter table theirs owner to postgres")

@@ -18,7 +18,8 @@ which ends the waiting sessions.
 
 This module speaks the wire protocol itself instead of using psycopg, because it is on the path of every commit and of
 every read outside a transaction block. A round writes constant bytes and continues in the socket's callback, with no
-task, future or cursor. psycopg needs almost three times the CPU for the same round trip.
+task, future or cursor. psycopg needs almost three times the CPU for the same round trip. Step 1 is a FunctionCall
+message, for which the server needs no plan, portal or executor.
 """
 
 from __future__ import annotations
@@ -39,18 +40,20 @@ REPLICATE_WITHIN_S = 30.0
 """How long sessions wait for the standbys before they get an error. A client cannot cancel this wait itself."""
 RUNNING_MAX = 1000
 """Limits the transaction ids that `Snapshot.with_ended` adds to `running`, and so its cost."""
+SNAPSHOT_FUNCTION_OID = 5061
+"""That of `pg_current_snapshot`. Postgres never changes the OID of a built-in function once it is released."""
+REPLY_KINDS = frozenset({messages.DATA_ROW, messages.FUNCTION_RESULT, messages.ERROR, messages.NOTICE, messages.READY})
 
 STATEMENTS = {
-    b"snapshot": b"select pg_current_snapshot()",
     b"flushed": b"""select pg_current_snapshot(), pg_current_wal_flush_lsn() >= wal_end
             and (select count(*) from pg_stat_get_wal_senders() where sync_state = 'quorum' and flush_lsn >= wal_end)
                 >= ('0' || split_part(current_setting('synchronous_standby_names'), ' ', 2))::int
         from pg_current_wal_insert_lsn() as wal_end""",
     b"commit": b"select pg_current_snapshot(), pg_current_xact_id(), pg_logical_emit_message(true, 'tenfold', '')",
 }
-"""The prepared statements for the three steps, by name.
+"""The prepared statements for steps 2 and 3, by name.
 
-`synchronous_standby_names` is "ANY n (...)" or empty. The second statement extracts n, and its leading '0' makes that 0
+`synchronous_standby_names` is "ANY n (...)" or empty. The first statement extracts n, and its leading '0' makes that 0
 if the setting is empty. A statement's snapshot is older than the WAL positions that it reads, so those positions cover
 every transaction that has ended in the snapshot.
 """
@@ -71,9 +74,15 @@ def _encode_execution(name: bytes) -> bytes:
     return bind + execute + SYNC
 
 
+def _encode_function_call(oid: int) -> bytes:
+    """Return the message that calls a function without arguments. It needs no Sync."""
+    no_arguments_and_text_result = bytes(6)  # two counts and a format code, of 16 bits each
+    return messages.encode(messages.FUNCTION_CALL, oid.to_bytes(4) + no_arguments_and_text_result)
+
+
 SYNC = messages.encode(messages.SYNC)
 PREPARE = b"".join(_encode_parse(name, statement) for name, statement in STATEMENTS.items()) + SYNC
-SNAPSHOT = _encode_execution(b"snapshot")
+SNAPSHOT = _encode_function_call(SNAPSHOT_FUNCTION_OID)
 FLUSHED = _encode_execution(b"flushed")
 COMMIT = _encode_execution(b"commit")
 
@@ -125,12 +134,12 @@ class Barrier(asyncio.Protocol):
         self.startup_error = ""
         """Why the server has rejected the session or its prepared statements, if it has."""
         self._transport: asyncio.Transport | None = None
-        self._splitter = messages.Splitter({messages.DATA_ROW, messages.ERROR, messages.NOTICE, messages.READY})
+        self._splitter = messages.Splitter(REPLY_KINDS)
         self._startup_finished = asyncio.Event()
         self._on_result: Callable[[list[str]], None] | None = self._prepare
         """Handles the answer to the request in flight. None while the barrier is idle."""
         self._row: list[str] = []
-        """The last row that the server has sent."""
+        """The last row that the server has sent. The result of a function counts as a row with one column."""
         self._error = ""
         """The error of the request in flight, or "" if it has had none."""
         self._round: list[Callback] = []
@@ -139,6 +148,8 @@ class Barrier(asyncio.Protocol):
         """The sessions that began to wait after that request was sent."""
         self._replicated = Snapshot(0, frozenset())
         """The transactions that a majority is known to have."""
+        self._replicated_text: str | None = None
+        """The last snapshot that step 1 has confirmed. The server repeats it until another transaction ends."""
         self._writes_expected = False
         """Whether the last round saw new commits. The next one then skips step 1."""
         self._timer: asyncio.TimerHandle | None = None
@@ -158,8 +169,7 @@ class Barrier(asyncio.Protocol):
         is_idle = self._on_result is None  # otherwise `_end_round` starts the next round
         is_first_to_wait = len(self._next_round) == 1  # otherwise the round is already scheduled
         if is_idle and is_first_to_wait:
-            # The round starts a little later, so that all sessions of this iteration of the event loop share it.
-            asyncio.get_running_loop().call_soon(self._begin_round)
+            self._begin_round()  # at once: the sessions that arrive during this round share the next one
 
     def close(self) -> None:
         """Close the connection and report False to all waiting sessions."""
@@ -198,7 +208,9 @@ class Barrier(asyncio.Protocol):
         A notice that a commit has stopped waiting for the standbys counts as an error.
         """
         for kind, body in self._splitter.feed(data):
-            if kind == messages.DATA_ROW:
+            if kind == messages.FUNCTION_RESULT:
+                self._row = [body[messages.LENGTH_BYTES :].decode()]
+            elif kind == messages.DATA_ROW:
                 self._row = cast("list[str]", messages.parse_row(body))
             elif kind == messages.READY:
                 self._finish_request()
@@ -252,7 +264,8 @@ class Barrier(asyncio.Protocol):
     def _check_snapshot(self, row: list[str]) -> None:
         """Step 1: confirm the round if no transaction has ended since the last proof."""
         snapshot_text = row[0]  # the only column
-        if self._replicated.includes(Snapshot.parse(snapshot_text)):
+        if snapshot_text == self._replicated_text or self._replicated.includes(Snapshot.parse(snapshot_text)):
+            self._replicated_text = snapshot_text
             self._end_round(confirmed=True)
         else:
             self._join_round()

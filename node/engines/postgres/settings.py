@@ -10,7 +10,11 @@ from collections.abc import Mapping
 SUPERUSER = "postgres"
 """The role of the node itself. No client can log in with it."""
 CLIENT_CONNECTIONS_MAX = 101
-"""`max_connections` without `superuser_reserved_connections`, which the election and the barriers need."""
+"""How many connections superuser clients may have. The election and the barriers need the others.
+
+Postgres itself limits ordinary roles, to `max_connections` without `superuser_reserved_connections`. That leaves them
+100, because it also counts the proxy's two open sessions, for the barrier and for looking up roles.
+"""
 IMPOSSIBLE_QUORUM = "ANY 1 (nobody)"
 """No standby has this name, so a server with this quorum acknowledges no commit."""
 
@@ -27,7 +31,7 @@ max_wal_size = 256MB
 min_wal_size = 32MB
 shared_buffers = 32MB
 max_connections = 150
-superuser_reserved_connections = 49
+superuser_reserved_connections = 48
 max_wal_senders = 80
 jit = off
 recovery_init_sync_method = syncfs

@@ -86,14 +86,52 @@ async def query(
         await cursor.set_result(-1)  # selects the result of the last statement
         rows = [] if cursor.description is None else await cursor.fetchall()
     except psycopg.Error as error:
-        if error.sqlstate is None:
-            raise ServerError(CONNECTION_FAILURE, str(error)) from None
-        raise _to_server_error(error.diag) from None
+        raise _translate_error(error) from None
     finally:
         await connection.close()
     if unreplicated_commits:
         raise unreplicated_commits[0]
     return rows
+
+
+class ReadingSession:
+    """Runs frequent reads on the server at the socket `path`, one at a time, over a connection that stays open.
+
+    Starting a backend costs many times as much as such a read. No result is kept: each read sees every earlier commit.
+    """
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self._lock = asyncio.Lock()
+        self._connection: _Connection | None = None
+
+    async def read(self, statement: QueryNoTemplate, parameters: Params) -> list[TupleRow]:
+        """Return the rows of `statement`, which may run twice. Raises ServerError. There is no timeout."""
+        async with self._lock:
+            if self._connection is not None:
+                with contextlib.suppress(ServerError):  # The server may have restarted or ended the session since.
+                    return await self._read_or_close(self._connection, statement, parameters)
+            self._connection = await connect(self._path, MAINTENANCE_DATABASE, {})
+            self._connection.prepare_threshold = 0  # so that a statement is parsed only once
+            return await self._read_or_close(self._connection, statement, parameters)
+
+    async def _read_or_close(
+        self, connection: _Connection, statement: QueryNoTemplate, parameters: Params
+    ) -> list[TupleRow]:
+        try:
+            return await (await connection.execute(statement, parameters)).fetchall()
+        except BaseException as error:  # also a cancellation, whose late reply must not reach the next read
+            self._connection = None
+            await connection.close()
+            if isinstance(error, psycopg.Error):
+                raise _translate_error(error) from None
+            raise
+
+    def close(self) -> None:
+        """Close the connection, or leave that to the cancellation of a read that is using it."""
+        if self._connection is not None and not self._lock.locked():
+            self._connection.pgconn.finish()
+            self._connection = None
 
 
 def encode_startup_message(database: str = MAINTENANCE_DATABASE, **settings: str) -> bytes:
@@ -168,6 +206,10 @@ async def _read_rejection(path: str, database: str) -> ServerError | None:
                     fields = messages.parse_fields(body)
                     return ServerError(fields[messages.SQLSTATE_FIELD], fields[messages.MESSAGE_FIELD])
     return None
+
+
+def _translate_error(error: psycopg.Error) -> ServerError:
+    return ServerError(CONNECTION_FAILURE, str(error)) if error.sqlstate is None else _to_server_error(error.diag)
 
 
 def _to_server_error(diagnostic: Diagnostic) -> ServerError:

@@ -32,7 +32,7 @@ from tenfold.node.engines.postgres.barrier import Barrier
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.settings import CLIENT_CONNECTIONS_MAX, SUPERUSER
 from tenfold.node.engines.postgres.sockets import peer_of
-from tenfold.node.engines.postgres.superuser import query
+from tenfold.node.engines.postgres.superuser import ReadingSession, query
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.network import faultless_network
 from tenfold.node.protocols.postgres.handoff import RemoteSession
@@ -48,8 +48,6 @@ ISOLATION_CHECK_S = 1
 """How often the proxy checks whether this node has lost contact with a majority."""
 ISOLATED_SESSION_S = 7.0
 """How long sessions outlast the lease on a node without a majority. With the lease, this makes about ten seconds."""
-ROLE_LOOKUPS_MAX = 8
-"""Concurrent lookups per node. They use the connections that the server reserves for superusers."""
 
 STANDBY_SUFFIX = b"@standby"
 """After the name of a database, this asks for a read-only session that may be stale."""
@@ -146,7 +144,7 @@ class Proxy:
         """The timeouts of attempts to reach a server. A new primary expires them, as the old one may hang."""
         self._local_server = local_server
         self._local_tenures = 0  # how often this node's server has become the primary
-        self._role_lookups = asyncio.Semaphore(ROLE_LOOKUPS_MAX)
+        self._role_lookups: dict[str, ReadingSession] = {}  # by server
         self._barriers: dict[str, Barrier] = {}
         self._last_error = ""
 
@@ -234,7 +232,9 @@ class Proxy:
         return self._barriers[server]
 
     def close(self) -> None:
-        """Close the commit barriers."""
+        """Close the commit barriers and the sessions that look up roles."""
+        for lookups in self._role_lookups.values():
+            lookups.close()
         while self._barriers:
             _, barrier = self._barriers.popitem()
             barrier.close()
@@ -282,11 +282,14 @@ class Proxy:
         if server is None or not self.can_reach(server):
             return None
         role = parameters.get(b"user", b"").decode(errors="replace")
-        if role == SUPERUSER:  # Many suites name it, and a lookup needs a connection of its own.
+        needs_lookup = role not in (USER, SUPERUSER)
+        if not (needs_lookup and await self._is_client_role(server, role)):
             role = USER
-        if role != USER:
-            find_role = FIND_CLIENT_ROLE if self.has_superuser_clients else FIND_ORDINARY_ROLE
-            async with self._role_lookups:
-                if not await query(server, find_role, [role]):
-                    role = USER
         return Route(server, parameters | SYNCHRONOUS_COMMIT | {b"user": role.encode()}, to_standby)
+
+    async def _is_client_role(self, server: str, role: str) -> bool:
+        """Return whether `role` exists on `server` now, and clients may have it. Raises ServerError."""
+        if server not in self._role_lookups:
+            self._role_lookups[server] = ReadingSession(server)
+        find_role = FIND_CLIENT_ROLE if self.has_superuser_clients else FIND_ORDINARY_ROLE
+        return bool(await self._role_lookups[server].read(find_role, [role]))

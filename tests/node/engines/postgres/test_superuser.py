@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from tenfold.cluster.formats.postgres_messages import encode
+from tenfold.cluster.formats.postgres_messages import TERMINATE, encode
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
-from tenfold.node.engines.postgres.superuser import query
+from tenfold.node.engines.postgres.superuser import ReadingSession, query
 
 READY = encode(b"Z", b"I")
 LOGGED_IN = encode(b"R", bytes(4)) + encode(b"S", b"client_encoding\0UTF8\0") + READY
@@ -41,6 +41,16 @@ async def test_a_query_to_a_hung_server_is_cancelled_at_once(tmp_path, responses
         task.cancel()
         await asyncio.sleep(0)
         assert task.cancelled()
+
+
+async def test_a_cancelled_read_closes_its_connection_and_the_next_read_opens_another(tmp_path):
+    async with scripted_server(tmp_path, LOGGED_IN) as (path, unanswered):
+        session = ReadingSession(path)
+        for statement in (b"select 1", b"select 2"):
+            task = asyncio.create_task(session.read(statement, ()))
+            assert statement in await unanswered.get()
+            task.cancel()
+            assert await unanswered.get() == encode(TERMINATE)
 
 
 async def test_a_rejected_connection_reports_its_sqlstate_in_any_language(tmp_path):

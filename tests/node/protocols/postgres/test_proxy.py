@@ -21,7 +21,7 @@ from tenfold.node.engines.postgres.superuser import query
 from tenfold.node.protocols.postgres import client_connection
 from tenfold.node.protocols.postgres.client_connection import ClientConnection
 from tenfold.node.protocols.postgres.handoff import ACCEPT, CONFIRM, RECEIVED_BYTES_MAX, HandoffListener
-from tenfold.node.protocols.postgres.proxy import ROLE_LOOKUPS_MAX, Proxy, Route
+from tenfold.node.protocols.postgres.proxy import Proxy, Route
 
 STANDBYS = "select application_name, pid from pg_stat_replication where state = 'streaming' order by 1"
 TIMEOUT_S = 60
@@ -122,13 +122,16 @@ async def test_why_a_server_rejects_the_barrier_is_logged_once(tmp_path):
     assert [line["error"] for line in lines] == ["too many clients"]
 
 
-async def test_the_default_role_does_not_wait_for_the_lookups_of_other_roles():
+@pytest.mark.parametrize("user", [b"tenfold", b"postgres"])
+async def test_the_default_role_does_not_wait_for_the_lookups_of_other_roles(tmp_path, user):
     proxy = Proxy()
-    proxy.set_primary("primary")
-    for _ in range(ROLE_LOOKUPS_MAX):
-        await proxy._role_lookups.acquire()
-    route = await asyncio.wait_for(proxy.choose_route({b"user": b"tenfold"}), 1)
-    assert route.server == "primary"
+    proxy.set_primary(str(tmp_path / SERVER_SOCKET))
+    async with asyncio.timeout(TIMEOUT_S), contextlib.AsyncExitStack() as stack:
+        arrivals = await start_fake_server(b"", proxy.primary, stack)
+        stack.callback(asyncio.create_task(proxy.choose_route({b"user": b"app"})).cancel)
+        await arrivals.get()
+        route = await proxy.choose_route({b"user": user})
+    assert (route.server, route.parameters[b"user"]) == (proxy.primary, b"tenfold")
 
 
 @pytest.fixture
