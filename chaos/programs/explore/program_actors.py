@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from tenfold.chaos.programs.runtime.attribution import find_sender, has_event_loop
 from tenfold.chaos.programs.runtime.commands import RunningCommand
@@ -60,13 +61,19 @@ class CommandActor:
                 yield
 
 
+class _Sender(NamedTuple):
+    command: RunningCommand | None
+    """The command that was seen to have the connection, or that is taken for the actor."""
+    actor: CommandActor | None
+
+
 class ProgramActors:
     """Implements `gating.actors.Actors` for a running experiment."""
 
     def __init__(self, program: Program) -> None:
         self.is_ready = False
         self._program = program
-        self._senders: dict[tuple[str, str, int], CommandActor | None] = {}  # by connection, oldest first
+        self._senders: dict[tuple[str, str, int], _Sender] = {}  # by connection, oldest first
 
     async def mark_ready(self) -> None:
         self.is_ready = True
@@ -75,18 +82,19 @@ class ProgramActors:
         """Return the actor that sent a request, or None if another command did."""
         connection = (message.client, message.server, message.pid)
         known = self._senders.get(connection)
-        if known is not None and known.execution.ending is None:
-            return known
+        if known is not None and known.command is not None and known.command.ending is None:
+            return known.actor
         running = self._program.commands.running()
         command = find_sender(message, running)
-        if command is None and connection in self._senders:
-            return known  # It has ended since it sent the request.
-        if command is None and len(running) == 1:
-            command = running[0]  # The client has closed its socket, or runs in a container.
+        if command is None and known is not None:
+            return known.actor  # It has ended since it sent the request.
+        # Without a match, the client has closed its socket, or runs in a container.
+        suspect = running[0] if command is None and len(running) == 1 else command
+        actor = next((actor for actor in self._actors() if actor.execution is suspect), None)
         if len(self._senders) >= CONNECTIONS_MAX:
             del self._senders[next(iter(self._senders))]
-        self._senders[connection] = next((actor for actor in self._actors() if actor.execution is command), None)
-        return self._senders[connection]
+        self._senders[connection] = _Sender(actor.execution if actor else command, actor)
+        return actor
 
     def _actors(self) -> list[CommandActor]:
         actors = [CommandActor(replica.current, replica) for replica in self._program.replicas]

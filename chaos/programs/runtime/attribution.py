@@ -14,10 +14,16 @@ from tenfold.proto.gen.trace_pb2 import TracedRequest
 def find_sender(message: TracedRequest, commands: Sequence[RunningCommand]) -> RunningCommand | None:
     """Return the command that has the connection of a request, or None if it is closed or someone else's."""
     inode = 0 if message.pid else peer_socket_inode(_split(message.client), _split(message.server))
+
+    def has_connection(pid: int) -> bool:
+        return pid == message.pid or (inode != 0 and _has_descriptor(pid, f"socket:[{inode}]"))
+
     for command in commands:
-        for process in command.processes():
-            if process.pid == message.pid or (inode and _has_descriptor(process.pid, f"socket:[{inode}]")):
-                return command
+        if any(map(has_connection, command.likely_pids())):
+            return command
+    for command in commands:
+        if any(has_connection(process.pid) for process in command.processes()):
+            return command
     return None
 
 

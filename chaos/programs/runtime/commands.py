@@ -132,6 +132,11 @@ class RunningCommand:
                 return descendants(psutil.Process(self._keeper.pid))
         return []
 
+    def likely_pids(self) -> list[int]:
+        """Return the ids of `processes` without a search of all on the host. While one exits, another may be missed."""
+        pids = dict.fromkeys(thread.pid for thread in self.threads())
+        return [pid for pid in pids if pid != self._keeper.pid]
+
     def threads(self) -> Iterator[Thread]:
         """Yield the threads of the command's processes, and that of its keeper."""
         return threads_below(self._keeper.pid)

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import psutil
 
 RUNNING_STATES = (b"R", b"D")
 """Computing, waiting for a core, or waiting for the disk."""
+READ_BYTES = 4096
 
 
 class Thread(NamedTuple):
+    pid: int
+    """That of its process."""
     is_running: bool
     has_children: bool
 
@@ -26,18 +28,30 @@ def threads_below(pid: int, excluded_child: int = 0) -> Iterator[Thread]:
         return
     for thread_id in thread_ids:
         try:
-            state = Path(f"/proc/{pid}/task/{thread_id}/stat").read_bytes().rpartition(b")")[2].split()[0]
+            state = _read(f"/proc/{pid}/task/{thread_id}/stat").rpartition(b")")[2].split()[0]
             children = _children(pid, int(thread_id))
         except (OSError, IndexError, psutil.Error):
             continue
-        yield Thread(state in RUNNING_STATES, bool(children))
+        yield Thread(pid, state in RUNNING_STATES, bool(children))
         for child in children:
             if child != excluded_child:
                 yield from threads_below(child)
 
 
+def _read(path: str) -> bytes:
+    """Return a file's content. This runs for every thread at every tick, and a file object would triple its cost."""
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        content = b""
+        while part := os.read(descriptor, READ_BYTES):
+            content += part
+        return content
+    finally:
+        os.close(descriptor)
+
+
 def _children(pid: int, thread_id: int) -> list[int]:
     try:
-        return [int(word) for word in Path(f"/proc/{pid}/task/{thread_id}/children").read_bytes().split()]
+        return [int(word) for word in _read(f"/proc/{pid}/task/{thread_id}/children").split()]
     except FileNotFoundError:  # The kernel was built without that file, so all processes have to be searched.
         return [child.pid for child in psutil.Process(pid).children()] if thread_id == pid else []
