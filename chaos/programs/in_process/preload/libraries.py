@@ -3,7 +3,8 @@
 A library is *harmless* if its import has the same effect before the fork as it would have in the program. It is left
 out if its import:
 
-- starts a thread, which a fork loses, or keeps a descriptor open, which all forks would share;
+- starts a thread, which a fork loses, unless the library itself ends it before a fork, as numpy's OpenBLAS does;
+- keeps a descriptor open, which all forks would share;
 - connects or starts a process, which would then happen once instead of in every run;
 - takes a random value or the time, which would then be the same in every run; see `random_state`;
 - reads a variable that the program sets first, or imports one of the program's own modules.
@@ -82,6 +83,7 @@ class _Trial:
         self._own = own
         self._left_out = left_out
         self._changed_variables: frozenset[str] = frozenset()
+        self._is_trying_fork = False
 
     def count_harmless(self, names: Sequence[str]) -> int:
         """Return how many of `names`, from the start, are harmless. The child writes one byte for each."""
@@ -104,10 +106,29 @@ class _Trial:
             for name in names:
                 self._changed_variables = self._variables_by_module[name]
                 was_imported = _import_unless_left_out(name, self._left_out)
-                if was_imported and (_threads_and_descriptors() != resources or draws.find_drawing_module()):
+                if was_imported and (draws.find_drawing_module() or self._has_more_than(resources)):
                     break
                 os.write(progress, b".")
         finally:
+            os._exit(0)
+
+    def _has_more_than(self, resources: tuple[set[str], set[str]]) -> bool:
+        """Return whether the threads or descriptors differ from these, even after a fork.
+
+        A library that ends its threads in a handler of pthread_atfork(3) starts them again when it needs them.
+        """
+        if _threads_and_descriptors() == resources:
+            return False
+        self._is_trying_fork = True
+        pid = os.fork()
+        if pid == 0:
+            os._exit(0)
+        self._is_trying_fork = False
+        os.waitpid(pid, 0)
+        return _threads_and_descriptors() != resources
+
+    def _exit_if_forbidden(self, event: str, _arguments: object) -> None:
+        if event in FORBIDDEN_EVENTS and not self._is_trying_fork:
             os._exit(0)
 
     def _watch(self) -> None:
@@ -115,7 +136,7 @@ class _Trial:
         for descriptor in (1, 2):  # The server's last output is to explain its own failure.
             os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
         sys.meta_path.insert(0, self)
-        sys.addaudithook(lambda event, _: os._exit(0) if event in FORBIDDEN_EVENTS else None)
+        sys.addaudithook(self._exit_if_forbidden)
         environment_class: Any = type(os.environ)
         read_variable = environment_class.__getitem__
 

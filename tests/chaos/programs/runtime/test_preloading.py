@@ -110,6 +110,14 @@ async def test_a_forked_command_differs_only_in_what_is_imported(tmp_path, prelo
 LIBRARIES = {
     "harmless": "import socket; socket.socket().close()",
     "with_thread": "import threading; threading.Thread(target=threading.Event().wait, daemon=True).start()",
+    "ends_thread_before_fork": (
+        "import os, threading, time\n"
+        "done = threading.Event(); thread = threading.Thread(target=done.wait, daemon=True); thread.start()\n"
+        "def end():\n"
+        "    done.set()\n"
+        "    while os.path.exists(f'/proc/self/task/{thread.native_id}'): time.sleep(0.001)\n"
+        "os.register_at_fork(before=end)"
+    ),
     "with_socket": "import socket; listener = socket.socket()",
     "connects": "import socket\nwith socket.socket(socket.AF_UNIX) as s: s.connect_ex('missing')",
     "needs_thread": "import with_thread",
@@ -137,7 +145,7 @@ async def test_only_harmless_libraries_are_preloaded(tmp_path, preloader):
     metadata = {"direct_url.json": json.dumps({"url": "file:///app"}), "RECORD": "installed_program.py,,"}
     write(tmp_path / "site-packages/app-1.dist-info", metadata)
     assert await run(tmp_path, "python app.py", preloader, ORDINARY) == (0, "\n")
-    assert await run(tmp_path, "python app.py", preloader) == (0, "harmless draws_later last\n")
+    assert await run(tmp_path, "python app.py", preloader) == (0, "harmless ends_thread_before_fork draws_later last\n")
 
 
 @pytest.mark.long
