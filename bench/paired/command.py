@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -11,7 +12,7 @@ import typer
 
 from tenfold.bench.options import parse_names
 from tenfold.bench.paired.sides import PairedRun, Results, Side
-from tenfold.bench.paired.table import render_markdown_table
+from tenfold.bench.paired.table import SEARCHED_EXAMPLES, render_markdown_table
 from tenfold.bench.report import DEFAULT_OUT, OutOption, RoundsOption, SecondsOption, publish
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output
@@ -20,13 +21,18 @@ from tenfold.cluster.local.node_command import SOURCE
 
 app = typer.Typer()
 
-PARTS = {
+Part = Callable[[PairedRun], Awaitable[None]]
+
+DEFAULT_PARTS: dict[str, Part] = {
     "start-up": PairedRun.start_up,
     "first-requests": PairedRun.first_requests,
     "boto3": PairedRun.boto3,
     "writes": PairedRun.writes,
     "failover": PairedRun.failover,
 }
+SEARCHES: dict[str, Part] = {f"search-{name}": partial(PairedRun.search, example=name) for name in SEARCHED_EXAMPLES}
+"""Each takes minutes, so it runs only if it is named."""
+PARTS = DEFAULT_PARTS | SEARCHES
 INSTALLED = Side("Tenfold", sys.executable, SOURCE)
 
 
@@ -67,9 +73,9 @@ async def paired(
     """Measure start-up, short commands, first requests, boto3, puts and failover, in one or several checkouts.
 
     A side is a checkout and the Python that runs it. Each side is compared with the one before it. Its Python must have
-    Tenfold's dependencies, boto3 and pytest.
+    Tenfold's dependencies, boto3 and pytest. Whole searches of the corrected examples run only if --only names them.
     """
     sides = [_parse_side(text) for text in side] if side else [INSTALLED]
-    results = await measure(sides, parse_names("--only", only, PARTS) if only else PARTS, rounds, seconds)
+    results = await measure(sides, parse_names("--only", only, PARTS) if only else DEFAULT_PARTS, rounds, seconds)
     text = render_markdown_table([measured.name for measured in sides], results)
     publish(output, out, "paired", {"samples": results}, text, "")

@@ -34,6 +34,9 @@ from tenfold.cluster.local.node_command import SOURCE
 
 SHORT_COMMANDS_PER_ROUND = 3
 KILLS_PER_ROUND = 2
+EXAMPLES = SOURCE / "tenfold" / "examples"
+SEARCH_BUDGET = "2h"
+"""Far more than any example needs, since only a whole search counts."""
 MOTO_VARIABLES = (
     ("AWS_ACCESS_KEY_ID", "bench"),
     ("AWS_SECRET_ACCESS_KEY", "bench"),
@@ -80,6 +83,20 @@ class Side:
         started_at = time.perf_counter()
         await self.run("-m", "tenfold", *arguments)
         return time.perf_counter() - started_at
+
+    async def search(self, example: str) -> Samples:
+        """Time a whole search of a corrected example. Raises RuntimeError unless its verdict is `ok`."""
+        path = os.pathsep.join([str(Path(self.python).parent), os.environ.get("PATH", os.defpath)])  # for `python`
+        with TemporaryDirectory(prefix="tenfold-bench-") as out:
+            explore = ("chaos", "explore", str(EXAMPLES / example / "experiment.yaml"), "--json", "--out", out)
+            started_at = time.perf_counter()
+            report = await self.run(
+                "-m", "tenfold", *explore, "--budget", SEARCH_BUDGET, "--require-complete", variables={"PATH": path}
+            )
+            elapsed_s = time.perf_counter() - started_at
+        plans = json.loads(report)["coverage"]["tried"]
+        note(f"bench: {self.name} has tried {plans} plans of {example} in {elapsed_s:.0f} s")
+        return {f"search-{example}": [elapsed_s], f"plans-{example}": [plans]}
 
     async def probe(self, *arguments: str, variables: Mapping[str, str] | None = None, suffix: str = "") -> Samples:
         """Run a measurement of `probe.py`, and append `suffix` to the names of its figures."""
@@ -202,6 +219,11 @@ class PairedRun:
         """Measure how long writes stop after a leader is killed."""
         turns = [Turn(side.name, partial(side.probe, "failover", str(KILLS_PER_ROUND))) for side in self._sides]
         await self._take_turns("failover", turns)
+
+    async def search(self, example: str) -> None:
+        """Measure a whole `chaos explore` of an example. All sides explore the files of this installation."""
+        turns = [Turn(side.name, partial(side.search, example)) for side in self._sides]
+        await self._take_turns(f"search of {example}", turns)
 
 
 async def _measure_one_node_up(side: Side) -> Samples:

@@ -67,6 +67,7 @@ class RateRow(NamedTuple):
 Row = DurationRow | RateRow
 
 SERVICES = (("s3", "S3"), ("sqs", "SQS"), ("dynamodb", "DynamoDB"))
+SEARCHED_EXAMPLES = ("friends", "ledger", "reports", "photos")
 ROWS: tuple[Row, ...] = (
     DurationRow("up-1", "`tenfold up`, 1 node"),
     DurationRow("up-3", "`tenfold up`, 3 nodes"),
@@ -82,6 +83,7 @@ ROWS: tuple[Row, ...] = (
     RateRow("puts-256", "puts, 256 callers", "etcd", "puts-256"),
     RateRow("batches", "puts in batches of 100", "etcd", "batches"),
     DurationRow("failover", "gap after a leader is killed"),
+    *(DurationRow(f"search-{example}", f"whole search of `{example}`") for example in SEARCHED_EXAMPLES),
 )
 
 
