@@ -22,6 +22,8 @@ EQUAL_DEFAULTS = {
     **dict.fromkeys(("--prefix", "--start", "--end"), ("''", "b''")),
 }
 """The old and the new spelling of a parameter's default, which mean the same."""
+CHOSEN_DEFAULTS = {"tenfold chaos explore --jobs": ("1", "None")}
+"""Options whose default is now chosen at run time, and is the old one unless the results are shown to be the same."""
 INTERNAL = re.compile(
     r"scan:(Pages|Count|count)|:list_locks|Watch\.(confirm|tell)|:Kv\.fenced|:Lock\.acquire_for|:Loop\."
     r"|:(LockSession|Sync(Kv|Scan|Watch|Held|Lock))\.__init__"
@@ -110,7 +112,8 @@ def test_every_released_python_name_accepts_the_same_calls(release):
 def test_every_released_command_accepts_the_same_arguments_and_options(release):
     released, today = release["commands"], surface.describe_commands()
     for name in released.keys() & today.keys():
-        if (released[name].get("default"), today[name].get("default")) == EQUAL_DEFAULTS.get(name.split()[-1]):
+        defaults = (released[name].get("default"), today[name].get("default"))
+        if defaults in (EQUAL_DEFAULTS.get(name.split()[-1]), CHOSEN_DEFAULTS.get(name)):
             today[name]["default"] = released[name]["default"]
     assert_no_breaks(released, today, option_breaks)
     added = [name for name in today if name not in released and name.rpartition(" ")[0] in released]

@@ -95,6 +95,9 @@ class Agenda:
     def __len__(self) -> int:
         return len(self._waiting)
 
+    def count_without_http_races(self) -> int:
+        return sum(candidate.plan[0].pairing is None for candidate in self._waiting)
+
     def add(self, candidates: Iterable[Candidate]) -> None:
         """Add the plans that are new. Of those with two faults, only the first of each class is."""
         for candidate in candidates:

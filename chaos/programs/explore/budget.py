@@ -35,6 +35,10 @@ class Budget:
     def is_spent(self) -> bool:
         return self._clock.monotonic() > self._end_s
 
+    @property
+    def left_s(self) -> float:
+        return self._end_s - self._clock.monotonic()
+
     @asynccontextmanager
     async def limiting(self) -> AsyncIterator[None]:
         """Cancel the block when the overtime ends. Raises OutOfTime then, or at once if it has already ended."""

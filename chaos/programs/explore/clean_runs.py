@@ -21,7 +21,7 @@ is a failure that looks like a race. The search then goes on with its holds, sin
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Hashable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from dataclasses import replace
 
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
@@ -58,7 +58,7 @@ RESOURCES_PER_OPERATION_MAX = 30
 OWN_RACE_RANK = -10
 """Puts a race that has already happened before every plan that may find nothing."""
 
-Perform = Callable[[Runner, Plan, Pacing], Awaitable[Run]]
+Perform = Callable[[Runner, Plan, Pacing], Coroutine[object, object, Run]]
 """Runs the program once, and counts that for the search."""
 
 

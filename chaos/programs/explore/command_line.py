@@ -101,11 +101,12 @@ Shard = Annotated[
     typer.Option(metavar="I/N", help="Run only part I of N of the plans, for parallel CI jobs. Default: 1/1."),
 ]
 Jobs = Annotated[
-    int,
+    int | None,
     typer.Option(
         min=1,
         max=JOBS_MAX,
-        help="Run this many plans at once, each on its own cluster. The program must then use no fixed port or file.",
+        help="Run this many plans at once, each on its own cluster. The program must then use no fixed port or file. "
+        "Default: up to 4, if cores are idle and the program is seen to allow it.",
     ),
 ]
 
@@ -136,7 +137,7 @@ async def chaos_explore(
     resume: Resume = None,
     source: Sources = None,
     shard: Shard = None,
-    jobs: Jobs = 1,
+    jobs: Jobs = None,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first finding.")] = False,
     accepted: Annotated[
         Path | None, typer.Option(metavar="FILE", help="Do not count the findings whose ids this file lists.")
@@ -178,5 +179,5 @@ async def chaos_explore(
     rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload, tuple(source or ()))
     options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
     experiment = build_explored_experiment(options)
-    guard_fresh_cluster(experiment, jobs)
+    guard_fresh_cluster(experiment, jobs or 1)
     return print_report(await explore(experiment, options), output)

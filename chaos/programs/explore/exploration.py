@@ -171,6 +171,11 @@ class Exploration:
         return max((run.trace.call_count for run in self.clean), default=0)
 
     @property
+    def has_certain_finding(self) -> bool:
+        """Whether there is a finding, other than a difference that may be intended."""
+        return any(not finding.why_maybe_intended for finding in self.findings)
+
+    @property
     def is_complete(self) -> bool:
         return self.cut_short is None and not self.unknown_reason
 

@@ -19,14 +19,18 @@ from typing import BinaryIO
 
 import msgspec
 
-from tenfold.chaos.programs.explore.opaque_programs import Launch, find_opaque_program, find_opaque_program_in_words
+from tenfold.chaos.programs.explore.opaque_programs import (
+    Launch,
+    find_opaque_program,
+    find_opaque_program_in_words,
+    quote_name,
+)
+from tenfold.chaos.programs.explore.shared_state import SharedState
 from tenfold.chaos.programs.explore.sources import hash_path
 from tenfold.chaos.programs.in_process import load_log
 from tenfold.chaos.programs.in_process.run_variables import LOAD_LOG_VARIABLE
 from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.chaos.programs.runtime.experiment import Experiment
-
-QUOTED_CHARACTERS_MAX = 80
 
 
 class LoadedFiles(msgspec.Struct, omit_defaults=True):
@@ -42,6 +46,8 @@ class LoadCollector:
     """Owns the log of one search. Its `variables` make the commands write to it."""
 
     def __init__(self, experiment: Experiment) -> None:
+        self.shared_state = SharedState(experiment)
+        """Is shown each record when `take_news` reads it."""
         self._directory = experiment.directory.resolve()
         self._trusts_opaque_programs = bool(experiment.explore.sources)
         self._folder = Path(tempfile.mkdtemp(prefix="tenfold-loads-"))
@@ -66,6 +72,7 @@ class LoadCollector:
         """Return what the commands have loaded for the first time since the last call, if anything."""
         read_paths = set()
         for kind, *fields in self._take_records():
+            self.shared_state.note_record(kind, fields)
             if kind == load_log.READ:
                 read_paths.add(fields[0])
             elif kind == load_log.WRITTEN:
@@ -112,8 +119,7 @@ class LoadCollector:
 
     def _note_opaque(self, program: str | None) -> None:
         if program is not None and not self._trusts_opaque_programs and not self._gap:
-            name = ascii(program[:QUOTED_CHARACTERS_MAX])[1:-1]
-            self._gap = f"Tenfold cannot see which files `{name}` loads; name them with --source"
+            self._gap = f"Tenfold cannot see which files `{quote_name(program)}` loads; name them with --source"
 
     def _stored_name(self, path: str) -> str:
         """Return the path for the journal, whose JSON cannot hold bytes that are not UTF-8."""

@@ -4,6 +4,8 @@ A Python process logs the files that it loads, and a few small tools load none. 
 is shell syntax that this module does not follow. An error on that side only makes `--resume` run plans again.
 
 For example, `python app.py && sleep 1` has no opaque program, while `python app.py && node check.js` has `node`.
+
+Which tools are harmless depends on the question, which a `Scrutiny` stands for. `shared_state.py` has a second one.
 """
 
 from __future__ import annotations
@@ -11,7 +13,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import dropwhile, groupby
 from pathlib import Path
 from typing import NamedTuple
@@ -39,6 +41,23 @@ LOOKUP_VARIABLES = ("PATH=", "PYTHONPATH=")
 """A shell command that sets one of these runs other programs than it seems to, or keeps Python from logging."""
 UNLOGGED_PYTHON_FLAGS = re.compile(r"-[a-zA-Z]*[EIS][a-zA-Z]*")
 """With these, Python does not import the module that starts the log."""
+QUOTED_CHARACTERS_MAX = 80
+
+
+class Scrutiny(NamedTuple):
+    """What passes, apart from a Python process that logs."""
+
+    admits_tool: Callable[[str, Sequence[str]], bool]
+    """Is given the name and the arguments of a program in a system folder."""
+    admits_shell_words: Callable[[Sequence[str]], bool]
+    """Is given each simple command of a script, with its redirections."""
+
+
+def _loads_no_file(tool: str, arguments: Sequence[str]) -> bool:
+    return tool in TOOLS_WITHOUT_INPUT or (tool in CLIENTS and not any(map(FILE_ARGUMENT.search, arguments)))
+
+
+INPUTS = Scrutiny(_loads_no_file, lambda _words: True)
 
 
 class Launch(NamedTuple):
@@ -48,6 +67,12 @@ class Launch(NamedTuple):
     search_path: str
     is_watched: bool = True
     """Whether its environment makes Python processes log what they load."""
+    scrutiny: Scrutiny = INPUTS
+
+
+def quote_name(name: str) -> str:
+    """Return the name of a program, a path or a host in a form that is safe to print."""
+    return ascii(name[:QUOTED_CHARACTERS_MAX])[1:-1]
 
 
 def find_opaque_program(command: Command, launch: Launch) -> str | None:
@@ -70,9 +95,7 @@ def find_opaque_program_in_words(words: Sequence[str], launch: Launch) -> str | 
         return program
     if name in SHELLS and len(arguments) >= 2 and arguments[0] in ("-c", "-ec"):
         return _find_in_script(arguments[1], launch)
-    if name in TOOLS_WITHOUT_INPUT or (name in CLIENTS and not any(map(FILE_ARGUMENT.search, arguments))):
-        return None
-    return program
+    return None if launch.scrutiny.admits_tool(name, arguments) else program
 
 
 def _name_unless_logging(interpreter: Sequence[str], launch: Launch) -> str | None:
@@ -86,7 +109,7 @@ def _find_in_script(script: str, launch: Launch) -> str | None:
     except ValueError:  # A quote is not closed.
         return "sh"
     for words in commands:
-        if any(map(_hides_inputs, words)):
+        if any(map(_hides_inputs, words)) or not launch.scrutiny.admits_shell_words(words):
             return "sh"
         words = list(dropwhile(lambda word: word in SHELL_KEYWORDS or ASSIGNMENT.match(word), words))
         if words and (program := find_opaque_program_in_words(words, launch)):

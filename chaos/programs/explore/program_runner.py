@@ -118,6 +118,13 @@ class ProgramRunner:
         self._starting_data = StartingData(experiment, cluster, directory / SCRATCH)
         self._kept_servers = KeptServers(experiment, cluster, directory / SCRATCH)
 
+    def learn_from(self, first: ProgramRunner) -> None:
+        """Take over what another runner's clean runs have shown, so that this one needs no run without shortcuts."""
+        self._preloader.learn_from(first._preloader)
+        self._usual_waits = first._usual_waits
+        self._quiet_timeout_s = first._quiet_timeout_s
+        self._has_background_work = first._has_background_work
+
     async def aclose(self) -> None:
         try:
             await self._kept_servers.stop()

@@ -65,6 +65,11 @@ class ResumingJournal(Journal):
         self._record_news()  # The files come first, so that a killed search leaves no result without them.
         super().append(entry)
 
+    def find_shared_state(self) -> str | None:
+        """Return a clause about what the runs so far would share if they ran at once. It is in the same log."""
+        self._record_news()
+        return self._collector.shared_state.reason
+
     def _record_news(self) -> None:
         news = self._collector.take_news()
         earlier_files, self._unconfirmed = self._unconfirmed, None

@@ -19,7 +19,7 @@ This module decides which plan is next, and when to stop. All results go into an
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 
@@ -27,6 +27,7 @@ from tenfold.chaos.programs.explore.agenda import Agenda, Scope
 from tenfold.chaos.programs.explore.budget import Budget, OutOfTime
 from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.clean_runs import CleanRuns
+from tenfold.chaos.programs.explore.concurrency import run_concurrently
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
 from tenfold.chaos.programs.explore.executor import Executor
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
@@ -39,6 +40,7 @@ from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
+from tenfold.chaos.programs.explore.side_by_side import Host, SideBySide, Superseded
 from tenfold.chaos.programs.explore.stuck_workers import judge_loops
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
@@ -83,6 +85,8 @@ class Settings:
 class Search:
     """Fills `exploration`. The runners work in parallel, and `on_progress` is called after each run.
 
+    With one runner and a `host`, `explore` adds further runners if the program allows it (`side_by_side.py`).
+
     `explore` does all of it. To interleave several searches, as `tenfold pytest` does for the tests of a suite, call
     `start`, then `step` for each plan, and `finish`.
     """
@@ -95,11 +99,14 @@ class Search:
         *,
         clock: Clock | None = None,
         journal: Journal | None = None,
+        host: Host | None = None,
     ) -> None:
         self.exploration = exploration = Exploration(
             requires_complete=settings.requires_complete, is_strict=settings.rules.strict
         )
         self._runners = runners
+        self._host = host
+        self._side_by_side: SideBySide | None = None  # It exists while `explore` runs plans on a `host`.
         self._settings = settings
         self._on_progress = on_progress
         self._clock = clock or LoopClock()
@@ -133,7 +140,7 @@ class Search:
         self._budget = Budget(self._settings.budget_s, self._clock)
         try:
             if await self.start():
-                await _run_concurrently(self._work(runner, self._budget) for runner in self._runners)
+                await self._run_plans(self._budget)
                 self.finish()
         except OutOfTime:
             self.exploration.cut_short = StopReason.BUDGET
@@ -214,17 +221,41 @@ class Search:
 
     # -- the main loop -------------------------------------------------------------------------------------------------
 
+    async def _run_plans(self, budget: Budget) -> None:
+        if self._host is None:
+            await run_concurrently(self._work(runner, budget) for runner in self._runners)
+            return
+        (first,), settings, exploration = self._runners, self._settings, self.exploration
+        jobs = self._side_by_side = SideBySide(
+            self._host,
+            first,
+            self._perform_once,
+            self._clean,
+            exploration,
+            settings.criteria,
+            self._clock,
+            fail_fast=settings.fail_fast,
+        )
+        while self._agenda and not exploration.cut_short:
+            try:
+                if jobs.wants_runners:
+                    await jobs.add_runners()
+            except OutOfTime:
+                exploration.cut_short = StopReason.BUDGET
+            await run_concurrently(self._work(runner, budget) for runner in jobs.runners)
+
     async def _work(self, runner: Runner, budget: Budget) -> None:
         """Give one runner the best plan, again and again. Each runner has such a task, and they share the agenda."""
-        exploration = self.exploration
-        while self._may_have_plans() and not exploration.cut_short:
+        exploration, jobs = self.exploration, self._side_by_side
+        while self._may_have_plans() and not exploration.cut_short and not (jobs and jobs.wants_runners):
             candidate = self._next_candidate()
-            if candidate is None and exploration.failed_clean_run:
+            if jobs and not jobs.admits(runner):
+                await self._wait_for_plan_to_end()
+            elif candidate is None and exploration.failed_clean_run:
                 exploration.cut_short = StopReason.FAILS_BY_ITSELF
             elif candidate is None:
-                self._plan_ended.clear()
-                await self._plan_ended.wait()
-            elif self._settings.fail_fast and self._has_certain_finding():
+                await self._wait_for_plan_to_end()
+            elif self._settings.fail_fast and exploration.has_certain_finding:
                 exploration.cut_short = StopReason.FIRST_FINDING
             elif self._executor.settle_without_run(candidate):
                 continue
@@ -232,9 +263,17 @@ class Search:
                 exploration.cut_short = StopReason.BUDGET
             else:
                 self._busy_runners += 1
-                await self._run_plan(runner, candidate)
+                with jobs.at_plan(runner) if jobs else nullcontext():
+                    await self._run_plan(runner, candidate)
                 self._busy_runners -= 1
+                if jobs:
+                    jobs.adjust(self._agenda.count_without_http_races(), budget.left_s)
                 self._plan_ended.set()
+        self._plan_ended.set()  # A runner that was not admitted has to see the end too.
+
+    async def _wait_for_plan_to_end(self) -> None:
+        self._plan_ended.clear()
+        await self._plan_ended.wait()
 
     def _may_have_plans(self) -> bool:
         """Return whether a plan is waiting, or another runner is at a plan that may lead to more."""
@@ -245,18 +284,21 @@ class Search:
             return self._agenda.best()  # This spares sorting them all.
         return next(iter(self.candidates()), None)
 
-    def _has_certain_finding(self) -> bool:
-        """Return whether there is a finding, other than a difference that may be intended."""
-        return any(not finding.why_maybe_intended for finding in self.exploration.findings)
-
     async def _run_plan(self, runner: Runner, candidate: Candidate) -> None:
         try:
             await self._executor.run(runner, candidate, may_chain=self._settings.chains)
         except OutOfTime:  # The plan has no result, and so counts as not run.
             self.exploration.cut_short = self.exploration.cut_short or StopReason.BUDGET
+        except Superseded:
+            self.exploration.cut_short = self.exploration.cut_short or StopReason.FIRST_FINDING
         self._on_progress(self.exploration)
 
     async def _perform(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
+        """Return a run that may be judged. One that has failed beside others is repeated alone first."""
+        perform = self._side_by_side.perform if self._side_by_side else self._perform_once
+        return await perform(runner, plan, pacing)
+
+    async def _perform_once(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
         """Run the program once, and count that. Every run of the search goes through here. Raises OutOfTime."""
         async with self._budget.limiting() if self._budget else nullcontext():
             run = await runner.run(plan, pacing)
@@ -304,15 +346,3 @@ def _generic_operations_of(plan: Plan) -> frozenset[Operation]:
     """Return the operations whose shapes had no resource when the plan was made. Its points need the same shapes."""
     shapes = [point.shape for fault in plan for point in (fault.point, *fault.order)]
     return frozenset((shape.protocol, shape.operation) for shape in shapes if shape.resource == ANY_RESOURCE)
-
-
-async def _run_concurrently(work: Iterable[Coroutine[object, object, None]]) -> None:
-    """Run coroutines at once. All have ended when this returns, raises or is cancelled."""
-    tasks = [asyncio.create_task(coroutine) for coroutine in work]
-    try:
-        await asyncio.gather(*tasks)
-    finally:
-        for task in tasks:
-            if not task.cancelling():  # A second cancellation would interrupt its cleanup.
-                task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)

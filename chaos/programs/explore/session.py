@@ -18,9 +18,8 @@ from tenfold.chaos.programs.explore.advice import advise_on_failure
 from tenfold.chaos.programs.explore.agenda import Scope, Shard
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.journal import Journal
+from tenfold.chaos.programs.explore.local_host import Jobs, LocalHost
 from tenfold.chaos.programs.explore.page import Replay
-from tenfold.chaos.programs.explore.program_runner import program_runner
 from tenfold.chaos.programs.explore.reports import ProgressLine, Report
 from tenfold.chaos.programs.explore.resuming import ResumingJournal
 from tenfold.chaos.programs.explore.search import DEFAULT_BUDGET_S, Search, Settings
@@ -50,7 +49,8 @@ class ExploreOptions:
     program: Options
     rules: ExploreRules = field(default_factory=ExploreRules)
     budget: str | None = None
-    jobs: int = 1
+    jobs: int | None = None
+    """None leaves the number to the search."""
     fail_fast: bool = False
     out: Path | None = None
     accepted: Path | None = None
@@ -167,9 +167,10 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
         raise invalid("preload", "applies to Python commands such as `python SCRIPT.py ...`, and there is none")
     if options.rules.rerun and experiment.command is None:
         raise invalid("rerun", "applies to the `command`, and this experiment has none; processes always restart")
-    if experiment.standard_ports and options.jobs > 1:
+    has_several_jobs = options.jobs is not None and options.jobs > 1
+    if experiment.standard_ports and has_several_jobs:
         raise invalid("jobs", "must be 1 with --standard-ports, because only one cluster can have those ports")
-    if experiment.aws_fallback and options.jobs > 1:
+    if experiment.aws_fallback and has_several_jobs:
         raise invalid("jobs", "must be 1 with --aws-fallback, because the runs would share the emulator")
     # Python orders sets of text differently in each process, unless its hashes are fixed.
     variables = {"PYTHONHASHSEED": "0", **experiment.env}
@@ -181,17 +182,20 @@ async def open_search(
     experiment: Experiment,
     settings: Settings,
     directory: Path,
-    jobs: int,
-    results: Journal | None = None,
+    jobs: int | None,
+    results: ResumingJournal | None = None,
     servers: Sequence[RealServer] = (),
 ) -> AsyncIterator[Search]:
-    """Run a cluster for each job during the block, and show the search's progress."""
+    """Run a cluster for each job during the block, and show the search's progress.
+
+    Without a number of `jobs`, the search begins with one. It may add more if `results` watches the program.
+    """
     async with AsyncExitStack() as stack:
-        runners = [
-            await stack.enter_async_context(program_runner(experiment, directory / f"job-{number}", servers))
-            for number in range(1, jobs + 1)
-        ]
-        yield Search(runners, settings, stack.enter_context(closing(ProgressLine())).update, journal=results)
+        all_jobs = Jobs(experiment, directory, servers, stack)
+        runners = [await all_jobs.start() for _ in range(jobs or 1)]
+        host = LocalHost(all_jobs, runners[0], results.find_shared_state) if results and jobs is None else None
+        progress = stack.enter_context(closing(ProgressLine()))
+        yield Search(runners, settings, progress.update, journal=results, host=host)
 
 
 def write_report(experiment: Experiment, exploration: Exploration, directory: Path) -> Report:

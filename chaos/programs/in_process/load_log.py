@@ -2,6 +2,7 @@
 
 The events come from an audit hook (PEP 578). Each record is appended at once, because the process may be killed. It is
 a kind and its fields, separated by `FIELD_END` and ended by `RECORD_END`. explore/loaded_files.py reads the log.
+The same hook serves `use_log.py`.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import os
 import sys
 
 from .run_variables import LOAD_LOG_VARIABLE
+from .use_log import UseLog
 
 TYPE_CHECKING = False  # Every Python process imports this module first, and need not wait for `typing`.
 if TYPE_CHECKING:
@@ -41,7 +43,8 @@ class LoadLog:
     def __init__(self, path: str) -> None:
         self._path = path
         self._logged: set[tuple[str, ...]] = set()
-        run_folders = (os.environ[name] + os.sep for name in RUN_FOLDER_VARIABLES if name in os.environ)
+        run_folders = [os.environ[name] + os.sep for name in RUN_FOLDER_VARIABLES if name in os.environ]
+        self._uses = UseLog(self._write, [path, *run_folders])
         self._ignored_prefixes = (path, *KERNEL_FOLDERS, *run_folders)
         self._handlers: dict[str, Callable[..., None]] = {
             "open": self._on_open,
@@ -60,13 +63,16 @@ class LoadLog:
         }
 
     def install(self) -> None:
-        handlers = self._handlers
+        handlers: dict[str, list[Callable[..., None]]] = {}
+        for event, handler in (*self._handlers.items(), *self._uses.handlers.items()):
+            handlers.setdefault(event, []).append(handler)
 
         def audit(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls this very often.
             if event in handlers:
                 try:
-                    handlers[event](*arguments)
-                except (OSError, TypeError, ValueError):  # Such arguments also fail the call, with the proper error.
+                    for handler in handlers[event]:
+                        handler(*arguments)
+                except (OSError, TypeError, ValueError, IndexError):  # Such arguments also fail the call itself.
                     return
 
         sys.addaudithook(audit)

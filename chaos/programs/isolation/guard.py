@@ -42,7 +42,7 @@ def plan_namespace(
 
     Raises InvalidArgument if the kernel refuses the namespace. That message names options with `option_prefix`.
     """
-    if not isolation.is_required and _allows_host_servers(isolation):
+    if not isolation.is_required and allows_host_servers(isolation):
         return None
     sockets = _find_sockets(isolation)
     host_servers = [*_describe_listening_servers(isolation), *sockets]
@@ -70,7 +70,7 @@ def require_no_host_servers(
 
     `cluster_ports` are those of a running cluster that the command is meant to use.
     """
-    if not isolation.is_required and _allows_host_servers(isolation):
+    if not isolation.is_required and allows_host_servers(isolation):
         return
     host_servers = [*_describe_listening_servers(isolation, cluster_ports), *_find_sockets(isolation)]
     if isolation.is_required or host_servers:
@@ -105,7 +105,8 @@ def plan_routes(named_servers: Iterable[Address], isolation: Isolation) -> list[
     return routes
 
 
-def _allows_host_servers(isolation: Isolation) -> bool:
+def allows_host_servers(isolation: Isolation) -> bool:
+    """Return whether an option or the environment has turned the guard off."""
     return isolation.allows_host_servers or os.environ.get(ALLOW_VARIABLE) == "1"
 
 

@@ -30,17 +30,23 @@ OTHER_SOCKET_PATTERNS = (
 
 def find_listening_ports(ports: Collection[int]) -> set[int]:
     """Return those of the TCP `ports` on which a server listens, at any IPv4 or IPv6 address of this host."""
+    listening = list_listening_ports()
+    return set(filter(_is_bound, ports)) if listening is None else listening.intersection(ports)
+
+
+def list_listening_ports() -> set[int] | None:
+    """Return all TCP ports on which a server listens, or None if the kernel does not list them."""
     try:
         rows = _read_table("tcp")
     except OSError:  # Some sandboxes have no such table.
-        return set(filter(_is_bound, ports))
+        return None
     with suppress(FileNotFoundError):  # The kernel has no IPv6.
         rows += _read_table("tcp6")
     listening = set()
     for _slot, local_address, _remote_address, state, *_ in rows:
         if state == TCP_LISTEN:
             listening.add(int(local_address.rpartition(":")[2], 16))
-    return listening.intersection(ports)
+    return listening
 
 
 def _is_bound(port: int) -> bool:
@@ -64,19 +70,20 @@ def find_default_sockets(postgres_ports: Collection[int]) -> list[str]:
     """
     postgres_names = {POSTGRES_SOCKET.format(port=port) for port in postgres_ports}
     candidates = {os.path.join(folder, name) for folder in POSTGRES_SOCKET_FOLDERS for name in postgres_names}
-    candidates.update(path for path in _bound_unix_paths() if os.path.basename(path) in postgres_names)
+    candidates.update(
+        path for path in list_unix_sockets() if path.startswith("/") and os.path.basename(path) in postgres_names
+    )
     for pattern in OTHER_SOCKET_PATTERNS:
         candidates.update(glob.glob(pattern))
     return sorted({os.path.realpath(path) for path in candidates if _is_socket_file(path)})
 
 
-def _bound_unix_paths() -> Iterator[str]:
-    """Yield the absolute paths to which Unix sockets are bound. They are in the eighth column."""
+def list_unix_sockets() -> Iterator[str]:
+    """Yield the names of bound Unix sockets, which are in the eighth column. An abstract one begins with `@`."""
     with suppress(OSError):
         for row in _read_table("unix"):
-            path = " ".join(row[7:])
-            if path.startswith("/"):
-                yield path
+            if name := " ".join(row[7:]):
+                yield name
 
 
 def _read_table(name: str) -> list[list[str]]:

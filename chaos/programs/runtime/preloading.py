@@ -160,6 +160,11 @@ class Preloader:
         """Use the import logs that earlier runs have written. They no longer change, so all later runs are alike."""
         self._complete_logs = set(self._folder.glob("*.imports"))
 
+    def learn_from(self, other: Preloader) -> None:
+        """Take over the import logs of another preloader of the same experiment, which must be between two runs."""
+        for log in other._folder.glob("*.imports"):
+            shutil.copy(log, self._folder)
+
     def log_to_write(self, python: PythonCommand) -> Path | None:
         """Return where a command is to log its imports, or None if they are known."""
         log = self._import_log(python)

@@ -366,7 +366,9 @@ def in_virtual_time(work):
     return loop.run(loop.SimLoop(0, permute=False), work)
 
 
-def explore(program, faults=None, *, jobs=1, strict=False, thorough=False, journal=None, scope=None, **settings):
+def explore(
+    program, faults=None, *, jobs=1, host=None, strict=False, thorough=False, journal=None, scope=None, **settings
+):
     """Return the finished exploration of a program, which may also be just its command."""
     program = program if isinstance(program, Program) else Program(program)
     processes = {name.partition(".")[0] for name in program.workers}
@@ -381,7 +383,9 @@ def explore(program, faults=None, *, jobs=1, strict=False, thorough=False, journ
     )
 
     async def search():
-        search = Search([program] * jobs, settings, lambda _: None, journal=journal)
+        search = Search(
+            [host.first] if host else [program] * jobs, settings, lambda _: None, journal=journal, host=host
+        )
         await search.explore()
         return search.exploration
 
