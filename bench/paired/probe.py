@@ -206,7 +206,10 @@ async def _requests_per_s(request: Callable[[], Awaitable[object]], callers: int
             if now >= counting_starts_at:
                 count += 1
 
-    return sum(await asyncio.gather(*(call_until_end() for _ in range(callers)))) / seconds
+    total = sum(await asyncio.gather(*(call_until_end() for _ in range(callers))))
+    if not total:  # The window fell into a stall, and no ratio can be formed with a rate of 0.
+        return await _requests_per_s(request, callers, 2 * seconds)
+    return total / seconds
 
 
 async def _measure_writes(

@@ -1,12 +1,16 @@
 """The commands of `tenfold bench` that can be tried without a cluster."""
 
 import json
+from itertools import count
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tenfold import compose
 from tenfold.bench import report_size
 from tenfold.bench.paired import command as paired
+from tenfold.bench.paired import probe
 from tenfold.client.cli.output import run_app
 
 
@@ -34,6 +38,11 @@ def test_paired_measures_this_installation_by_default(bench, monkeypatch, capsys
     monkeypatch.setitem(paired.PARTS, "failover", measure_failover)
     assert bench("paired --only failover") == 0
     assert "| gap after a leader is killed | 2.00 s |" in capsys.readouterr().out
+
+
+async def test_a_paired_window_in_which_no_request_ends_is_lengthened(monkeypatch):
+    monkeypatch.setattr(probe, "time", SimpleNamespace(perf_counter=count().__next__))  # A request takes a second.
+    assert await probe._requests_per_s(AsyncMock(), callers=1, seconds=0.5) == 1
 
 
 @pytest.mark.parametrize(

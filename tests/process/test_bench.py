@@ -1,12 +1,14 @@
 """The benchmarks on real clusters of Tenfold and its peers, with the shortest windows that give a result."""
 
 import asyncio
+import json
 import random
 import shutil
 
 import pytest
 
-from tenfold.bench import lock, move
+from tenfold import compose
+from tenfold.bench import compare, lock, move
 from tenfold.bench.cluster import SHARDS, VALUE_BYTES, BenchCluster
 from tenfold.bench.comparisons import edge, kv, requests, stream
 from tenfold.bench.load import ProcessUsage, measure, measure_window
@@ -18,6 +20,7 @@ from tenfold.bench.replication.counts import count_per_write
 from tenfold.bench.replication.modes import LeaderFault, measure_modes
 from tenfold.bench.replication.runner import measure_setup
 from tenfold.bench.replication.testbed import describe_missing_postgres, open_testbed
+from tenfold.client.cli.output import run_app
 
 LIMIT_S = 60.0
 
@@ -94,6 +97,26 @@ async def test_single_requests_are_measured_on_one_node_and_on_the_real_servers(
         results = await requests.compare_single_requests(rounds=1, seconds=0.1)
     assert [len(result.rounds) for result in results] == [1] * len(requests.Request)
     assert all(min(result.rounds[0]["tenfold_p50_ms"], result.rounds[0]["real_p50_ms"]) > 0 for result in results)
+
+
+@pytest.mark.skipif(bool(redis.describe_missing()), reason="Redis is missing")
+@pytest.mark.extended
+@pytest.mark.timed
+def test_a_node_whose_syncs_are_slow_fails_the_guards_of_its_writes(tmp_path, monkeypatch):
+    class SlowCluster(BenchCluster):
+        async def __aenter__(self):
+            await super().__aenter__()
+            await self._stack.enter_async_context(self.local.faults.slow_disk("n1", by=0.1, duration="1h"))
+            return self
+
+    monkeypatch.setattr(requests, "BenchCluster", SlowCluster)
+    monkeypatch.setattr(postgres, "describe_missing", lambda: "not needed")
+    monkeypatch.setattr(compare, "QUICK_WINDOW_S", 0.1)
+    arguments = ["bench", "compare", "--only", "requests", "--quick", "--out", str(tmp_path)]
+    assert run_app(compose(arguments), arguments) == 1
+    set_entry, script_entry, *_ = json.loads((tmp_path / "compare.json").read_text())["findings"]
+    assert set_entry["verdict"] == script_entry["verdict"] == "regression"
+    assert len(set_entry["rounds"]) == compare.DECIDING_ROUNDS_MIN
 
 
 @pytest.mark.skipif(not all(map(shutil.which, nginx.PROGRAMS)), reason="nginx or wrk is not installed")
