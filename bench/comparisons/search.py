@@ -39,6 +39,10 @@ VOCABULARY_SIZE = 20_000
 WORD_LENGTHS = range(3, 10)
 DOCUMENT_WORDS = 16
 QUERY_WORDS = 2
+WARMUP_QUERIES = 20
+"""The first queries open the new index, and make followers refresh theirs."""
+FTS5_QUERIES = 200
+"""A fixed number, so that the baseline's p99 does not depend on how many queries Tenfold has answered."""
 FIELDS = {"text": {"type": "text"}, "level": {"type": "keyword"}, "took": {"type": "long"}}
 
 
@@ -212,6 +216,8 @@ async def _measure_queries(
     While Tenfold is queried, it indexes some of `documents` again at a fixed rate. FTS5 is queried without writes.
     If one of those writes fails, its exception is raised after the queries.
     """
+    for _ in range(WARMUP_QUERIES):
+        await index.match(texts.next_text(QUERY_WORDS))
     bulk = documents[:BACKGROUND_BULK_SIZE]
     bulks_per_s = BACKGROUND_DOCUMENTS_PER_S / BACKGROUND_BULK_SIZE
     writer = LoadGenerator(lambda: index.write_bulk(bulk), callers=1, usage=usage, rate_per_s=bulks_per_s)
@@ -221,13 +227,13 @@ async def _measure_queries(
     finally:
         await writer.stop()
     fts5_latencies: list[float] = []
-    # FTS5 runs for the same time, but stops early once it has answered as many queries as Tenfold.
-    while sum(fts5_latencies) < seconds and len(fts5_latencies) < phase.operations:
+    for _ in range(FTS5_QUERIES):
         text = texts.next_text(QUERY_WORDS)
         started = perf_counter()
         fts5.match(text)
         fts5_latencies.append(perf_counter() - started)
     return {
+        "matches": phase.operations,
         "match_p50_ms": phase.latency_ms(0.5),
         "match_p99_ms": phase.latency_ms(0.99),
         "fts5_p50_ms": percentile(fts5_latencies, 0.5) * 1000,
