@@ -51,6 +51,13 @@ class Program:
     """Where the commands of a Java or Go program find what was built."""
 
 
+@dataclass(frozen=True)
+class Limits:
+    budget: str
+    correct_plans: int | None
+    """The search of a correct version ends after this many judged plans."""
+
+
 def program_names() -> list[str]:
     return sorted(path.stem for path in PROGRAMS.glob("*.yaml"))
 
@@ -67,16 +74,16 @@ async def build_programs(names: list[str], out: Path) -> tuple[list[Program], di
     return programs, left_out
 
 
-async def run_trial(program: Program, out: Path, budget: str, *, is_naive: bool, has_check: bool) -> Trial:
+async def run_trial(program: Program, out: Path, limits: Limits, *, is_naive: bool, has_check: bool) -> Trial:
     """Explore one version of a program. If a whole search misses a bug, try whether a reduction is to blame."""
-    trial = await _explore(program, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=False)
+    trial = await _explore(program, out, limits, is_naive=is_naive, has_check=has_check, is_thorough=False)
     if is_naive and trial.is_complete and trial.verdict not in FINDING_VERDICTS:
-        return await _explore(program, out, budget, is_naive=is_naive, has_check=has_check, is_thorough=True)
+        return await _explore(program, out, limits, is_naive=is_naive, has_check=has_check, is_thorough=True)
     return trial
 
 
 async def _explore(
-    program: Program, out: Path, budget: str, *, is_naive: bool, has_check: bool, is_thorough: bool
+    program: Program, out: Path, limits: Limits, *, is_naive: bool, has_check: bool, is_thorough: bool
 ) -> Trial:
     """The report replaces the last one in a folder of `out`."""
     from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
@@ -88,7 +95,12 @@ async def _explore(
     shutil.rmtree(directory, ignore_errors=True)
     arguments = Options([str(PROGRAMS / f"{name}.yaml"), *(["--naive"] if is_naive else [])])
     options = ExploreOptions(
-        arguments, ExploreRules(thorough=is_thorough), budget=budget, fail_fast=True, out=directory
+        arguments,
+        ExploreRules(thorough=is_thorough),
+        budget=limits.budget,
+        fail_fast=True,
+        out=directory,
+        judged_plans_max=None if is_naive else limits.correct_plans,
     )
     experiment = build_explored_experiment(options)
     experiment = replace(experiment, env={**experiment.env, **program.variables})
@@ -127,18 +139,23 @@ async def bench_explore(
     names: Annotated[list[str] | None, typer.Argument(help="Explore only these programs. Default: all.")] = None,
     budget: Annotated[str, typer.Option(metavar="DURATION", help="Give each exploration this long.")] = "2m",
     only_checked: Annotated[bool, typer.Option("--only-checked", help="Skip the trials without a check.")] = False,
+    correct_plans: Annotated[
+        int | None,
+        typer.Option(min=1, help="End the search of a correct version after this many judged plans. Default: all."),
+    ] = None,
     out: OutOption = DEFAULT_OUT,
 ) -> None:
     """Count the bugs that `chaos explore` finds in naive programs, and its false alarms in correct ones."""
     if unknown := set(names or ()) - set(program_names()):
         raise invalid("NAMES", f"{min(unknown)!r} is not one of {', '.join(program_names())}")
     modes = [(check, naive) for check in ((True,) if only_checked else (True, False)) for naive in (True, False)]
+    limits = Limits(budget, correct_plans)
     trials = []
     rows = []
     programs, left_out = await build_programs(names or program_names(), out / "explore")
     for program in programs:
         row = [
-            await run_trial(program, out / "explore", budget, is_naive=naive, has_check=check) for check, naive in modes
+            await run_trial(program, out / "explore", limits, is_naive=naive, has_check=check) for check, naive in modes
         ]
         rows.append([program.name, *(trial.cell for trial in row)])
         trials += row

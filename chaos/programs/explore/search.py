@@ -65,6 +65,8 @@ class Settings:
     rules: ExploreRules = field(default_factory=ExploreRules)
     has_check: bool = False
     budget_s: float = DEFAULT_BUDGET_S
+    judged_plans_max: int | None = None
+    """A budget that does not depend on the host's speed."""
     fail_fast: bool = False
     accepted: frozenset[str] = frozenset()
     """The ids of the findings that do not count."""
@@ -259,7 +261,7 @@ class Search:
                 exploration.cut_short = StopReason.FIRST_FINDING
             elif self._executor.settle_without_run(candidate):
                 continue
-            elif budget.is_spent:
+            elif budget.is_spent or self._has_judged_enough():
                 exploration.cut_short = StopReason.BUDGET
             else:
                 self._busy_runners += 1
@@ -278,6 +280,10 @@ class Search:
     def _may_have_plans(self) -> bool:
         """Return whether a plan is waiting, or another runner is at a plan that may lead to more."""
         return bool(self._agenda) or self._busy_runners > 0
+
+    def _has_judged_enough(self) -> bool:
+        limit = self._settings.judged_plans_max
+        return limit is not None and self.exploration.coverage.judged >= limit
 
     def _next_candidate(self) -> Candidate | None:
         if self.exploration.failed_clean_run is None:

@@ -57,6 +57,7 @@ class ExploreOptions:
     requires_complete: bool = False
     resume: Path | None = None
     shard: str | None = None
+    judged_plans_max: int | None = None
 
 
 async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
@@ -73,6 +74,7 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
         settings_for(experiment),
         selection=parse_selection(experiment.explore.faults, processes, crashable, experiment.dependencies),
         budget_s=parse_duration_option("budget", options.budget) or DEFAULT_BUDGET_S,
+        judged_plans_max=options.judged_plans_max,
         fail_fast=options.fail_fast,
         accepted=read_accepted(options.accepted),
         scope=Scope(experiment.explore.thorough, parse_shard(options.shard), journal.last_tried(earlier)),

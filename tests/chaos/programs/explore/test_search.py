@@ -57,6 +57,11 @@ def test_a_thorough_search_runs_every_fault_at_every_request_by_itself(jobs):
     assert exploration.runs == 35 + len(exploration.clean)
 
 
+def test_a_limit_of_judged_plans_ends_a_search_as_its_budget_does():
+    exploration = explore(Program(sets()), thorough=True, judged_plans_max=2)
+    assert (exploration.verdict, exploration.coverage.judged, exploration.is_complete) == ("ok", 2, False)
+
+
 def test_a_loop_gets_faults_at_the_first_second_and_last_call_of_each_class_in_that_order():
     program = Program(sets(20))
     exploration = explore(program, "lose-reply")
