@@ -108,6 +108,8 @@ OPERATION_NAMES = MappingProxyType({name: name.decode() for name in PIPELINED})
 """The name under which the metrics count each of these commands, decoded in advance."""
 NEVER_SENT = b"-"
 """Stands for the reply to a command whose connection has been dropped."""
+INVALID_REQUEST = b"invalid"
+"""Stands for input that is not RESP. It is no command, so it ends the connection once the earlier ones are answered."""
 PIPELINE_COMMANDS_MAX = 1000
 PIPELINE_BYTES_MAX = MIB
 
@@ -343,7 +345,7 @@ class DispatchingConnection(Connection):
         """
         commands = [first]
         size = sum(map(len, first))
-        with suppress(HiredisError):  # The parser raises it again when the commands before the error are answered.
+        try:
             while len(commands) < PIPELINE_COMMANDS_MAX and size < PIPELINE_BYTES_MAX:
                 if (args := self.next_command()) is False:  # No further request is complete.
                     break
@@ -357,6 +359,8 @@ class DispatchingConnection(Connection):
                     self._track(self.tracker, args)
                 commands.append(next_args)
                 size += sum(map(len, next_args))
+        except HiredisError:  # The parser has dropped its input, so only the backlog can show that something is left.
+            self.backlog.append(INVALID_REQUEST)
         return commands
 
     def _watch(self, args: list[bytes]) -> Ticket:

@@ -71,6 +71,15 @@ async def test_many_requests_in_one_packet_do_not_keep_the_event_loop(world, ans
     writer.close()
 
 
+async def test_invalid_input_behind_a_command_ends_the_connection(world):
+    for command, reply in [([b"GET", b"key"], b"$1\r\n1\r\n"), ([b"INCR", b"key"], b":2\r\n")]:
+        reader, writer = await asyncio.open_connection("127.0.0.1", world.port("n1"))
+        writer.write(pack([b"AUTH", world.secret.encode()]) + pack(command) + b"*x\r\n")
+        async with asyncio.timeout(30):
+            assert await reader.read() == b"+OK\r\n%b-ERR Protocol error: expected an array of strings\r\n" % reply
+        writer.close()
+
+
 async def test_a_write_that_hangs_on_the_own_node_is_given_up_and_takes_effect_once(world, commits, monkeypatch):
     monkeypatch.setattr(forwarding, "ATTEMPT_S_MAX", 0.05)
     monkeypatch.setattr(forwarding, "RETRY_WINDOW_S", 0.3)
