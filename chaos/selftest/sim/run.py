@@ -23,6 +23,7 @@ from typing import NamedTuple, TypeVar
 import msgspec
 
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.sim.bugs.patch import patched
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
@@ -190,7 +191,8 @@ class Run:
         reasons: list[str] = []
         restore_logging = self.transcript.capture_logs()
         try:
-            run(self.loop, self._main())
+            with patched(self.workload.patches):
+                run(self.loop, self._main())
         except ViolationFound:
             verdict = Verdict.VIOLATION.value
         except NeverConverged as error:

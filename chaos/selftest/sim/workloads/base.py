@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Sequence
-from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -18,7 +17,7 @@ from types import MappingProxyType
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, patched
+from tenfold.chaos.selftest.sim.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
@@ -31,14 +30,12 @@ DATABASE_RANGES: LimitRanges = MappingProxyType({"entry_bytes_max": (65_536, 5_2
 
 Log entries must be allowed to be large, because the first entry of such a database creates the tables of every service.
 """
-DEFAULT_COMMAND_S_MAX = leader.COMMAND_S_MAX
-"""The production time budget of a command, which is a batch of database operations. `close` restores it."""
 ZERO_BUDGET_EVERY = 3
 """One in this many seeds gives commands no time budget: each runs one operation, and the client resends the rest.
 
-Virtual time stands still while a node works, so the default budget would never run out.
+A command is a batch of database operations. Virtual time stands still while a node works, so the default budget would
+never run out.
 """
-DEFAULT_DECISION_RETENTION_MS = participant.DECISION_RETENTION_MS
 SHORT_DECISION_RETENTION_MS = 10_000
 """Short enough that some two-phase commit decisions expire during a run."""
 HISTORY_GROWTH_FACTOR = 1.5
@@ -48,8 +45,6 @@ CLIENT_DEADLINE_S = 8.0
 
 class SimulatedWorkload:
     """One workload with its history and its checker. Subclasses set `name` and `adapter`.
-
-    The constructor changes some production constants for the whole process, and `close` restores them.
 
     `clients` is the number of client processes. `rate_per_s` is the rate of operations, which the fault profile scales.
     `duration_s` is only recorded in the header of the history.
@@ -62,7 +57,7 @@ class SimulatedWorkload:
     """The limits that are always drawn for this workload, with their ranges; see `knobs.draw_limits`."""
     rate_per_s = 50
     scale_down_patches: Sequence[Patch] = ()
-    """Patches that shrink production periods and sizes, so that a short run reaches them. `close` reverts them."""
+    """Patches that shrink production periods and sizes, so that a short run reaches them."""
 
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
@@ -80,10 +75,14 @@ class SimulatedWorkload:
         self._rate_per_s = rate_per_s * profile.rate_factor
         self._driver: BaseWorkload | None = None  # issues the operations, once `start` has created it
         self._operations_checked = 0
-        leader.COMMAND_S_MAX = 0 if seed % ZERO_BUDGET_EVERY == 0 else DEFAULT_COMMAND_S_MAX
-        participant.DECISION_RETENTION_MS = SHORT_DECISION_RETENTION_MS
-        self._patches = ExitStack()
-        self._patches.enter_context(patched(self.scale_down_patches))
+
+    @property
+    def patches(self) -> list[Patch]:
+        """The changes to production constants. They affect the whole process, so `Run` applies them only to run."""
+        patches = [Patch(participant, "DECISION_RETENTION_MS", SHORT_DECISION_RETENTION_MS), *self.scale_down_patches]
+        if self._seed % ZERO_BUDGET_EVERY == 0:
+            patches.append(Patch(leader, "COMMAND_S_MAX", 0))
+        return patches
 
     @property
     def operations(self) -> int:
@@ -121,11 +120,8 @@ class SimulatedWorkload:
         await self._driver.read_back()
 
     async def close(self) -> None:
-        """Stop the workload and restore the production settings."""
+        """Stop the workload and close its clients."""
         self.stop()
-        leader.COMMAND_S_MAX = DEFAULT_COMMAND_S_MAX
-        participant.DECISION_RETENTION_MS = DEFAULT_DECISION_RETENTION_MS
-        self._patches.close()
         if self._driver is not None:
             await self._driver.close()
 

@@ -14,6 +14,7 @@ from types import MappingProxyType
 
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import Recorder
+from tenfold.chaos.selftest.sim.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, workload_class_for
@@ -63,6 +64,10 @@ class CombinedWorkload:
             workload_class(cluster, seed, profile, clients=clients, rate_per_s=rate_per_workload, duration_s=duration_s)
             for workload_class in WORKLOAD_CLASSES.values()
         ]
+
+    @property
+    def patches(self) -> list[Patch]:
+        return [patch for workload in self._workloads for patch in workload.patches]
 
     @property
     def recorder(self) -> Recorder:

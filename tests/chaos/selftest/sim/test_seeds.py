@@ -22,12 +22,14 @@ from tenfold.chaos.selftest.sim.faults.schedule import (
     kinds_for_seed,
 )
 from tenfold.chaos.selftest.sim.knobs import FLOORS, draw_limits
-from tenfold.chaos.selftest.sim.run import WORKLOADS, Options, run_seed
+from tenfold.chaos.selftest.sim.run import WORKLOADS, Options, Run, run_seed
 from tenfold.chaos.selftest.sim.services.kv.simulation import KvWorkload
 from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES
 from tenfold.cluster.raft import appends, election
 from tenfold.cluster.raft.state import reset_election_timer
 from tenfold.node.app import Node
+from tenfold.node.engines.database import leader
+from tenfold.node.engines.two_phase_commit import participant
 from tests.chaos.selftest.sim.seeds import describe, find_bug, run_passing_seed
 
 SHORT_S = 3.5
@@ -154,6 +156,25 @@ def test_a_profile_gets_the_limits_it_asks_for(profile):
         limits = draw_limits(random.Random(seed), ranges=profile.ranges)
         for name, (low, high) in profile.ranges.items():
             assert min(high, FLOORS.get(name, low)) <= getattr(limits, name) <= high, name
+
+
+def test_production_constants_are_changed_only_while_a_run_executes(monkeypatch):
+    """A run that was only constructed once left idempotency tokens with a lifetime of 10 s for the following tests."""
+    seen = []
+
+    def observe():
+        seen.append((participant.DECISION_RETENTION_MS, leader.COMMAND_S_MAX))
+
+    def observe_and_fail(name):
+        observe()
+        raise RuntimeError("no node boots")
+
+    run = Run(Options(seed=3, schedule=()))
+    monkeypatch.setattr(run.cluster, "boot", observe_and_fail)
+    observe()
+    assert run.execute().verdict == "crash"
+    observe()
+    assert seen == [(900_000, 0.02), (10_000, 0), (900_000, 0.02)]
 
 
 def test_seeds_take_the_mixes_of_faults_in_turn():
