@@ -12,8 +12,8 @@ FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py)))
 FUZZ_SECONDS ?= 600
 ROTATION ?= $(shell date -u +%F)
 ROTATION_SECONDS ?= 90
-# Two minutes on two cores, which leaves the set-up and the collection enough of the five that `make test` may take.
-TEST_CPU_SECONDS ?= 240
+# The quick tests use about 150 s. The set-up and the collection need another 90, and two cores have 360 in three minutes.
+TEST_CPU_SECONDS ?= 190
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -54,9 +54,12 @@ demo: $(firstword $(wildcard $(READY)) $(DEMO_READY)) ## kill nodes and lock hol
 
 PYTEST := $(BIN)/pytest --durations 10
 
+# Tests that use Hypothesis are long. Its plugin would still parse every imported module in each worker, for constants.
+QUICK := -m "not long and not compatibility" --ignore-slow-files -p no:hypothesispytest
+
 # Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get four.
 test: $(READY) ## run the quick tests, and compare their CPU time with its budget
-	@$(BIN)/python -m pytest -n 3 -m "not long and not compatibility" -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
+	@$(BIN)/python -m pytest -n 3 $(QUICK) -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
 # CI sets ALONE_UNTIL to the Unix time after which no further test of the second run may start.
 ALONE_DEADLINE = $(if $(ALONE_UNTIL),-p tests.rotation --rotation "$(ROTATION)" --rotation-seconds=$$(($(ALONE_UNTIL) - $$(date +%s))))
@@ -198,7 +201,7 @@ test-lowest: ## run the quick tests with every direct dependency at its lower bo
 	@uv venv --quiet --clear --python 3.11 $(LOWEST)
 	@uv pip install --quiet --python $(LOWEST) --resolution lowest-direct --only-binary :all: --extra dev -r pyproject.toml
 	@uv pip install --quiet --python $(LOWEST) --no-deps --no-build-isolation -e .
-	@$(LOWEST)/bin/pytest -n 4 -m "not long and not compatibility"
+	@$(LOWEST)/bin/pytest -n 4 $(QUICK)
 
 static: $(READY) ## check format, lint, types, import contracts and generated code
 	@$(MAKE) types & $(MAKE) format-check lint contracts generated || { wait; exit 1; }; wait $$!

@@ -2,6 +2,7 @@
 
 import gc
 import os
+import random
 import signal
 from pathlib import Path
 
@@ -63,21 +64,19 @@ GROUPS = {
 The tests of one group run one after the other, because too many clusters at once would starve each other of CPU.
 """
 
-LONG = frozenset(
-    {
-        *("test_adding", "test_examples", "test_installed"),
-        *("test_schedules", "test_shrink", "test_sim_cli"),
-    }
-)
-"""Modules whose tests are all marked `long`, in addition to the experiments."""
+SLOW = frozenset((HERE / "slow.txt").read_text().splitlines()[1:])
+"""The node ids of the files and functions whose tests are all marked `long`."""
 
-LONG_PATHS = (
-    *("process/test_access.py", "process/test_behaviours.py", "process/test_metrics.py", "process/test_search.py"),
-    *("process/test_typed_grpc.py", "ui/test_services.py", "elasticsearch/test_dashboards.py"),
-)
-"""The same by path. Each needs a cluster of its own, for a feature that also has quick tests at a lower level."""
+SLOW_FILES = frozenset(HERE.parent / name for name in SLOW if "::" not in name)
 
-SLOW_FUNCTIONS = HERE / "slow.txt"
+
+def pytest_addoption(parser):
+    parser.addoption("--ignore-slow-files", action="store_true", help="Do not import the files listed in slow.txt.")
+
+
+def pytest_ignore_collect(collection_path, config):
+    """Return None rather than False for other files, so that pytest's own rules apply to them."""
+    return (config.getoption("ignore_slow_files") and collection_path in SLOW_FILES) or None
 
 
 @pytest.hookimpl(wrapper=True)
@@ -96,15 +95,19 @@ def pytest_collection():
         gc.enable()
 
 
-def pytest_collection_modifyitems(items):
-    slow_functions = set(SLOW_FUNCTIONS.read_text().splitlines())
+def _worker_name(config):
+    """Return the name of this xdist worker, or None in any other process."""
+    return getattr(config, "workerinput", {}).get("workerid")
+
+
+def pytest_collection_modifyitems(config, items):
+    if _worker_name(config):  # Undo the shuffling below, because all workers must report the same order.
+        items.sort(key=lambda item: item.path.parts)
     for item in items:
-        is_experiment = item.path.stem in EXPERIMENTS and HERE / "process" in item.path.parents
         is_sweep = is_hypothesis_test(item.obj)
         is_marked = any(map(item.get_closest_marker, ("extended", "alone")))
-        is_listed = item.path.stem in LONG or item.path.as_posix().endswith(LONG_PATHS)
-        is_slow = item.nodeid.partition("[")[0] in slow_functions
-        if is_experiment or is_sweep or is_marked or is_listed or is_slow:
+        is_slow = item.path in SLOW_FILES or item.nodeid.partition("[")[0] in SLOW
+        if is_sweep or is_marked or is_slow:
             item.add_marker(pytest.mark.long)
 
 
@@ -124,8 +127,16 @@ def pytest_runtest_makereport():
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_make_collect_report():
-    return _fail_skip_in_ci((yield))
+def pytest_make_collect_report(collector):
+    """Let each worker import the files in another order, which is the same in every run.
+
+    In a fresh clone, rewriting and compiling a file takes several times as long as collecting it. In the same order,
+    all workers would do that to the same file at once. This way one does, and the others find its bytecode.
+    """
+    report = yield
+    if (worker := _worker_name(collector.config)) and isinstance(collector, pytest.Directory):
+        random.Random(f"{worker} {collector.nodeid}").shuffle(report.result)
+    return _fail_skip_in_ci(report)
 
 
 class GroupScheduler(LoadScopeScheduling):

@@ -77,10 +77,34 @@ def test_the_rotation_depends_on_the_date_and_ends_when_its_time_is_used_up(tmp_
     assert run("2030-01-01", 0) == first[:1]
 
 
-def test_every_slow_function_exists():
+def test_every_slow_file_and_function_exists():
     """A renamed test would otherwise return to the quick tests unnoticed."""
     listed = [line.split("::") for line in (ROOT / "tests/slow.txt").read_text().splitlines()[1:]]
-    assert [name for path, *_, name in listed if f"def {name}(" not in (ROOT / path).read_text()] == []
+    sources = {path: (ROOT / path).read_text() for path in {path for path, *_ in listed}}
+    assert [names[-1] for path, *names in listed if names and f"def {names[-1]}(" not in sources[path]] == []
+
+
+@pytest.mark.long
+def test_a_slow_file_is_long_and_the_quick_tests_do_not_import_it(tmp_path):
+    """With two workers, which import the files in different orders and must still agree on the tests."""
+    tests = tmp_path / "tests"
+    tests.mkdir()
+    shutil.copy(ROOT / "tests/conftest.py", tests)
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = long\n")
+    (tests / "slow.txt").write_text("# heading\ntests/test_0.py\ntests/test_1.py::test_a\n")
+    for number in range(6):
+        record_import = f"import os\nopen(os.environ['PYTEST_XDIST_WORKER'], 'a').write('{number}')\n"
+        (tests / f"test_{number}.py").write_text(record_import + "def test_a(): ...\ndef test_b(): ...\n")
+
+    def run(*options):
+        command = [sys.executable, "-m", "pytest", "tests", "-p", "xdist.plugin", *options]
+        environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+        return subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
+
+    assert " 9 passed" in run("-n2", "-m", "not long", "--ignore-slow-files").stdout
+    first, second = ((tmp_path / worker).read_text() for worker in ("gw0", "gw1"))
+    assert first != second and sorted(first) == sorted(second) == list("12345")
+    assert " 3 passed" in run("-n1", "-m", "long").stdout
 
 
 BURNING_TESTS = """
