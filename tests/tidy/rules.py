@@ -57,6 +57,7 @@ ADAPTERS = (
 """Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it."""
 
 FILE_OPENERS = (
+    ".ci/install.py",
     "bench/bounds.py",
     "bench/explore/compiled.py",
     "bench/explore/programs/",
