@@ -130,6 +130,7 @@ class Search:
             exploration, self._agenda, self._clean, self._investigation, races, journal or Journal(), settings.selection
         )
         self._busy_runners = 0
+        self._has_runner_left = False  # The others then follow, even if its reason has passed meanwhile.
         self._plan_ended = asyncio.Event()
 
     @property
@@ -244,12 +245,15 @@ class Search:
                     await jobs.add_runners()
             except OutOfTime:
                 exploration.cut_short = StopReason.BUDGET
+            self._has_runner_left = False
             await run_concurrently(self._work(runner, budget) for runner in jobs.runners)
 
     async def _work(self, runner: Runner, budget: Budget) -> None:
         """Give one runner the best plan, again and again. Each runner has such a task, and they share the agenda."""
         exploration, jobs = self.exploration, self._side_by_side
-        while self._may_have_plans() and not exploration.cut_short and not (jobs and jobs.wants_runners):
+        while self._may_have_plans() and not exploration.cut_short and not self._has_runner_left:
+            if jobs and jobs.wants_runners:
+                break
             candidate = self._next_candidate()
             if jobs and not jobs.admits(runner):
                 await self._wait_for_plan_to_end()
@@ -271,6 +275,7 @@ class Search:
                 if jobs:
                     jobs.adjust(self._agenda.count_without_http_races(), budget.left_s)
                 self._plan_ended.set()
+        self._has_runner_left = True
         self._plan_ended.set()  # A runner that was not admitted has to see the end too.
 
     async def _wait_for_plan_to_end(self) -> None:

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tenfold.chaos.programs.explore.opaque_programs import (
+    QUOTED_CHARACTERS_MAX,
     Launch,
     Scrutiny,
     find_opaque_program,
@@ -31,8 +32,8 @@ from tenfold.chaos.programs.in_process import load_log, use_log
 from tenfold.chaos.programs.isolation.guard import allows_host_servers
 from tenfold.chaos.programs.isolation.host_servers import list_listening_ports, list_unix_sockets
 from tenfold.chaos.programs.isolation.namespace import current_namespace
-from tenfold.chaos.programs.runtime.commands import search_path
-from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.commands import format_command, search_path
+from tenfold.chaos.programs.runtime.experiment import PORT_VARIABLE, Experiment
 from tenfold.cluster.security.addresses import is_loopback, is_wildcard
 
 TOOLS_WITHOUT_EFFECT = frozenset(
@@ -70,7 +71,7 @@ class SharedState:
     def _find_in_record(self, kind: str, fields: Sequence[str]) -> str | None:
         match kind, fields:
             case use_log.CHANGED, [path] if not self._is_temporary(Path(path)):
-                return f"the program changes {quote_name(path)}, which is outside $TENFOLD_SCRATCH"
+                return f"the program changes {_quote_path(path)}, which is outside $TENFOLD_SCRATCH"
             case use_log.BOUND, [port]:
                 return f"the program listens on the fixed port {quote_name(port)}"
             case use_log.CONNECTED_ABSTRACT, [name] if name in self._host_sockets:
@@ -100,12 +101,27 @@ def _find_in_options(experiment: Experiment) -> str | None:
         return "only one cluster can serve the fixed ports of --standard-ports, --port or an isolated search"
     if allows_host_servers(experiment.isolation):
         return "--allow-host-servers lets the runs share this host's servers"
+    if _has_own_port_variable(experiment):
+        return f"${PORT_VARIABLE} is set to a fixed port"
     if experiment.aws_fallback:
         return "the runs would share the emulator of --aws-fallback"
     for name, dependency in experiment.dependencies.items():
         if dependency.stub is None:
             return f"the runs would share the upstream of the dependency {name}"
     return None
+
+
+def _has_own_port_variable(experiment: Experiment) -> bool:
+    """Return whether the user sets the variable, whose port the log takes for one that Tenfold has chosen."""
+    environments = (os.environ, experiment.env, *(process.env for process in experiment.processes.values()))
+    is_assigned = any(re.search(rf"\b{PORT_VARIABLE}=", format_command(command)) for command in experiment.commands())
+    return is_assigned or any(PORT_VARIABLE in variables for variables in environments)
+
+
+def _quote_path(path: str) -> str:
+    """Shorten a long path from the left, since its end says most."""
+    is_long = len(path) > QUOTED_CHARACTERS_MAX
+    return f"...{quote_name(path[-QUOTED_CHARACTERS_MAX:])}" if is_long else quote_name(path)
 
 
 def _describe_opaque(program: str | None) -> str | None:

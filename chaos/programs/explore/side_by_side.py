@@ -16,6 +16,7 @@ A check then fails on the third, and fails again on the first, alone. The usual 
 
 The search returns to one job for good after a finding, whose consequences change the order of the plans. It also does
 if shared state shows later, or if a failure does not recur alone. It pauses jobs while the host is busy.
+A check that has failed only beside others may have shown a rare bug, so it rules out `ok` unless shared state is seen.
 """
 
 from __future__ import annotations
@@ -177,7 +178,7 @@ class SideBySide:
                 return shared
             if failure := next((run.failure for run in runs if run.failure), None):
                 text = f"a run without faults has failed beside others: {describe_failure(failure)}"
-                self._exploration.add_note("side by side", f"{text}; look for a race, or for state that runs share")
+                self._rule_out_ok(text)
                 return text
             deviation = next(filter(None, map(self._find_deviation, runs)), None)
             if deviation is None:
@@ -217,14 +218,15 @@ class SideBySide:
         if has_failed and is_independent:
             await self._go_alone(seat)
         elif has_failed:
-            return await self._repeat_failure_alone(seat, plan, pacing)
+            return await self._repeat_failure_alone(seat, run, pacing)
         elif self._has_seen_interference and not is_independent:  # The neighbour may also have hidden a failure.
             await self._go_alone(seat)
             return await self._perform_timed(self.runners[0], plan, pacing)
         return run
 
-    async def _repeat_failure_alone(self, seat: Seat, plan: Plan, pacing: Pacing) -> Run:
+    async def _repeat_failure_alone(self, seat: Seat, failed: Run, pacing: Pacing) -> Run:
         """Return the first repeat that fails too, or else the last."""
+        plan = failed.plan
         try:
             await self._go_alone(seat)
             for _ in range(REPEATS_MAX):
@@ -235,10 +237,20 @@ class SideBySide:
             self._exploration.note_unconfirmed(f"after {describe_plan(plan)}, a run failed beside others")
             raise
         text = f"after {describe_plan(plan)}, a run failed beside others, but not in {REPEATS_MAX} runs alone"
-        self._exploration.add_note(text, f"{text}; look for a race, or for state that runs share")
+        # A single job would not report a difference that does not recur, but it would report a failure.
+        if failed.failure is not None and self._host.find_shared_state() is None:
+            self._rule_out_ok(text)
+        else:
+            self._exploration.add_note(text, text)
         self._has_seen_interference = True
         self._stop(text)
         return run
+
+    def _rule_out_ok(self, observation: str) -> None:
+        """Record a failure for which either the program or a neighbour may be to blame."""
+        text = f"{observation}; look for a rare race, or pass --jobs 1 if runs share something"
+        self._exploration.add_note(observation, text)
+        self._exploration.unknown_reason = self._exploration.unknown_reason or text
 
     async def _go_alone(self, seat: Seat) -> None:
         await self._lock.go_alone(seat)

@@ -42,6 +42,7 @@ subprocess.run(["true"])
 @pytest.fixture(autouse=True)
 def guarded(monkeypatch):
     monkeypatch.delenv(ALLOW_VARIABLE, raising=False)
+    monkeypatch.delenv("PORT", raising=False)
 
 
 def experiment(folder, command="python app.py", **fields):
@@ -113,6 +114,7 @@ def test_another_host_and_the_receiver_of_a_datagram_are_shared(tmp_path, record
         ("rm -f out; python app.py", True),
         ("python -I app.py", True),
         ("node app.js", True),
+        ("PORT=8000 python app.py", True),
         ("curl $APP_URL", True),
     ],
 )

@@ -149,7 +149,7 @@ def fail(run):
 def test_no_plan_runs_side_by_side_if_a_clean_run_is_different_there(change, reason):
     host = Host(program(), interfere=lambda seen, run: seen.has_neighbour and change(run))
     exploration = host.explore()
-    assert (exploration.verdict, exploration.is_complete) == ("ok", True)
+    assert (exploration.verdict, exploration.cut_short) == ("unknown" if change is fail else "ok", None)
     assert not any(seen.plan and (seen.has_neighbour or seen.job > 1) for seen in host.runs)
     (line,) = host.lines
     assert line.startswith("running one plan at a time") and reason in line
@@ -165,10 +165,10 @@ def test_the_search_goes_on_if_a_further_cluster_cannot_start():
     assert host.explore().is_complete and "no memory" in host.lines[0]
 
 
-def test_a_failure_that_a_neighbour_has_caused_is_no_finding():
+def test_a_failure_that_a_neighbour_may_have_caused_is_no_finding_but_rules_out_ok():
     host = Host(program(check=is_right), interfere=lambda seen, run: seen.plan and seen.has_neighbour and fail(run))
     exploration = host.explore()
-    assert (exploration.verdict, exploration.is_complete) == ("ok", True)
+    assert (exploration.verdict, exploration.cut_short) == ("unknown", None)
     assert exploration.coverage.totals == one_at_a_time(program(check=is_right)).coverage.totals
     assert "failed beside others, but not in 3 runs alone" in next(iter(exploration.notes))
     assert not any(seen.has_neighbour for seen in host.runs[-5:])
@@ -211,3 +211,21 @@ def test_a_failure_that_the_budget_left_no_time_to_repeat_alone_rules_out_ok():
     host = Host(program("f", check=is_right), duration_s=duration_s)
     exploration = host.explore(budget_s=200)
     assert exploration.verdict == "unknown" and "failed beside others" in exploration.reason
+
+
+@pytest.mark.long
+def test_the_search_goes_on_if_it_returns_to_one_job_while_it_waits_to_add_another():
+    slow_runs = []
+
+    def duration_s(seen):
+        if seen.job == 2 and seen.plan and not slow_runs:
+            slow_runs.append(seen)
+            host.cpu_share = 0.05
+        return 20 if slow_runs and seen is slow_runs[0] else 5
+
+    def show_shared_state(seen, run):
+        if slow_runs and seen is slow_runs[0]:
+            host.shared_state = "its error handler has a file"
+
+    host = Host(program(), cpu_share=0.4, duration_s=duration_s, interfere=show_shared_state)
+    assert host.explore().is_complete and host.job_count == 2
