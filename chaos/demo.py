@@ -1,15 +1,18 @@
 """The demo that `tenfold demo` runs: nodes and lock holders are killed under load, and then a ticket shop meets faults.
 
 The first part is an experiment as in `tenfold chaos run`. The shop of examples/tickets then runs twice as in
-`tenfold chaos test`, first naive and then correct. Each run starts a temporary cluster. The demo exits with 0 only if
-the experiment passed, the naive shop sold a seat twice, and the correct one passed. It needs no terminal.
+`tenfold chaos test`, first naive and then correct. Each part starts a temporary cluster, and the shop's is reset
+between its runs. The demo exits with 0 only if the experiment passed, the naive shop sold a seat twice, and the correct
+one passed. It needs no terminal.
 """
 
 from __future__ import annotations
 
+import asyncio
 import textwrap
 from pathlib import Path
 from statistics import median
+from typing import Literal
 
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.chaos.base.run_directory import create_run_directory
@@ -18,12 +21,14 @@ from tenfold.chaos.programs.chaos_test.reports import HTML_REPORT, Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
+from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.chaos.selftest import experiment as chaos_run
 from tenfold.chaos.selftest.checkers.availability import find_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.workloads.lock.checker import check_invariants
 from tenfold.client.cli.output import Exit, note
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.examples.command import EXPERIMENT, find_examples
 from tenfold.node.engines.postgres import programs
 
@@ -31,6 +36,8 @@ DOUBLE_SALE = "was sold twice"
 """What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(nodes=3, shards=4, duration_s=22.0, seed=1, faults=("kill",), workloads=("kv", "lock"))
+SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
+"""The protocols that the shop uses, besides that of its database."""
 SHOP_INTRODUCTION = """\
 Next is a ticket shop, in which six fans rush for four seats.
 The shop uses a gateway with a rate limit, search, a cache, a seat hold
@@ -45,11 +52,25 @@ async def run_demo(directory: Path) -> int:
     kills = await _run_kills(create_run_directory(directory / "kills", "kills"))
     print_line("")
     print_line(SHOP_INTRODUCTION)
-    variables = _choose_seat_store(directory)
+    store = _choose_seat_store(directory)
+    naive_options = _shop_options(store, "--naive")
     print_heading("2. The naive shop trusts its seat hold, and charges a card for every message")
-    naive = await _run_shop(directory / "naive", ["--naive"], variables)
-    print_heading("3. The correct shop uses a fencing token and an idempotency key")
-    correct = await _run_shop(directory / "correct", [], variables)
+    experiment = build_experiment(naive_options, existing_nodes=None)
+    _print_indented(f"starting a cluster of {experiment.nodes} nodes")
+    async with temporary_cluster(experiment, directory / "logs") as cluster:
+        # The protocols would otherwise start one after the other, each when the shop first connects to it.
+        protocols = (*SHOP_PROTOCOLS, "postgres") if store == "postgres" else SHOP_PROTOCOLS
+        warming_up = asyncio.create_task(warm_up(cluster, protocols))
+        try:
+            naive = await _run_shop(cluster, naive_options, directory / "naive")
+        finally:
+            warming_up.cancel()
+        if naive.recovery_error:
+            return Exit.NEVER_HEALED  # The summary has said why.
+        print_heading("3. The correct shop uses a fencing token and an idempotency key")
+        _print_indented("emptying the cluster")
+        await cluster.reset()
+        correct = await _run_shop(cluster, _shop_options(store), directory / "correct")
     print_heading("Result")
     problem = find_cluster_problem(kills.check) or find_problem(naive, correct)
     if problem:
@@ -64,7 +85,7 @@ async def run_demo(directory: Path) -> int:
     print_line(f"Report of the kills:        {directory / 'kills' / HTML_REPORT}")
     print_line(f"Report of the correct shop: {directory / 'correct' / HTML_REPORT}")
     print_line(f"Report of the naive shop:   {directory / 'naive' / HTML_REPORT}")
-    if kills.recovery_error or naive.recovery_error or correct.recovery_error:
+    if kills.recovery_error or correct.recovery_error:
         return Exit.NEVER_HEALED
     return Exit.FAILED if problem else Exit.OK
 
@@ -123,8 +144,8 @@ def find_problem(naive: Outcome, correct: Outcome) -> str | None:
     return None
 
 
-def _choose_seat_store(directory: Path) -> list[str]:
-    """Print which database the shop uses, and return the environment variables, as `NAME=VALUE`, that select it.
+def _choose_seat_store(directory: Path) -> Literal["dynamodb", "postgres"]:
+    """Print which database the shop uses, and return it as a value of the shop's variable `SEATS`.
 
     The shop uses Postgres if it is installed, and otherwise a table of Tenfold's DynamoDB-compatible item store.
     `programs.find` looks for a Postgres that can read the data in `directory`. There is no such data yet, so any
@@ -134,21 +155,20 @@ def _choose_seat_store(directory: Path) -> list[str]:
         programs.find(directory)
     except LookupError:
         print_line("This host has no usable Postgres, so the shop keeps its seats in an item table.")
-        return ["SEATS=dynamodb"]
+        return "dynamodb"
     print_line("The shop keeps its seats in Postgres.")
-    return ["SEATS=postgres"]
+    return "postgres"
 
 
-async def _run_shop(directory: Path, arguments: list[str], variables: list[str]) -> Outcome:
-    """Run the shop's experiment on a fresh cluster, write its reports to `directory`, and print its summary.
+def _shop_options(store: str, *arguments: str) -> Options:
+    """Return the options of the shop's experiment. `arguments` are passed to the shop's commands."""
+    return Options([str(find_examples()["tickets"] / EXPERIMENT), *arguments], env=[f"SEATS={store}"])
 
-    `arguments` are passed to the shop's commands, and `variables` (each `NAME=VALUE`) are set in their environment.
-    """
-    options = Options([str(find_examples()["tickets"] / EXPERIMENT), *arguments], env=variables)
+
+async def _run_shop(cluster: LocalCluster, options: Options, directory: Path) -> Outcome:
+    """Run the shop's experiment on an empty cluster, write its reports to `directory`, and print its summary."""
     experiment = build_experiment(options, existing_nodes=None)
-    _print_indented(f"starting a cluster of {experiment.nodes} nodes")
-    async with temporary_cluster(experiment, directory / "logs") as cluster:
-        outcome = await run_experiment(experiment, cluster, directory, _print_indented)
+    outcome = await run_experiment(experiment, cluster, directory, _print_indented)
     report = Report(outcome, directory, options.repeat_command(experiment.seed))
     report.write_files()
     for run in outcome.runs:

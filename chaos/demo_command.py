@@ -29,7 +29,7 @@ async def demo(
 ) -> int:
     """Kill nodes under load, and watch a naive ticket shop sell a seat twice.
 
-    The demo takes about two minutes, and starts temporary clusters. It needs the extra `examples`.
+    The demo takes about a minute, and starts temporary clusters. It needs the extra `examples`.
     """
     if missing := [package for package in SHOP_CLIENTS if find_spec(package) is None]:
         fail(Exit.FAILED, f"the demo's ticket shop needs more packages; run `{install_command(*missing)}`")
