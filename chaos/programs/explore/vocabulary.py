@@ -64,6 +64,11 @@ def is_receipt(request: Request) -> bool:
     return request.is_delivery or request.message.operation in FETCHES or is_pop(request)
 
 
+def is_increment(request: Request) -> bool:
+    """Return whether a request adds to a counter in Redis, or in Memcached, whose operations are in lower case."""
+    return request.message.operation.upper() in INCREMENTS
+
+
 def is_insertion(request: Request) -> bool:
     return request.message.operation in INSERTIONS
 

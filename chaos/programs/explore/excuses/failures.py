@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.programs.explore import evidence
+from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
+from tenfold.chaos.programs.explore.fault_options import STALL
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
+from tenfold.client.dump import Contract
 
 
 @excuse_rule(
@@ -63,6 +65,37 @@ def job_dropped_by_library(run: Run, damage: Sequence[Difference], clean: CleanT
     )
 
 
+@excuse_rule(
+    "counter-expired",
+    evidence="""A `stall` delayed an increment until its counter had expired. Nothing differs but that counter, which is
+    lower and expires again. A lost TTL, any other difference and a broken invariant stay findings.""",
+    lenient=True,
+)
+def counter_expired(run: Run, damage: Sequence[Difference], _clean: CleanTraces) -> str | None:
+    """A counter that is created if it is absent, with a short TTL, looks like a lease, so a stall ends it early.
+
+    Counting then begins again, as it does in any new window of a rate limit. A check cannot know that time has passed.
+    """
+    if not damage or (run.violation and not run.fails_check):
+        return None
+    stalled = [request for fault, request in run.trace.hits.items() if fault.action == STALL]
+    increments = list(filter(vocabulary.is_increment, stalled))
+    claims = [request for request in run.trace.requests if request.holdings and not request.is_delivery]
+
+    def is_restarted_counter(difference: Difference) -> bool:
+        record = difference.record
+        is_lower_and_expiring = (
+            difference.is_number and difference.is_shortfall and record.contract is Contract.EPHEMERAL
+        )
+        return is_lower_and_expiring and all(
+            any(vocabulary.touches(request, record) for request in requests) for requests in (increments, claims)
+        )
+
+    return (
+        "the stall outlasted the counter's TTL, so it began again" if all(map(is_restarted_counter, damage)) else None
+    )
+
+
 def _has_surplus(damage: Sequence[Difference]) -> bool:
     """Return whether something was done too often, which work that is late or lost cannot explain."""
     return any(difference.is_surplus for difference in damage)
@@ -73,5 +106,6 @@ FailureRule = ExcuseRule[[Run, Sequence[Difference], CleanTraces]]
 RULES: tuple[tuple[FailureRule, Result], ...] = (
     (delayed, Result.DELAYED),
     (job_dropped_by_library, Result.INCONCLUSIVE),
+    (counter_expired, Result.PASSED),
 )
 """The rules for a run that would be a finding, in the order in which they are tried, and what each makes of it."""

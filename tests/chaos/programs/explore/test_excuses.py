@@ -480,6 +480,40 @@ def test_the_state_of_a_job_queue_is_excused_but_not_a_key_that_is_only_named_li
     assert (exploration.verdict, "job-queue-state" in rules(exploration)) == (verdict, is_celery)
 
 
+def counts_in_a_window(*, keeps_ttl=True, also_counts=False):
+    """Two tasks count in a key with a short TTL. Like Memcached's `incr`, this one starts no counter if `keeps_ttl`."""
+
+    def increment(data):
+        if keeps_ttl and "hits" not in data.keys:
+            return None
+        if "hits" not in data.keys:
+            data.expiring.discard("hits")
+        data.keys["hits"] = data.keys.get("hits", 0) + 1
+        return data.keys["hits"]
+
+    async def count(client, delay_s):
+        await client.pause(delay_s)
+        if not keeps_ttl and await client.set("hits", 1, nx=True, ex="lease"):
+            return
+        while not (hits := await client.call("redis", "INCRBY", ["hits"], [1], increment)):
+            if await client.set("hits", 1, nx=True, ex="lease"):
+                return
+        if also_counts:
+            await client.set("total", hits)
+
+    async def command(client):
+        await asyncio.gather(count(client, 0), count(client, 0.4))
+
+    return Program(command, has_tasks=True, check=lambda data: data.keys.get("hits") == 2)
+
+
+def test_a_counter_may_begin_again_after_a_stall_but_not_without_its_ttl_or_with_other_damage():
+    assert_excused("counter-expired", counts_in_a_window(), "stall,race")
+    assert_reported(counts_in_a_window(), "stall", strict=True)
+    assert_reported(counts_in_a_window(keeps_ttl=False), "stall")
+    assert_reported(counts_in_a_window(also_counts=True), "stall")
+
+
 # -- differences that may be intended ----------------------------------------------------------------------------------
 
 
