@@ -34,5 +34,12 @@ def check() -> None:
         assert database.execute("SELECT name FROM accounts").fetchall(), "the account does not exist"
 
 
+def invariant() -> None:
+    """The correct version gives up after any fault, which skips the check. So only this judges its runs."""
+    with psycopg.connect(URL) as database:
+        accounts = database.execute("SELECT name FROM accounts").fetchall()
+        assert accounts == database.execute("SELECT recipient FROM mails").fetchall(), "an account lacks its mail"
+
+
 if __name__ == "__main__":
-    {"setup": setup, "run": run, "check": check}[sys.argv[1]]()
+    {"setup": setup, "run": run, "check": check, "invariant": invariant}[sys.argv[1]]()
