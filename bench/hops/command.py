@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import typer
 
 from tenfold.bench.cluster import VALUE_BYTES
-from tenfold.bench.hops.timeline import LEADER, SPANS_FILE, Row, Span, typical_rows
+from tenfold.bench.hops.timeline import ARRIVAL, LEADER, SPANS_FILE, Row, Span, typical_rows
 from tenfold.bench.instrumented_cluster import instrumented_cluster
 from tenfold.bench.redis_connections import OK_REPLY, RedisConnections
 from tenfold.bench.report import DEFAULT_OUT, Document, OutOption, publish
@@ -29,8 +29,11 @@ from tenfold.client.client import Client
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.layout import RunFile
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.types import META_SHARD
 
 WARMUP_REQUESTS = 200
+SETTLE_TIMEOUT_S = 60.0
 COUNTED_REQUESTS = 100
 """Counting is slow, and the counts hardly vary."""
 WRITE_TIMEOUT_S = 60.0
@@ -87,11 +90,13 @@ async def _trace(kind: RequestKind, requests: int) -> tuple[float, list[Row]]:
         nodes = 3 if kind is RequestKind.PUT else 1
         cluster, runs = await stack.enter_async_context(instrumented_cluster(traced_node.__name__, nodes))
         send = await _connect(stack, cluster, runs[0], kind)
+        await _wait_for_preferred_leaders(cluster)
         await _repeat(send, WARMUP_REQUESTS)
         timed_ns = await _repeat(send, requests)
         for run in runs:
             os.kill(run.pid, traced_node.COUNT_SIGNAL)
         counted_ns = await _repeat(send, COUNTED_REQUESTS)
+        await send()  # A reply can leave before its span has ended, and the signal would then omit that span.
         for run in runs:
             os.kill(run.pid, traced_node.WRITE_SIGNAL)
         spans = [await _read_spans(cluster, node) for node in cluster.nodes]
@@ -114,6 +119,24 @@ async def _connect(
     return partial(connections.exchange, pack(redis_command), reply)
 
 
+async def _wait_for_preferred_leaders(cluster: LocalCluster) -> None:
+    """Leadership moves to the preferred nodes some seconds after a start, which must not happen while measuring."""
+    async with AsyncExitStack() as stack:
+        nodes = NodeClient()
+        stack.push_async_callback(nodes.close)
+
+        async def has_settled() -> bool:
+            address = next(iter(cluster.addresses.values()))
+            shard_map, status = await nodes.shard_map(address), await nodes.status(address)
+            if shard_map is None or status is None:
+                return False
+            leaders = {replica.shard: replica.leader for replica in status.replicas}
+            data_shards = [shard for shard in shard_map.shards if shard.id != META_SHARD]
+            return all(leaders.get(shard.id) == shard.replicas[0].node for shard in data_shards)
+
+        await poll_until(has_settled, SETTLE_TIMEOUT_S, "the shards have not moved to their preferred leaders")
+
+
 async def _repeat(send: Callable[[], Awaitable[object]], count: int) -> list[int]:
     """Send requests back to back. Return the monotonic start of each in nanoseconds, and the end of the last."""
     times_ns = [monotonic_ns()]
@@ -134,8 +157,13 @@ async def _read_spans(cluster: LocalCluster, node: str) -> list[Span]:
 
 
 def _by_role(spans_of_nodes: list[list[Span]]) -> Mapping[str, list[Span]]:
-    """Name the nodes by how busy they were. The third node gets its entries in batches, off the request's path."""
-    return dict(zip((LEADER, "follower"), sorted(spans_of_nodes, key=len, reverse=True), strict=False))
+    """Return the spans of the node that got the requests, and those of the busier follower.
+
+    The third node gets its entries in batches, off the request's path.
+    """
+    leader = max(spans_of_nodes, key=lambda spans: sum(span.label == ARRIVAL for span in spans))
+    followers = [spans for spans in spans_of_nodes if spans is not leader]
+    return {LEADER: leader, "follower": max(followers, key=len, default=[])}
 
 
 def _render(report: Document, rows: list[Row]) -> str:

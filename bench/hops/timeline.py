@@ -13,6 +13,8 @@ from collections.abc import Mapping, Sequence
 from statistics import median, mode
 from typing import NamedTuple
 
+from tenfold.cluster.errors import Code, TenfoldError
+
 SPANS_FILE = "spans.json"
 ARRIVAL = "the request arrives"
 """The label of the hop in which a node reads a request from its socket."""
@@ -77,7 +79,10 @@ def typical_rows(
 def _group_by_id(spans_by_role: Mapping[str, Sequence[Span]], sent_ns: Sequence[int]) -> dict[_SpanId, list[Span]]:
     """Return the spans of all requests by identity, with starts that count from the arrival of their request."""
     arrivals_ns = sorted(span.start_ns for span in spans_by_role[LEADER] if span.label == ARRIVAL)
-    starts_ns = [*(arrivals_ns[bisect_left(arrivals_ns, time_ns)] for time_ns in sent_ns[:-1]), sent_ns[-1]]
+    positions = [bisect_left(arrivals_ns, time_ns) for time_ns in sent_ns]
+    if len(set(positions)) < len(positions):  # No arrival lies between two of the moments.
+        raise TenfoldError(Code.NOT_LEADER, "the leader has changed during the benchmark; run it again")
+    starts_ns = [*(arrivals_ns[position] for position in positions[:-1]), sent_ns[-1]]
     groups: dict[_SpanId, list[Span]] = defaultdict(list)
     for role, spans in spans_by_role.items():
         occurrences: Counter[tuple[int, str, int]] = Counter()

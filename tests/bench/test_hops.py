@@ -7,6 +7,8 @@ import pytest
 from tenfold import compose
 from tenfold.bench.hops.timeline import ARRIVAL, Row, Span, typical_rows
 from tenfold.client.cli.output import run_app
+from tenfold.cluster.errors import Code
+from tests.refused import refused
 
 STARTS_NS = [0, 100_000, 200_000, 300_000]
 
@@ -25,6 +27,12 @@ def test_rows_have_medians_and_leave_out_rare_spans():
         Row("follower", "append", 0, 5, 1, 2),
         Row("leader", "clean up", 0, 95, 1, 3),
     ]
+
+
+def test_a_request_that_another_node_has_served_is_an_error():
+    spans = [Span(ARRIVAL, 0, start_ns + 10_000, 1000, 1) for start_ns in STARTS_NS[:2]]
+    with refused(Code.NOT_LEADER):
+        typical_rows({"leader": spans}, STARTS_NS, STARTS_NS)
 
 
 @pytest.mark.long
