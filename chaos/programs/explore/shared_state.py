@@ -8,7 +8,7 @@ run. Through it, one run could fail or pass because of another. There are three 
 - Any other program is taken to share state, apart from a few shell tools that cannot (`opaque_programs.py`).
 
 For example, `python app.py > "$TENFOLD_SCRATCH/out"` shares nothing, until an error handler of app.py appends to
-`errors.log`. From then on, `reason` is "the program changes /home/ann/shop/errors.log".
+`errors.log`. From then on, `reason` is "the program changes /srv/shop/errors.log".
 
 What a C extension opens by itself is not logged, so `side_by_side.py` also compares runs.
 """
