@@ -115,7 +115,7 @@ def _describe(callback: Callback) -> str:
     return f"task {outermost}" if innermost == outermost else f"task {outermost}, in {innermost}"
 
 
-class RecordingLoop(uvloop.Loop):
+class RecordingLoop(uvloop.Loop):  # type: ignore[misc]  # The project does not load the types of uvloop.
     """An event loop that passes its callbacks through a recorder."""
 
     recorder: Recorder

@@ -43,6 +43,7 @@ ADAPTERS = (
     "node/faults/channels.py",
     "node/faults/service.py",
     "bench/explore/programs/",
+    "bench/hops/traced_node.py",
     "bench/replication/modes.py",
     "bench/space/",
     "bench/suite/",
