@@ -51,6 +51,9 @@ def test_a_presigned_url_allows_only_the_signed_request_until_it_expires(version
         session, config = boto3.Session("user", SECRET, region_name="us-east-1"), Config(signature_version=version)
         client = session.client("s3", endpoint_url=address, config=config)
         presigned = client.generate_presigned_url("put_object", {"Bucket": "b", "Key": "a ü"}, ExpiresIn=60)
+        now = datetime.now(
+            UTC
+        ).timestamp()  # The lifetime counts from the signing, and creating a client takes seconds.
     url = urlsplit(presigned)
 
     def verify(method="PUT", path=url.path, query=url.query, now_s=now, **headers):
