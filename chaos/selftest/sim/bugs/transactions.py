@@ -75,7 +75,7 @@ def writers_ignore_what_is_prepared(participant: Participant, ops: Sequence[TxnO
     return None
 
 
-@plant(Participant, "_receive_delivery", workload="bank")
+@plant(Participant, "_receive_delivery", workload="bank", profile="in the dark")
 def what_is_put_off_is_taken_twice(participant: Participant, txn: Txn, now_ms: int) -> TxnResult:
     """A shard does not deduplicate messages from another shard's outbox.
 
