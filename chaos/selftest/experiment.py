@@ -76,6 +76,12 @@ REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
 CLIENTS = 4
 RATE_PER_S = 800.0
 """Operations per second of all workloads together."""
+WARM_UP_WORKLOADS_MIN = 10
+WARM_UP_S = 10.0
+"""So many workloads keep two cores busy for their first seconds, in which requests with short deadlines time out.
+
+The faults wait this long. Otherwise those seconds would be all that a checker sees of a cluster without faults.
+"""
 FULL_RATE_WORKLOADS_MAX = 4
 REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
@@ -282,6 +288,8 @@ class _Experiment:
         has_schedule = bool(scheduled_kinds) or not round_kinds  # Without any fault, an empty schedule takes the time.
         phases = len(round_kinds) + (1 if has_schedule else 0)
         phase_s = options.duration_s / phases
+        if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:
+            await asyncio.sleep(WARM_UP_S)
         if has_schedule:
             await injector.start()
             await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
