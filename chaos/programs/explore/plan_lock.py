@@ -1,6 +1,6 @@
 """A readers-writer lock for the plans of a search, in which the plan that began first is the first to run alone.
 
-A plan holds a `Seat` from its first run to its result. It starts *beside* the others, and may ask to go on *alone*. No
+A plan holds a `Seat` from its first run to its result. It starts *beside* the others, and may ask to run *alone*. No
 further plan begins from then on. It gets its way once all older plans have ended, and each younger one has ended or is
 asking too. So if three plans fail side by side, they are examined in the order in which a single runner takes them.
 """
@@ -50,15 +50,15 @@ class PlanLock:
     def seated(self, runner: Runner) -> Iterator[None]:
         """Hold a seat for the runner's plan during the block. The lock must be open."""
         assert self.is_open
-        own = Seat(runner)
-        self._seats.append(own)
+        new_seat = Seat(runner)
+        self._seats.append(new_seat)
         if len(self._seats) > 1:
             for seat in self._seats:
                 seat.has_had_neighbour = True
         try:
             yield
         finally:
-            self._seats.remove(own)
+            self._seats.remove(new_seat)
             self._changed.set()
 
     async def go_alone(self, seat: Seat) -> None:

@@ -11,7 +11,7 @@ Only a run that shows nothing counts if it had a neighbour. After a failure, the
 the plan begins again on the first job. All evidence of a finding thus comes from one cluster, with nothing beside it.
 Races between HTTP requests always run there, since they are compared with each other.
 
-For example, a search uses a quarter of two cores, and has 80 plans left after four seconds. It goes on with three jobs.
+For example, a search uses a quarter of two cores, and has 80 plans left after four seconds. It then uses three jobs.
 A check then fails on the third, and fails again on the first, alone. The usual investigation makes it a finding.
 
 The search returns to one job for good after a finding, whose consequences change the order of the plans. It also does
