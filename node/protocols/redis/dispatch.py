@@ -239,6 +239,7 @@ class DispatchingConnection(Connection):
     async def _run_alone(self, args: list[bytes]) -> bytes:
         started = self._dispatch(args[0].upper(), args, is_alone=True)
         assert started is not None, "every declared operation has a reply"
+        self.tally.open_window()
         return await wait_for_reply(started)
 
     def _describe(self, args: list[bytes]) -> Request | None:
@@ -386,9 +387,9 @@ class DispatchingConnection(Connection):
                 ticket.report(
                     partial(trace.summarize, args, replies[position]), trace.detail(args, (), self.context.db)
                 )
-        # `_dispatch` has already recorded the first command for the metrics.
-        self.uncounted += [OPERATION_NAMES[args[0].upper()] for args in commands[1 : len(replies)]]
-        if len(replies) > 1:
+        if len(replies) > 1:  # `_dispatch` has already recorded the first command for the metrics.
+            self.uncounted += [OPERATION_NAMES[args[0].upper()] for args in commands[1 : len(replies)]]
+            self.tally.open_window()
             self.command_count += len(replies) - 1
             self.last_command = commands[len(replies) - 1][:1]
         self.backlog.extendleft(reversed(commands[len(replies) :]))

@@ -31,8 +31,15 @@ class CommandTally:
         self._is_window_open = False
 
     def begin_sample(self) -> None:
-        """Note that a batch is being timed, and open a window if there is none."""
+        """Note that a batch is being timed."""
         self.wants_sample = False
+        self.open_window()
+
+    def open_window(self) -> None:
+        """Open a window if there is none.
+
+        A task that adds to `untimed` after a wait must call this, because the window of its batch may have closed.
+        """
         if not self._is_window_open:
             self._is_window_open = True
             asyncio.get_running_loop().call_later(WINDOW_S, self._close_window)
