@@ -169,7 +169,8 @@ def test_a_killed_run_leaves_nothing_of_its_own_cluster(tmp_path):
 def test_a_short_correct_program_meets_every_kind_of_fault_and_passes(cluster, tmp_path):
     (tmp_path / "puts.py").write_text(PUT_OBJECTS)
     faults = ["kill", "pause", "partition", "lose-reply"]
-    options = ["--dir", cluster, "--faults", ",".join(faults), "--duration", "5s", "--seed", 1]
+    # The faults end with the program. A few seconds could all pass while the faults of nodes stall its first request.
+    options = ["--dir", cluster, "--faults", ",".join(faults), "--duration", "10m", "--seed", 1]
     code, result = chaos_test(tmp_path, *options, "--", "python", tmp_path / "puts.py")
     assert (code, {fault["kind"] for fault in result["faults"]}) == (0, set(faults)), result
     assert is_healed(cluster)
