@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import posixpath
 import re
+import shutil
+from contextlib import nullcontext
 
 from rich.console import Console, ConsoleOptions, RenderResult
 from rich.markdown import Markdown, TableElement
@@ -55,8 +57,15 @@ def _name_of_target(page: Page, target: str) -> str:
 
 
 def show_in_pager(page: Page) -> None:
+    """Show the page in the pager that the environment names, or print it if that pager is not installed."""
     # As Git does: less passes colours on, ends at once if the page fits, and leaves it on the screen.
     os.environ.setdefault("LESS", "FRX")
     console = Console()
-    with console.pager(styles=True):
+    with nullcontext() if _is_pager_missing() else console.pager(styles=True):
         console.print(format_page(page), width=min(console.width, COLUMNS_MAX))
+
+
+def _is_pager_missing() -> bool:
+    """Return whether the environment names a pager that does not exist. The shell would then drop the page."""
+    words = (os.environ.get("MANPAGER") or os.environ.get("PAGER", "")).split()
+    return bool(words) and shutil.which(words[0]) is None

@@ -141,6 +141,15 @@ def test_a_terminal_gets_the_formatted_page_in_a_pager_unless_it_asks_for_json(d
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     monkeypatch.setattr("pydoc.pager", paged.append)
     monkeypatch.setenv("LESS", "R")
+    monkeypatch.setenv("MANPAGER", "cat -u")
     assert docs("blobs") == (0, "", "")
     assert json.loads(docs("blobs", "--json")[1])["title"] == "Blobs"
     assert len(paged) == 1 and "When to retry" in paged[0] and "##" not in paged[0]
+
+
+def test_a_terminal_gets_the_page_itself_if_the_pager_is_not_installed(docs, monkeypatch):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("LESS", "R")
+    monkeypatch.setenv("MANPAGER", "no-such-pager -R")
+    code, output, _ = docs("blobs")
+    assert code == 0 and "When to retry" in output and "##" not in output
