@@ -96,7 +96,7 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
     for target in targets:
         if target["figure"] is not None:
             unit = target["unit"]
-            spread = " to ".join(map(_format_number, target.get("spread") or ()))
+            spread = " to ".join(map(_format_number, target.get("spread") or ())) or "-"
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
             name: str = target["name"]
             label = LABELS.get(name, name)
