@@ -33,6 +33,7 @@ from tenfold.bench.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
 from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
 from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
+from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY
 
 NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"
@@ -248,7 +249,9 @@ def _findings_on_followers(results: Results) -> list[str]:
         "A commit needs only a majority, and the leader and the faster follower are two of three. "
         f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
         f"{_compare_paired_latencies(results, 'followers', work, slow)}. "
-        f"With both followers slow, every majority includes a slow one, and it takes {format_ms(all_slow.median)}.",
+        f"With both followers slow, every majority includes a slow one, and it takes {format_ms(all_slow.median)}. "
+        f"The leader may take about {LOST_MAX * RACE_EVERY} slow commits to notice one slow follower. "
+        "They are not counted.",
         _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
         f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
     ]
@@ -423,8 +426,8 @@ TOPICS = {
     "followers": Topic(
         "What does a slow or dead follower cost?",
         "The leader does not wait for the slowest replica. It sends to the followers that have answered first, and "
-        "the measurement starts once it has had half a second to find them. Erasure coding is the exception: a write "
-        "needs every fragment, so it waits for a slow node, and falls back on copies while a node is dead.",
+        "the measurement starts once it has found them. Erasure coding is the exception: a write needs every fragment, "
+        "so it waits for a slow node, and falls back on copies while a node is dead.",
         _findings_on_followers,
     ),
     "fsync": Topic(

@@ -35,6 +35,7 @@ from tenfold.bench.replication.results import Results, compare_neighbours
 from tenfold.bench.replication.testbed import Testbed, open_testbed
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY
 
 SAMPLES_MIN = 5
 """A measurement lasts until it has this many latencies, even if its time is up."""
@@ -48,7 +49,9 @@ OPEN_LOOP_WINDOWS = 3
 PAIRED_WINDOWS = 2
 """A paired round runs this many times longer than the others."""
 SETTLE_S = 0.5
-"""The time in which a busy leader finds out which follower answers first. See cluster/raft/thrift.py."""
+"""The time in which a busy leader notices a follower that is dead or far away. See cluster/raft/thrift.py."""
+SETTLE_PUTS = (LOST_MAX + 1) * RACE_EVERY
+"""The puts in which it notices a slow disk. That follower answers within a tick, so it may lose only the fair races."""
 PROGRESS_STEP = 0.2
 """A line of progress is printed after this share of the measurements."""
 FSYNC_SAMPLES = 50
@@ -103,7 +106,8 @@ async def _sample_pairs(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[S
     async def measure_case(series: Series, case: Case) -> Phase:
         testbed = testbeds[case.setup.without_faults]
         if series.topic == "followers" and case.setup.followers is Followers.HEALTHY:
-            await _let_leader_find_fastest_follower(testbed)  # The slow case gets this load first, so both must.
+            # The slow case gets this load first, so both must.
+            await _let_leader_find_fastest_follower(testbed, SETTLE_PUTS)
         return (await measure_setup(testbed, [case], PAIRED_WINDOWS * plan.seconds))[case]
 
     quoted_series = plan.paired_series()
@@ -193,16 +197,21 @@ async def measure_setup(testbed: Testbed, cases: Sequence[Case], seconds: float)
         async with testbed.inject(setup, leader):
             has_unequal_followers = setup.far_rtt_ms or setup.followers in (Followers.ONE_SLOW, Followers.ONE_DEAD)
             if has_unequal_followers and any(case.work is not Work.INSERT for case in led_cases):
-                await _let_leader_find_fastest_follower(testbed)
+                puts_min = SETTLE_PUTS if setup.followers is Followers.ONE_SLOW else 0
+                await _let_leader_find_fastest_follower(testbed, puts_min)
             for case in led_cases:
                 phases[case] = await _measure_case(testbed, case, seconds)
     return phases
 
 
-async def _let_leader_find_fastest_follower(testbed: Testbed) -> None:
-    """Keep the leader busy with puts for `SETTLE_S`. Their latencies are discarded."""
+async def _let_leader_find_fastest_follower(testbed: Testbed, puts_min: int) -> None:
+    """Keep the leader busy for `SETTLE_S` and for at least `puts_min` puts. Their latencies are discarded."""
     put = testbed.operation(Case(Work.PUT))
-    await measure(put, 1, testbed.cluster.usage(), seconds=SETTLE_S, warmup_s=0.0)
+    while True:
+        phase = await measure(put, 1, testbed.cluster.usage(), seconds=SETTLE_S, warmup_s=0.0)
+        puts_min -= phase.operations
+        if puts_min <= 0 or not phase.operations:  # The measurement itself reports a cluster that does not answer.
+            return
 
 
 async def _measure_case(testbed: Testbed, case: Case, seconds: float) -> Phase:

@@ -221,6 +221,16 @@ def test_an_anomaly_fails_the_run_only_in_a_mode_that_rules_it_out(run, mode, ex
     assert [row["mode"] for row in report["modes"] if row["kill"]["anomalies"]] == [mode]
 
 
+@pytest.mark.parametrize(("puts_per_window", "windows"), [(11, 15), (200, 1), (0, 1)])
+async def test_a_leader_gets_enough_puts_to_notice_a_slow_follower(monkeypatch, puts_per_window, windows):
+    measure = AsyncMock(return_value=Phase(operations=puts_per_window))
+    monkeypatch.setattr(runner, "measure", measure)
+    monkeypatch.setattr(runner, "_measure_case", AsyncMock())
+    testbed = MagicMock(find_leader=AsyncMock(return_value="n1"))
+    await runner.measure_setup(testbed, [Case(Work.PUT, Setup(followers=Followers.ONE_SLOW))], 1)
+    assert measure.await_count == windows
+
+
 def test_an_extra_round_trip_and_a_wait_for_the_slow_follower_are_reported(run):
     def wasteful_ms(case):
         waits_ms = case.setup.rtt_ms + (SLOW_FOLLOWER_MS if case.setup.followers is Followers.ONE_SLOW else 0)
