@@ -8,6 +8,8 @@ import org.postgresql.PGConnection;
 /** JDBC with HikariCP's default pool: a batch, server-side prepared statements, a cursor, COPY and a lost transaction. */
 public class JdbcQuickStart {
     public static void main(String[] arguments) {
+        // HikariCP hands out a connection unchecked for 500 ms after its last use or its creation, even a dead one.
+        System.setProperty("com.zaxxer.hikari.aliveBypassWindowMs", "0");
         QuickStart.run(() -> {
             var url = URI.create(QuickStart.env("DATABASE_URL"));
             var login = url.getUserInfo().split(":");
