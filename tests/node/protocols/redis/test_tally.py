@@ -11,19 +11,24 @@ from tenfold.node.protocols.redis.stream import RespStream
 from tenfold.node.protocols.redis.tally import WINDOW_S
 from tests.node.protocols.redis.redis_world import DurableWorld
 
-LONGER_THAN_A_WINDOW_S = 3 * WINDOW_S
-
 
 @pytest.fixture
-async def world(monkeypatch):
-    """A node on which another connection's batch always comes just before, and is the one that is timed."""
+def tallies(monkeypatch):
+    """The tally of each input. Another connection's batch always comes just before, and is the one that is timed."""
+    seen = []
     data_received = RespStream.data_received
 
     def after_a_sample(stream, data):
         stream.tally.begin_sample()
+        seen.append(stream.tally)
         data_received(stream, data)
 
     monkeypatch.setattr(RespStream, "data_received", after_a_sample)
+    return seen
+
+
+@pytest.fixture
+async def world(tallies):
     async with asyncio.timeout(60), DurableWorld(nodes=1) as world:
         yield world
 
@@ -32,11 +37,11 @@ def count_of(world, command):
     return world.nodes["n1"].requests["redis"][command].count
 
 
-async def test_a_pipeline_with_a_slow_commit_is_counted(world, monkeypatch):
+async def test_a_pipeline_with_a_slow_commit_is_counted(world, tallies, monkeypatch):
     commit = Journal.commit
 
     async def slow_commit(journal, *writes):
-        await asyncio.sleep(LONGER_THAN_A_WINDOW_S)
+        await world.until(lambda: all(tally.wants_sample for tally in tallies), "the window has closed")
         await commit(journal, *writes)
 
     monkeypatch.setattr(Journal, "commit", slow_commit)
@@ -45,6 +50,6 @@ async def test_a_pipeline_with_a_slow_commit_is_counted(world, monkeypatch):
 
 
 async def test_a_command_that_a_fault_delays_is_counted(world):
-    world.nodes["n1"].faults.add(Rule(Kind.SLOW, protocol="redis", op="APPEND", amount_s=LONGER_THAN_A_WINDOW_S))
+    world.nodes["n1"].faults.add(Rule(Kind.SLOW, protocol="redis", op="APPEND", amount_s=3 * WINDOW_S))
     await world.client().append("a", 1)
     await world.until(lambda: count_of(world, "APPEND") == 1, "it is counted")
