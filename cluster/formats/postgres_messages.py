@@ -40,6 +40,10 @@ PARAMETER_STATUS = b"S"
 PORTAL_SUSPENDED = b"s"
 READY = b"Z"
 
+# Bodies of ParameterStatus. A former primary may already be a standby while its lease still lasts.
+IS_STANDBY = b"in_hot_standby\0on\0"
+IS_PRIMARY = b"in_hot_standby\0off\0"
+
 # Fields of ErrorResponse and NoticeResponse.
 SEVERITY_FIELD = b"V"
 SQLSTATE_FIELD = b"C"

@@ -134,7 +134,7 @@ class Barrier(asyncio.Protocol):
         self.startup_error = ""
         """Why the server has rejected the session or its prepared statements, if it has."""
         self._transport: asyncio.Transport | None = None
-        self._splitter = messages.Splitter(REPLY_KINDS)
+        self._splitter = messages.Splitter(REPLY_KINDS | {messages.PARAMETER_STATUS})
         self._startup_finished = asyncio.Event()
         self._on_result: Callable[[list[str]], None] | None = self._prepare
         """Handles the answer to the request in flight. None while the barrier is idle."""
@@ -205,7 +205,9 @@ class Barrier(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Collect the row and any error of the request in flight, and finish it when the server is ready again.
 
-        A notice that a commit has stopped waiting for the standbys counts as an error.
+        A notice that a commit has stopped waiting for the standbys counts as an error. A standby is refused, so that
+        clients wait for the next primary. Their own sessions would show the role only after the login, when it is too
+        late to give them another server.
         """
         for kind, body in self._splitter.feed(data):
             if kind == messages.FUNCTION_RESULT:
@@ -214,6 +216,10 @@ class Barrier(asyncio.Protocol):
                 self._row = cast("list[str]", messages.parse_row(body))
             elif kind == messages.READY:
                 self._finish_request()
+            elif kind == messages.PARAMETER_STATUS:
+                if body == messages.IS_STANDBY:
+                    self.close()
+                    return
             elif kind == messages.ERROR or messages.is_cancelled_replication_wait(body):
                 self._error = messages.parse_fields(body).get(messages.MESSAGE_FIELD, "unknown error")
                 if self._startup_finished.is_set():

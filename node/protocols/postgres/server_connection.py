@@ -22,10 +22,8 @@ from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy, Route
 
 INSPECTED_KINDS = CommitDetector.KINDS | {messages.ERROR, messages.NOTICE, messages.PARAMETER_STATUS}
 
-# Bodies of ParameterStatus. A former primary may already be a standby while its lease still lasts.
-IS_STANDBY = b"in_hot_standby\0on\0"
-IS_PRIMARY = b"in_hot_standby\0off\0"
 READ_ONLY_BY_DEFAULT = b"default_transaction_read_only\0"
+"""The start of a ParameterStatus's body."""
 
 NAME_BYTES_MAX = 63
 """Postgres cuts off a longer name."""
@@ -242,11 +240,11 @@ class ServerConnection(ForwardingConnection):
         """
         if body.startswith(READ_ONLY_BY_DEFAULT):
             self.is_read_only_by_default = body.endswith(b"\0on\0")
-        if body == IS_STANDBY and not self.to_standby:
+        if body == messages.IS_STANDBY and not self.to_standby:
             if self._client is not None:
                 self._client.fail(PostgresError(CANNOT_CONNECT_NOW, "the primary has changed; connect again"))
             return False
-        if body == IS_PRIMARY and self._barrier is None:
+        if body == messages.IS_PRIMARY and self._barrier is None:
             self._barrier = self._proxy.get_barrier(self._server_path)
         return True
 

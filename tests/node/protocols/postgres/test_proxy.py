@@ -122,6 +122,35 @@ async def test_why_a_server_rejects_the_barrier_is_logged_once(tmp_path):
     assert [line["error"] for line in lines] == ["too many clients"]
 
 
+async def test_a_client_does_not_log_in_to_a_primary_that_has_restarted_as_a_standby(tmp_path):
+    users = asyncio.Queue()
+
+    async def answer(is_standby, reader, writer):
+        """Like Postgres, report the role only after the login, for which a client needs a password."""
+        with contextlib.closing(writer):
+            user = parse_startup_message(await reader.read(10_000))[b"user"]
+            users.put_nowait(user)
+            if user == b"tenfold":
+                writer.write(LAST if is_standby else NEXT)
+            else:
+                writer.write(encode(b"S", b"in_hot_standby\0%b\0" % (b"on" if is_standby else b"off")) + READY)
+            while await reader.read(10_000):
+                writer.write(READY)
+
+    proxy = Proxy()
+    proxy.lease_valid_until = float("inf")
+    async with asyncio.timeout(TIMEOUT_S), contextlib.AsyncExitStack() as stack:
+        for name in ("last", "next"):
+            server = await asyncio.start_unix_server(partial(answer, name == "last"), tmp_path / name)
+            await stack.enter_async_context(server)
+        stack.callback(proxy.close)
+        proxy.set_primary(str(tmp_path / "last"))
+        reader, _ = await connect_client(proxy, stack)
+        assert b"tenfold" not in {await users.get(), await users.get()}
+        proxy.set_primary(str(tmp_path / "next"))
+        assert await reader.readexactly(len(NEXT)) == NEXT
+
+
 @pytest.mark.parametrize("user", [b"tenfold", b"postgres"])
 async def test_the_default_role_does_not_wait_for_the_lookups_of_other_roles(tmp_path, user):
     proxy = Proxy()
