@@ -20,6 +20,14 @@ from tests.refused import refused
 FAST = replace(DEFAULT, node_heartbeat_ms=60)
 
 
+async def first_heartbeat_written(a, b):
+    """Wait until the write loop of `a` is idle. Its first heartbeat can arrive before that write has returned."""
+    await b.recorder.until(lambda: bool(b.recorder.heartbeats))
+    wake = a.peers._links["b"]._wake
+    while wake._waiter is None or wake._waiter.done():
+        await asyncio.sleep(0)
+
+
 async def test_both_come_up_and_messages_of_one_stage_share_a_frame(pair):
     a, b = await pair()
     assert a.recorder.ups == [("b", 7, b.address)] and b.recorder.ups == [("a", 1, a.address)]
@@ -37,10 +45,7 @@ async def test_both_come_up_and_messages_of_one_stage_share_a_frame(pair):
 
 async def test_messages_wait_for_a_flush_or_a_heartbeat(pair):
     a, b = await pair()
-    await b.recorder.until(lambda: len(b.recorder.heartbeats) == 1)
-    wake = a.peers._links["b"]._wake
-    while wake._waiter is None or wake._waiter.done():  # the first heartbeat is still being written
-        await asyncio.sleep(0)
+    await first_heartbeat_written(a, b)
     a.peers.send("b", 1, [message(1)])
     beats = len(b.recorder.heartbeats)
     await b.recorder.until(lambda: bool(b.recorder.messages))
@@ -109,7 +114,7 @@ async def test_heartbeat_changes_travel_with_the_next_frame(pair):
 
 async def test_a_changed_heartbeat_leaves_at_once_unless_the_node_is_mute(pair):
     a, b = await pair(limits=replace(DEFAULT, node_heartbeat_ms=3_600_000, tick_ms=3_600_000))
-    await b.recorder.until(lambda: bool(b.recorder.heartbeats))
+    await first_heartbeat_written(a, b)
     a.peers.heartbeats_suppressed = True
     a.peers.set_heartbeat(1, 40)
     await asyncio.sleep(0)
