@@ -251,7 +251,7 @@ def _findings_on_followers(results: Results) -> list[str]:
         f"{_compare_paired_latencies(results, 'followers', work, slow)}. "
         f"With both followers slow, every majority includes a slow one, and it takes {format_ms(all_slow.median)}. "
         f"The leader may take about {LOST_MAX * RACE_EVERY} slow commits to notice one slow follower. "
-        "They are not counted.",
+        "The figures leave those commits out.",
         _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
         f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
     ]
@@ -426,8 +426,8 @@ TOPICS = {
     "followers": Topic(
         "What does a slow or dead follower cost?",
         "The leader does not wait for the slowest replica. It sends to the followers that have answered first, and "
-        "the measurement starts once it has found them. Erasure coding is the exception: a write needs every fragment, "
-        "so it waits for a slow node, and falls back on copies while a node is dead.",
+        "the measurement starts after enough puts for it to find them. Erasure coding is the exception: a write needs "
+        "every fragment, so it waits for a slow node, and falls back on copies while a node is dead.",
         _findings_on_followers,
     ),
     "fsync": Topic(

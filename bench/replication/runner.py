@@ -51,7 +51,10 @@ PAIRED_WINDOWS = 2
 SETTLE_S = 0.5
 """The time in which a busy leader notices a follower that is dead or far away. See cluster/raft/thrift.py."""
 SETTLE_PUTS = (LOST_MAX + 1) * RACE_EVERY
-"""The puts in which it notices a slow disk. That follower answers within a tick, so it may lose only the fair races."""
+"""How many puts a leader may need to notice a follower with a slow disk.
+
+That follower still answers within a tick. It may therefore be outrun only when an append goes to all followers at once.
+"""
 PROGRESS_STEP = 0.2
 """A line of progress is printed after this share of the measurements."""
 FSYNC_SAMPLES = 50

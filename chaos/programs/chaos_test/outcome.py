@@ -217,7 +217,7 @@ class Outcome:
     def _explain_miss(self, request: Fault) -> str:
         """Return why a requested fault tested nothing, as a clause for `reason`."""
         if request.scope is Scope.SERVICE:
-            cause = "the program sent too few that it applies to while it was in effect"
+            cause = "the program sent too few matching requests while the fault was in effect"
             return f"{request.label} never hit a request, because {cause}"
         if all(injected.request != request for injected in self.injected):
             return f"{request.label} was never injected, because the program or the duration ended first"

@@ -40,7 +40,7 @@ def outcome(faults, injected=None, traffic=(9, 9), failures=(), optional=False):
         (outcome([REPLY], traffic=(9, 0), optional=True), "ok", 0, "succeeded"),
         (outcome([REPLY], traffic=(9, 1), optional=True), "unknown", 2, "never hit"),
         (outcome([REPLY], traffic=(9, 0)), "unknown", 2, "never hit"),
-        (outcome([REPLY], traffic=(101, 100)), "unknown", 2, "while it was in effect"),
+        (outcome([REPLY], traffic=(101, 100)), "unknown", 2, "while the fault was in effect"),
     ],
 )
 def test_verdict(run, verdict, exit_code, reason):

@@ -5,7 +5,7 @@ import java.sql.Connection;
 import java.sql.SQLException;
 import org.postgresql.PGConnection;
 
-/** JDBC with HikariCP's default pool: a batch, server-side prepared statements, a cursor, COPY and a lost transaction. */
+/** JDBC with a pool of HikariCP: a batch, server-side prepared statements, a cursor, COPY and a lost transaction. */
 public class JdbcQuickStart {
     public static void main(String[] arguments) {
         // HikariCP hands out a connection unchecked for 500 ms after its last use or its creation, even a dead one.
