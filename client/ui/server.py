@@ -178,10 +178,7 @@ class Dashboard:
 
     async def _explain_request(self, request: web.Request) -> web.Response:
         """Send a write or a read, and return its steps."""
-        try:
-            to_explain: Put | Get = msgspec.json.decode(await request.read(), type=Put | Get)
-        except UnicodeDecodeError:
-            raise invalid("request", "is not valid UTF-8") from None
+        to_explain: Put | Get = msgspec.json.decode(await request.read(), type=Put | Get)
         return _json_response(await explain_request(self._connection, to_explain))
 
     async def _preview_action(self, request: web.Request) -> web.Response:
@@ -224,10 +221,7 @@ def _parameters(request: web.Request) -> dict[str, str]:
 
 async def _read_action(request: web.Request) -> Action:
     """Decode the action in a request's body. Raises msgspec.DecodeError or InvalidArgument if it is malformed."""
-    try:
-        action: Action = msgspec.json.decode(await request.read(), type=AnyAction)
-    except UnicodeDecodeError:
-        raise invalid("action", "is not valid UTF-8") from None
+    action: Action = msgspec.json.decode(await request.read(), type=AnyAction)
     return action
 
 

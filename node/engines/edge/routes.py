@@ -167,7 +167,7 @@ def _recover_host_and_path(name: str, value: bytes) -> Route | None:
     host, slash, path = name.partition("/")
     try:
         stored = msgspec.json.decode(value, type=dict[str, object])
-    except (msgspec.DecodeError, RecursionError, UnicodeError):
+    except (msgspec.DecodeError, RecursionError):
         stored = None
     fields: dict[str, object]
     name_has_path = bool(slash)

@@ -64,7 +64,7 @@ def is_intact(directory: Path) -> bool:
     try:
         meta = msgspec.json.decode(meta_path.read_bytes(), type=IndexMeta)
         return all(_matches_checksum(directory / name) for segment in meta.segments for name in segment.file_names())
-    except (FileNotFoundError, msgspec.DecodeError, UnicodeDecodeError):
+    except (FileNotFoundError, msgspec.DecodeError):
         return False
 
 
