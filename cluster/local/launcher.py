@@ -395,13 +395,20 @@ class Launcher:
         if (code := child.poll()) is not None:
             self._children.pop(node, None)
             port = self.cluster_file.entry(node).port
-            last_lines = self.layout.tail_log(node, 1)
-            reason = f"{node} exited with code {code} while starting: {last_lines[0] if last_lines else 'no log'}"
+            reason = self._describe_early_exit(node, code)
             port_taken = not is_free(port)
             failures[node] = _StartFailure(f"port {port} for {node} is in use" if port_taken else reason, port_taken)
             return False
         run = self.layout.read_run(node)
         return run is not None and run.pid == child.pid
+
+    def _describe_early_exit(self, node: str, code: int) -> str:
+        """Say how a node ended before it listened. After a signal, the last line of its log is not the reason."""
+        if code < 0 and code != forking.UNKNOWN_EXIT_CODE:
+            cause = f"signal {-code} ({signal.strsignal(-code)})"
+            return f"{node} was ended by {cause} while starting; its log is {self.layout.log_path(node)}"
+        last_lines = self.layout.tail_log(node, 1)
+        return f"{node} exited with code {code} while starting: {last_lines[0] if last_lines else 'no log'}"
 
     async def kill(self, nodes: Sequence[str]) -> None:
         """Send SIGKILL to the nodes and wait until they exit. Raises Unavailable first if one is down."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+import signal
 import socket
 
 import psutil
@@ -65,6 +66,20 @@ def test_the_sync_cluster_runs_and_restarts_a_node():
             assert entry is not None and entry.value == b"v"
         root = cluster.layout.root
     assert cluster_pids(root) == [] and not root.exists()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("nodes", [1, 2], ids=["spawned", "forked"])
+async def test_a_segmentation_fault_leaves_the_stacks_in_the_log(nodes):
+    async with asyncio.timeout(LIMIT_S), LocalCluster(nodes=nodes, shards=1) as cluster:
+        process = cluster.launcher.require_processes(["n1"])["n1"]
+        process.rlimit(psutil.RLIMIT_CORE, (0, 0))
+        process.send_signal(signal.SIGSEGV)
+        while cluster.launcher.processes(["n1"]):
+            await asyncio.sleep(0.05)
+        log = cluster.layout.log_path("n1").read_text()
+        assert "Fatal Python error: Segmentation fault" in log and "in run_process" in log
+        assert cluster.layout.last_error("n1") == "", "the end of real stacks is recognised"
 
 
 @pytest.mark.long

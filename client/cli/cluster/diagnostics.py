@@ -36,7 +36,7 @@ def logs(
 ) -> None:
     """Print the end of the nodes' logs.
 
-    Each log line is a JSON object.
+    Each event is a line of JSON. A failed start and the stacks of a crash are plain text.
     """
     from tenfold.cluster.local.layout import Layout
 

@@ -310,6 +310,7 @@ def test_turning_tls_off_keeps_other_files_in_its_folder(tmp_path):
         ('{"event": "stopped", "level": "info"}', "", ""),
         ('{"event": "the disk is full", "error": "DiskFull", "level": "critical"}', *["the disk is full DiskFull"] * 2),
         ('{"event": "disk full: waiting for free space", "level": "error"}', "disk full: waiting for free space", ""),
+        ("Fatal Python error: Aborted\n\nExtension modules: msgspec._core (total: 1)", "", ""),
         ("", "", ""),
     ],
 )

@@ -8,6 +8,7 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.local.cluster_file import HOST, new_cluster
+from tenfold.cluster.local.forking import UNKNOWN_EXIT_CODE
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.local.launcher import Launcher, _StartFailure
 from tenfold.cluster.local.layout import Layout
@@ -63,4 +64,19 @@ async def test_an_exit_during_a_start_is_reported_although_another_task_reaped_t
 
     monkeypatch.setattr("tenfold.cluster.local.process.spawn", spawn)
     with refused(Code.UNAVAILABLE, "n1 exited with code 4 while starting"):
+        await launcher.start(["n1"])
+
+
+@pytest.mark.parametrize(
+    ("code", "message"),
+    [
+        (1, "n1 exited with code 1 while starting: node: the last line$"),
+        (-9, r"n1 was ended by signal 9 \(Killed\) while starting; its log is \S+/n1/node.log$"),
+        (UNKNOWN_EXIT_CODE, "n1 exited with code -1 while starting"),
+    ],
+)
+async def test_the_last_log_line_is_not_blamed_for_a_signal_during_a_start(launcher, monkeypatch, code, message):
+    launcher.layout.log_path("n1").write_text("node: the last line\n")
+    monkeypatch.setattr("tenfold.cluster.local.process.spawn", Mock(return_value=Mock(poll=Mock(return_value=code))))
+    with refused(Code.UNAVAILABLE, message):
         await launcher.start(["n1"])
