@@ -174,10 +174,19 @@ class Disturbance:
 
     def unusual_returns(self, *values: Value) -> Iterator[Return]:
         """Yield those that returned one of `values`, unless they do that without faults too."""
-        usual = {(call.function, call.step, call.value) for call in self.clean.ending.returns}
-        for call in self.returns:
-            if call.value in values and (call.function, call.step, call.value) not in usual:
-                yield call
+        return (call for call in self.returns if call.value in values and not self._may_be_usual(call))
+
+    def _may_be_usual(self, call: Return) -> bool:
+        """Return whether the call may have the same result without faults.
+
+        The clean run may have it at another step, because a loop has polled more often. It may also lack it, because
+        another thread's request came during `Thread.start` in that run, and during `Thread.join` in this one.
+        """
+        clean_calls = [other for other in self.clean.ending.returns if other.function == call.function]
+        if not clean_calls:
+            return call.value is Value.EMPTY  # Many functions never return anything.
+        alike = [other for other in clean_calls if other.value is call.value]
+        return len(alike) == len(clean_calls) or any(other.step == call.step for other in alike)
 
     def why_no_damage_was_seen(self, after_request: int) -> str | None:
         """Return why the test cannot have failed over damaged data, or None if it can have.

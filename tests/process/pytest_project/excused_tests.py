@@ -209,6 +209,28 @@ def test_refusal_returned_bug():
     assert app.pay_or(True, lambda _: False)
 
 
+def polls():
+    """Like a loop that waits for something, this gives the following lines other steps in every run."""
+    with open("runs", "ab") as runs:
+        runs.write(b".")
+        return range(runs.tell())
+
+
+@rejected
+def test_refusal_returned_as_nothing():
+    for _ in polls():
+        pass
+    assert app.pay_or("receipt", lambda _: None)
+
+
+@rejected
+def test_refusal_returned_as_nothing_bug():
+    for _ in polls():
+        pass
+    app.pay_quietly()
+    assert app.plain.get("paid") == b"5"
+
+
 def test_count_passed_on():
     app.plain.set("key", 1)
     assert app.forget() == 1

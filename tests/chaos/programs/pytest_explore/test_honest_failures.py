@@ -1,5 +1,11 @@
 """A failure that the application has reported is no finding, however the test learns of it."""
 
+from unittest.mock import MagicMock, Mock
+
+import pytest
+
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Origin, Return, Value
+from tenfold.chaos.programs.pytest_explore.disturbance import Disturbance
 from tests.chaos.programs.pytest_explore.suite_world import (
     Suite,
     expect,
@@ -84,3 +90,26 @@ def test_a_post_that_shows_its_form_again_instead_of_redirecting_is_honest(tmp_p
 
 def test_a_post_that_redirects_as_usual_after_an_error_is_a_finding(tmp_path):
     assert explore_form(tmp_path, 302).findings
+
+
+@pytest.mark.parametrize(
+    ("clean_calls", "call", "is_unusual"),
+    [
+        ([("Thread.start", 1, Value.EMPTY)], ("Thread.join", 1, Value.EMPTY), False),
+        ([("Executor.submit", 1, Value.OTHER)], ("Future.result", 1, Value.FALSE), True),
+        ([("is_duplicate", 3, Value.FALSE)], ("is_duplicate", 5, Value.FALSE), False),
+        ([("pay", 3, Value.OTHER)], ("pay", 5, Value.EMPTY), True),
+        ([("pay", 1, Value.OTHER), ("pay", 2, Value.FALSE)], ("pay", 1, Value.FALSE), True),
+        ([("pay", 1, Value.OTHER), ("pay", 2, Value.FALSE)], ("pay", 2, Value.FALSE), False),
+    ],
+)
+def test_a_result_is_not_unusual_just_because_the_timing_has_changed(clean_calls, call, is_unusual):
+    """Each call is a function, its step and its result."""
+
+    def run_with(*calls):
+        returns = [Return(function, True, 1, 1, step, value) for function, step, value in calls]
+        return Mock(ending=Mock(returns=returns), trace=MagicMock(), origin_of=lambda _: Origin(number=1))
+
+    case = Disturbance(run_with(call), run_with(*clean_calls), fault=Mock(), raised=Mock())
+    assert len(case.returns) == 1
+    assert any(case.unusual_returns(Value.FALSE, Value.EMPTY)) == is_unusual
