@@ -445,8 +445,9 @@ def _write_due_batches(producer: Producer, writers: list[Writer]) -> None:
 def _run_transaction(producer: Producer, writers: list[Writer], *, commits: bool) -> bool:
     """Write the due batches in a transaction, commit it if `commits` or else abort it, and record the outcome.
 
-    Return False if the producer was fenced and must be replaced. That happens when faults hold a transaction open for
-    longer than its timeout. Any other fatal error is raised.
+    Return False if the producer must be replaced. It is fenced when faults hold a transaction open for longer than its
+    timeout. librdkafka may also send an abort although the coordinator has not added a partition yet (its issue 4849),
+    which Kafka refuses. The records then count as aborted, so reading one is a violation. Other errors are raised.
     """
     outcome: EventType = "fail"  # what the history records if the producer is fenced at this point
     is_usable = True
@@ -457,7 +458,9 @@ def _run_transaction(producer: Producer, writers: list[Writer], *, commits: bool
             outcome = "info"  # This remains if the commit raises, because it may have taken effect.
         outcome = _end_transaction(producer, commits=commits)
     except KafkaException as error:
-        if error.args[0].code() not in FENCING_ERRORS:
+        code = error.args[0].code()
+        is_early_abort = not commits and code == KafkaError.INVALID_TXN_STATE
+        if code not in FENCING_ERRORS and not is_early_abort:
             raise
         is_usable = False
     for writer in writers:
