@@ -55,5 +55,7 @@ def test_a_service_recovers_from_a_failover(name, fault, tmp_path):
     print(name, process.stdout.decode())
     assert process.returncode == 0, process.stderr.decode()
     result = json.loads((tmp_path / "run/report.json").read_text())
-    assert result["primary_changes"] == 1 and result["http"]["recovery_s"] > 0
+    assert result["primary_changes"] == 1 and result["faults"][0]["disturbed"] == ["postgres"]
+    if fault == "pause":  # A kill may close only idle connections, and then no request fails.
+        assert result["http"]["recovery_s"] > 0
     assert any("web.1 crashed" in note for note in result["notes"]) is (name == "node-without-listener")

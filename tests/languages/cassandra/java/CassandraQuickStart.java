@@ -7,6 +7,7 @@ import com.datastax.oss.driver.api.core.cql.PreparedStatement;
 import com.datastax.oss.driver.api.core.cql.SimpleStatement;
 import com.datastax.oss.driver.api.core.servererrors.InvalidQueryException;
 import java.net.InetSocketAddress;
+import java.time.Duration;
 import java.time.Instant;
 import java.util.Set;
 
@@ -15,11 +16,11 @@ public class CassandraQuickStart {
     public static void main(String[] arguments) {
         QuickStart.run(() -> {
             try (var session = connect()) {
-                session.execute("CREATE KEYSPACE chat WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}");
-                session.execute("""
+                define(session, "CREATE KEYSPACE chat WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}");
+                define(session, """
                         CREATE TABLE chat.messages (room int, number int, sent timestamp, tags set<text>,
                         PRIMARY KEY (room, number)) WITH CLUSTERING ORDER BY (number DESC)""");
-                session.execute("CREATE TABLE chat.visits (site text PRIMARY KEY, total counter)");
+                define(session, "CREATE TABLE chat.visits (site text PRIMARY KEY, total counter)");
                 var table = session.getMetadata().getKeyspace("chat").orElseThrow().getTable("messages").orElseThrow();
                 QuickStart.expect(2, table.getPrimaryKey().size());
                 var insert = session.prepare("INSERT INTO chat.messages (room, number, sent, tags) VALUES (?, ?, ?, ?)");
@@ -38,6 +39,11 @@ public class CassandraQuickStart {
                 .withLocalDatacenter("datacenter1")
                 .withAuthCredentials(QuickStart.env("CASSANDRA_USERNAME"), QuickStart.env("CASSANDRA_PASSWORD"))
                 .build();
+    }
+
+    /** The driver waits a second before it reads a changed schema, which leaves too little of its default 2 s. */
+    static void define(CqlSession session, String statement) {
+        session.execute(SimpleStatement.newInstance(statement).setTimeout(Duration.ofSeconds(60)));
     }
 
     /** The driver sees one host, and fails every statement until it has connected to that again. */
