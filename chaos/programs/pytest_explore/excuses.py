@@ -202,8 +202,8 @@ def error_returned(case: Disturbance) -> str | None:
 
 @excuse_rule(
     "refusal-returned",
-    evidence=f"""A write failed without effect, and the call returned `False` or nothing, unlike without faults.
-    {NO_DAMAGE_SEEN}""",
+    evidence=f"""A write failed without effect, and the call returned `False` or nothing. It was not seen to do that
+    without faults. {NO_DAMAGE_SEEN}""",
     lenient=True,
 )
 def refusal_returned(case: Disturbance) -> str | None:
