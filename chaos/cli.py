@@ -414,6 +414,7 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
     from tenfold.chaos.selftest.verdict import EXIT_CODES
 
     document = msgspec.to_builtins(findings.result)
+    document["guarantees"] = msgspec.to_builtins(findings.guarantees)
     if findings.faults_not_run:
         document["faults_not_run"] = findings.faults_not_run
     output.result(document, summary.format_summary(findings, report_path))

@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.checkers.result import (
     verdict_for,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -127,9 +128,18 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     if unknown := [name for name in names if name not in modules]:
         raise HistoryError(1, f"workload: {unknown[0]!r} is not one of {', '.join(modules)}")
     if len(names) == 1:
-        check: CheckResult = modules[names[0]].WORKLOAD.check(history, path)
-        return check
-    return _combine_checks({name: modules[name].WORKLOAD.check(history.for_workload(name), path) for name in names})
+        return _check_workload(names[0], modules[names[0]].WORKLOAD, history, path)
+    return _combine_checks(
+        {name: _check_workload(name, modules[name].WORKLOAD, history.for_workload(name), path) for name in names}
+    )
+
+
+def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:
+    """Run the checker of one workload, and give its guarantees their full names."""
+    check = spec.check(history, path)
+    full_names = {guarantee.name: guarantee.full_name(name) for guarantee in spec.guarantees}
+    assessments = [msgspec.structs.replace(row, name=full_names[row.name]) for row in check.guarantees]
+    return replace(check, guarantees=assessments)
 
 
 def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
@@ -153,6 +163,8 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         for name, check in checks.items():
             yield from (witness.with_prefix(name) for witness in check.witnesses())
 
+    # Workloads of one service may share a guarantee, which they assess from the same events.
+    assessments_by_name = {row.name: row for check in checks.values() for row in check.guarantees}
     result = _combine_results({name: check.result for name, check in checks.items()})
     return CheckResult(
         result=result,
@@ -163,6 +175,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         low_confidence_reasons=low_confidence_reasons,
         sections=sections,
         witnesses=witnesses,
+        guarantees=list(assessments_by_name.values()),
     )
 
 

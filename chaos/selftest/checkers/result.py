@@ -21,6 +21,7 @@ import msgspec
 
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.availability import Outage, find_outages, injected_faults
+from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
@@ -62,6 +63,8 @@ class Witness(NamedTuple):
     """How it came about, as one sentence for each step."""
     senders: Mapping[int, str] = MappingProxyType({})
     """The names that the story uses, by process number."""
+    guarantee: str = ""
+    """The short name of the guarantee that was broken."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")
@@ -116,6 +119,8 @@ class CheckResult:
     """Kinds of faults that were requested and never injected."""
     witnesses: Callable[[], Iterable[Witness]] = lambda: ()
     """Returns the violations with their operations. Only a report calls it, because it may be slow."""
+    guarantees: Sequence[Assessment] = ()
+    """The result of each guarantee of the workload."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""

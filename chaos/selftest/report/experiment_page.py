@@ -33,6 +33,7 @@ from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.history import Header, History, Operation
+from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.operation_series import (
     FaultOutage,
     completed_requests,
@@ -65,6 +66,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
     witnesses = _one_of_each_kind(check.witnesses())
     sections = [
+        guarantees_section(check.guarantees),
         _violations_section(page, check, witnesses, faults),
         section(
             "Throughput and latency",

@@ -16,6 +16,7 @@ from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.selftest.history import Event, History
+from tenfold.chaos.selftest.report.guarantee_table import COLUMNS, guarantee_lines, guarantee_rows
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -35,6 +36,8 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
     return "\n".join(
         [
             f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
+            *(f"  {line}" for line in guarantee_lines(check.guarantees)),
+            "",
             *(f"  {line}" for line in _story_lines(check)),
             *(f"  {label:<23} {value}" for label, value in check.figures),
             *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
@@ -81,6 +84,7 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     `path` is where the report will be written. The checkers may write plots beside it, and report to `progress`.
     """
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
+    yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if story := _story_lines(check):
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)

@@ -14,6 +14,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
@@ -88,3 +89,7 @@ class WorkloadSpec(NamedTuple):
     """Operations per second in the simulator."""
     simulated: bool = True
     """Whether it runs in the simulator. Third-party clients cannot, because they use real time."""
+    guarantees: Sequence[Guarantee] = ()
+    """The guarantees that `check` assesses."""
+    not_checked: Sequence[str] = ()
+    """The service's other promises that a fault could break, one sentence each. The manual lists them."""
