@@ -193,7 +193,7 @@ container-image: $(CONTAINER)/base.tar
 	@buildah $(CONTAINER_STORE) rmi --prune
 
 # In a network namespace, the published ports cannot collide with the host's servers.
-test-container: $(READY) container-image ## build the container image and run docs/containers.md in it (needs root on Debian)
+test-container: $(READY) container-image ## build the container image and run docs/guides/containers.md in it (needs root on Debian)
 	@CONTAINER_STORE='$(CONTAINER_STORE)' unshare --net sh -c 'ip link set lo up && $(PYTEST) tests/container'
 
 LOWEST := build/lowest

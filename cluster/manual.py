@@ -1,8 +1,11 @@
 """Finds, reads and searches the manual, which is installed with the package.
 
-A *page* is a Markdown file below `docs`. Its name is its path there without `.md`, such as `faults` or
-`internals/raft`. A *section* is a heading with the text up to the next heading of the same or a higher level. It is
-named by its page and the anchor that links use, such as `operations#standard-ports`.
+A *page* is a Markdown file below `docs`. Its *path* there is written without `.md`, such as `guides/faults`. Its *name*
+is what users type. Tutorials, guides and services are named without their folder, such as `faults`, and other pages by
+their path, such as `internals/raft`.
+
+A *section* is a heading with the text up to the next heading of the same or a higher level. It is named by its page
+and the anchor that links use, such as `operations#standard-ports`.
 
 A name that the user typed is only ever looked up in the list of pages, so it cannot open any other file.
 """
@@ -18,8 +21,15 @@ from typing import NamedTuple
 DIRECTORY = Path(__file__).resolve().parents[1] / "docs"
 """In a checkout as in a wheel, `docs` is beside this package."""
 
-FOLDER_ORDER = ("", "reference", "internals")
+FOLDER_ORDER = ("", "tutorials", "guides", "services", "reference", "internals")
 """Pages for users come before pages about the code."""
+
+SHORT_NAME_FOLDERS = frozenset({"tutorials", "guides", "services"})
+SHORT_NAME_PAGES = frozenset(
+    f"reference/{name}"
+    for name in ("benchmarks", "compatibility", "defects", "experiment-files", "glossary", "test-environment")
+)
+"""These pages of the reference were released under a name without a folder, and keep it."""
 
 
 class NotInManual(LookupError):
@@ -43,6 +53,7 @@ class Page(NamedTuple):
     name: str
     title: str
     markdown: str
+    path: str
 
 
 class Hit(NamedTuple):
@@ -59,34 +70,38 @@ def docs_command(page: str) -> str:
     return f"tenfold docs {page}"
 
 
+def name_of_page(path: str) -> str:
+    """Return the name of the page at `path`, such as `faults` for `guides/faults`."""
+    folder, file_name = posixpath.split(path)
+    has_short_name = folder in SHORT_NAME_FOLDERS or path in SHORT_NAME_PAGES
+    return file_name if has_short_name else path
+
+
 def page_names() -> list[str]:
     """Return the names of all pages, those for users first."""
-    return [
-        posixpath.join(folder, path.stem)
-        for folder in FOLDER_ORDER
-        for path in sorted((DIRECTORY / folder).glob("*.md"))
-    ]
+    return [name_of_page(path) for path in _page_paths()]
 
 
 def all_pages() -> list[Page]:
-    return [_read_page(name) for name in page_names()]
+    return [_read_page(path) for path in _page_paths()]
 
 
 def find_page(reference: str) -> Page:
     """Return the page or section that `reference` names. Raises NotInManual.
 
-    The forms of links work too: `docs/faults.md`, and `raft.md` for `internals/raft`.
+    The forms of links work too: `docs/guides/faults.md`, and `raft.md` for `internals/raft`.
     """
     path, _, anchor = reference.partition("#")
-    page = _read_page(_resolve_name(path))
+    page = _read_page(_resolve_path(path))
     return _cut_section(page, anchor) if anchor else page
 
 
 def search(phrase: str) -> list[Hit]:
     """Return the pages that contain `phrase`, whatever its case and line breaks, the most relevant first.
 
-    Within each folder, a page with the phrase in its title comes first, then one with it in another heading. The number
-    of occurrences decides the rest.
+    Pages with a short name come before the rest of the reference, and the internals come last. Within each group, a
+    page with the phrase in its title comes first, then one with it in another heading. The number of occurrences
+    decides the rest.
     """
     ranked = []
     for page in all_pages():
@@ -101,29 +116,37 @@ def search(phrase: str) -> list[Hit]:
     return [hit for _, hit in sorted(ranked)]
 
 
-def _read_page(name: str) -> Page:
-    markdown = (DIRECTORY / f"{name}.md").read_text(encoding="utf-8")
-    return Page(name, _headings(markdown)[0].title, markdown)
+def _page_paths() -> list[str]:
+    return [
+        posixpath.join(folder, file.stem)
+        for folder in FOLDER_ORDER
+        for file in sorted((DIRECTORY / folder).glob("*.md"))
+    ]
 
 
-def _resolve_name(path: str) -> str:
-    """Return the name of the page that `path` means. Raises NotInManual."""
+def _read_page(path: str) -> Page:
+    markdown = (DIRECTORY / f"{path}.md").read_text(encoding="utf-8")
+    return Page(name_of_page(path), _headings(markdown)[0].title, markdown, path)
+
+
+def _resolve_path(typed: str) -> str:
+    """Return the path of the page that the user means by `typed`. Raises NotInManual."""
     from difflib import get_close_matches  # Imported late to keep start-up fast.
 
-    names = page_names()
-    wanted = posixpath.normpath(path).removeprefix("docs/").removesuffix(".md")
-    if wanted in names:
-        return wanted
+    path_by_name = {name_of_page(path): path for path in _page_paths()}
+    wanted = name_of_page(posixpath.normpath(typed).removeprefix("docs/").removesuffix(".md"))
+    if wanted in path_by_name:
+        return path_by_name[wanted]
     file_name = posixpath.basename(wanted)
-    namesakes = [name for name in names if posixpath.basename(name) == file_name]
+    namesakes = [name for name in path_by_name if posixpath.basename(name) == file_name]
     if wanted == file_name and len(namesakes) == 1:
-        return namesakes[0]
+        return path_by_name[namesakes[0]]
     if posixpath.isabs(wanted) or wanted.split("/")[0] == "..":
-        raise NotInManual(f"{path!r} is outside the manual; `tenfold docs` lists the names of its pages")
-    similar = namesakes or get_close_matches(wanted, names)
+        raise NotInManual(f"{typed!r} is outside the manual; `tenfold docs` lists the names of its pages")
+    similar = namesakes or get_close_matches(wanted, path_by_name)
     advice = f"did you mean {' or '.join(similar)}? " if similar else ""
     raise NotInManual(
-        f"the manual has no page {path!r}; {advice}`tenfold docs` lists the pages, and `--search WORD` finds one"
+        f"the manual has no page {typed!r}; {advice}`tenfold docs` lists the pages, and `--search WORD` finds one"
     )
 
 
@@ -149,7 +172,7 @@ def _cut_section(page: Page, anchor: str) -> Page:
     later = headings[headings.index(start) + 1 :]
     end = next((heading.line_index for heading in later if heading.level <= start.level), None)
     lines = page.markdown.splitlines()[start.line_index : end]
-    return Page(f"{page.name}#{anchor}", start.title, "\n".join(lines).rstrip() + "\n")
+    return Page(f"{page.name}#{anchor}", start.title, "\n".join(lines).rstrip() + "\n", page.path)
 
 
 def _best_heading(page: Page, phrase: str) -> Heading:

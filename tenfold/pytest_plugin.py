@@ -1,4 +1,4 @@
-"""The pytest plugin: the fixtures of docs/pytest.md, and the options of docs/explore-tests.md.
+"""The pytest plugin: the fixtures of docs/guides/pytest.md, and the options of docs/guides/explore-tests.md.
 
 pytest imports this module in every run of every project in the environment. It therefore imports the rest of Tenfold
 only when a test asks for a fixture or is to be explored.

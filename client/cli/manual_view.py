@@ -12,7 +12,7 @@ from rich.console import Console, ConsoleOptions, RenderResult
 from rich.markdown import Markdown, TableElement
 from rich.table import Table
 
-from tenfold.cluster.manual import Page
+from tenfold.cluster.manual import Page, name_of_page
 
 COLUMNS_MAX = 140
 """Longer lines are hard to read, and the manual's widest tables fit."""
@@ -50,10 +50,11 @@ def _name_of_target(page: Page, target: str) -> str:
     own_name = page.name.partition("#")[0]
     if target.startswith("#"):
         return own_name + target
-    path = posixpath.normpath(posixpath.join(posixpath.dirname(own_name), target))
+    path = posixpath.normpath(posixpath.join(posixpath.dirname(page.path), target))
     if path.startswith("../"):
         return f"{path.removeprefix('../')} in the source"
-    return re.sub(r"\.md(?=#|$)", "", path)
+    file, separator, anchor = path.partition("#")
+    return name_of_page(file.removesuffix(".md")) + separator + anchor
 
 
 def show_in_pager(page: Page) -> None:

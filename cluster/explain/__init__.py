@@ -1,1 +1,1 @@
-"""Explains a request, a shard's logs and elections, and moved replicas. docs/explain.md describes the method."""
+"""Explains a request, a shard's logs and elections, and moved replicas. docs/guides/explain.md describes the method."""

@@ -36,7 +36,7 @@ FOLLOWER_WAIT_S = 3.0
 
 
 class Explanation(msgspec.Struct, frozen=True, kw_only=True):
-    """The way of one request. docs/explain.md describes the fields."""
+    """The way of one request. docs/guides/explain.md describes the fields."""
 
     hash: str
     shard: int

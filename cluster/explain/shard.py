@@ -25,7 +25,7 @@ ENTRIES_PER_REPLICA = 2
 
 
 class LogCell(msgspec.Struct, frozen=True):
-    """One index in one log. docs/explain.md lists the states. `term` and `text` are set if the entry could be read."""
+    """One index in one log. docs/guides/explain.md lists the states. `term` and `text` are set if it is readable."""
 
     state: str
     term: int = 0

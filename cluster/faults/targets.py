@@ -1,6 +1,6 @@
 """The catalogue of endpoint faults: the protocols and operations at which each kind can aim.
 
-A protocol has a kind of fault only if the real service may behave that way. See docs/endpoint-faults.md.
+A protocol has a kind of fault only if the real service may behave that way. See docs/guides/endpoint-faults.md.
 """
 
 from __future__ import annotations

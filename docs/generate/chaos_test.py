@@ -99,7 +99,7 @@ FIELDS = (
 
 def blocks() -> Iterator[str]:
     yield "# Rules of `tenfold chaos test`"
-    yield "[Random faults and failovers](../chaos-test.md) introduces the command."
+    yield "[Random faults and failovers](../guides/chaos-test.md) introduces the command."
     yield "## Verdicts"
     rows = ((str(code.value), f"`{verdict}`", meaning) for code, verdict, meaning in VERDICTS)
     yield table(("Exit code", "Verdict", "Meaning"), rows)

@@ -20,7 +20,7 @@ def blocks() -> Iterator[str]:
         column says whether a rule still applies with `--strict`, or with `--tenfold-strict` in pytest."""
     )
     yield "## Programs"
-    yield "These rules of [`tenfold chaos explore`](../explore.md) excuse a whole run."
+    yield "These rules of [`tenfold chaos explore`](../guides/explore.md) excuse a whole run."
     yield _table(failures, repeats)
     yield "Without a check, these excuse data that differs from that of the runs without faults."
     yield _table(allowed)
@@ -31,7 +31,7 @@ def blocks() -> Iterator[str]:
     )
     yield _table(intended)
     yield "## Tests"
-    yield "Under [`tenfold pytest`](../explore-tests.md), these excuse a test that fails after a fault."
+    yield "Under [`tenfold pytest`](../guides/explore-tests.md), these excuse a test that fails after a fault."
     yield _table(of_tests)
 
 

@@ -15,8 +15,9 @@ GROUPS = {"all": "all", "reads": "reads of data", "writes": "writes of data"}
 def blocks() -> Iterator[str]:
     yield "# Faults"
     yield paragraph(
-        """[Faults](../faults.md) and [Endpoint faults](../endpoint-faults.md) explain how to use these. A parameter has
-        the same name in Python and in experiment files. The value in parentheses applies if a file leaves it out."""
+        """[Faults](../guides/faults.md) and [Endpoint faults](../guides/endpoint-faults.md) explain how to use these. A
+        parameter has the same name in Python and in experiment files. The value in parentheses applies if a file leaves
+        it out."""
     )
     yield table(("Fault", "Effect", "Parameters", "Targets"), map(_kind_row, Kind))
     on_request = [kind for kind in UNIVERSAL_KINDS if not kind.spec.explored_by_default]

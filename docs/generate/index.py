@@ -31,7 +31,7 @@ def update(index: str) -> str:
         variables = code_list(protocol.variables)
         for service in protocol.serves:
             title, page = TITLES_AND_PAGES.get(service, (service.capitalize(), service))
-            rows.append((f"[{title}]({page}.md)", f"`{service}`", variables, str(protocol.port)))
+            rows.append((f"[{title}](services/{page}.md)", f"`{service}`", variables, str(protocol.port)))
             variables = "the same"
     text = table(("protocol", "in `--protocols`", "variables", "standard port"), rows)
     return BLOCK.sub(lambda block: f"{block[1]}{text}\n{block[2]}", index)

@@ -40,9 +40,10 @@ def blocks() -> Iterator[str]:
         [SNS](#sns), [DynamoDB](#dynamodb), [Kinesis](#kinesis),
         [Kafka](#kafka), [Redis](#redis) and [Elasticsearch](#elasticsearch).
         Any other operation returns an error. The page of each service describes how it differs from the original.
-        [Memcached](../memcached.md#commands), [MongoDB](../mongodb.md#what-is-supported),
-        [ZooKeeper](../zookeeper.md#what-is-supported),
-        [Cassandra](../cassandra.md#what-is-supported) and [Cypher](../graph.md#cypher) have their lists there."""
+        [Memcached](../services/memcached.md#commands), [MongoDB](../services/mongodb.md#what-is-supported),
+        [ZooKeeper](../services/zookeeper.md#what-is-supported),
+        [Cassandra](../services/cassandra.md#what-is-supported) and [Cypher](../services/graph.md#cypher) have their
+        lists there."""
     )
     yield from _s3()
     yield from _aws_json("SQS", SQS_SHAPES, "sqs")

@@ -3,7 +3,7 @@
 isort:skip_file
 The typed API for programs in other languages. Any node answers for any key, lock, queue, topic or bucket.
 
-This file imports nothing. See docs/grpc.md for errors, retries and authentication.
+This file imports nothing. See docs/services/grpc.md for errors, retries and authentication.
 """
 
 from collections import abc as _abc

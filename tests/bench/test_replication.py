@@ -328,7 +328,7 @@ def test_each_question_can_be_answered_alone(run):
 
 
 def test_a_run_of_some_questions_replaces_only_their_answers_in_the_manual(run):
-    page = tree.read("docs/benchmarks.md")
+    page = tree.read("docs/reference/benchmarks.md")
     report = run("--only=followers,transport", "--service=keys", model=lambda case: 77.7)
     assert [len(report[key]) for key in ("factors", "followers", "transport", "cells")] == [0, 1, 2, 0]
     paragraphs = zip(page.split("\n\n"), manual.update_page(page, report).split("\n\n"), strict=True)
@@ -338,7 +338,7 @@ def test_a_run_of_some_questions_replaces_only_their_answers_in_the_manual(run):
 
 def test_the_manual_takes_its_figures_from_reports(run):
     target = {"name": "x", "unit": "times", "figure": 2.5, "spread": [2, 3], "bound": 1.0, "bound_is": "at least"}
-    text = manual.update_page(tree.read("docs/benchmarks.md"), run())
+    text = manual.update_page(tree.read("docs/reference/benchmarks.md"), run())
     for measured in (
         [target, target | {"name": "y"}],
         [target | {"figure": 9}, target | {"name": "y", "figure": None}],

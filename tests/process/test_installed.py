@@ -126,7 +126,7 @@ def test_commands_and_the_manuals_programs_work_beside_a_users_modules(users_fol
     run(["tenfold", "kv", "put", "greeting", "hello"], users_folder, installed)
     assert run(["python", "-m", "tenfold", "kv", "get", "greeting"], users_folder, installed) == "hello\n"
     for page in PAGES:
-        programs = [block.code for block in runnable()[f"docs/{page}.md"] if block.language == "python"]
+        programs = [block.code for block in runnable()[f"docs/services/{page}.md"] if block.language == "python"]
         assert programs, page
         for program in programs:
             (users_folder / "program.py").write_text(program)

@@ -244,7 +244,9 @@ def test_a_named_credential_has_only_its_rights_until_it_is_revoked(cluster, nod
 
 @pytest.mark.skipif(shutil.which("grpcurl") is None, reason="grpcurl is not installed")
 def test_the_grpcurl_commands_of_the_manual_run(cluster):
-    (script,) = re.findall(r"```sh\n(grpcurl -plaintext.*?)```", (REPOSITORY / "docs/grpc.md").read_text(), re.DOTALL)
+    (script,) = re.findall(
+        r"```sh\n(grpcurl -plaintext.*?)```", (REPOSITORY / "docs/services/grpc.md").read_text(), re.DOTALL
+    )
     environment = os.environ | {"ADDRESS": next(iter(cluster.addresses.values()))}
     output = subprocess.run(["bash", "-ec", script], env=environment, capture_output=True, text=True, check=True).stdout
     assert "tenfold.api.v1.Keys" in output

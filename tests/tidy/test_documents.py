@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import pytest
 
+from tenfold.cluster import manual
 from tenfold.node.engines.postgres import programs
 from tests.tidy import tree
 from tests.tidy.command_lines import parse
@@ -28,7 +29,7 @@ COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE
 """A command line without its trailing comment or explanation."""
 BLOCK_SECONDS_MAX = 300
 EXTENDED_PAGES = frozenset(
-    f"docs/{page}.md"
+    f"docs/{manual.find_page(page).path}.md"
     for page in (
         *("access", "backup", "blobs", "chaos", "edge", "faults", "firewall", "graph", "items", "operations"),
         "chaos-test",
@@ -37,7 +38,7 @@ EXTENDED_PAGES = frozenset(
     )
 )
 """Pages with slow examples, whose commands also have tests of their own."""
-TIMED_PAGES = frozenset({"docs/failover.md"})
+TIMED_PAGES = frozenset({"docs/guides/failover.md"})
 """Pages whose examples must keep a rate."""
 
 
@@ -115,7 +116,7 @@ def test_a_quotation_must_match_in_order(output, expected):
 
 def test_the_index_links_to_every_page():
     linked = {f"docs/{target}" for target in re.findall(r"\]\(([^)#]+)", tree.read("docs/README.md"))}
-    pages = {name for name in tree.markdown_files() if re.fullmatch(r"docs/(reference/)?[^/]+", name)}
+    pages = {name for name in tree.markdown_files() if re.fullmatch(r"docs/(?!internals/).+", name)}
     assert pages - linked == {"docs/README.md"}
 
 

@@ -1,4 +1,4 @@
-"""The README's headline figures are those of docs/benchmarks.md, and each result there is explained."""
+"""The README's headline figures are those of docs/reference/benchmarks.md, and each result there is explained."""
 
 import re
 
@@ -19,7 +19,7 @@ def figures(pattern, text):
 
 def test_the_headline_figures_of_the_readme_are_the_measured_ones():
     """Every number of the paragraph counts, so a new headline figure needs its source here."""
-    page = tree.read("docs/benchmarks.md")
+    page = tree.read("docs/reference/benchmarks.md")
     one_ms, three_ms = figures(r"\| 1 replica \| 3 replicas \|.*?\| put \| # ms [^|]*\| # ms", page)
     measured = [
         round(three_ms / one_ms, 1),
@@ -34,7 +34,9 @@ def test_the_headline_figures_of_the_readme_are_the_measured_ones():
 
 @pytest.mark.parametrize("benchmark", ["compare", "lock", "fixture"])
 def test_each_result_has_a_label_in_plain_words_and_a_direction(benchmark):
-    block = re.search(rf"<!-- figures: {benchmark} -->\n(.*?)<!-- end -->", tree.read("docs/benchmarks.md"), re.DOTALL)
+    block = re.search(
+        rf"<!-- figures: {benchmark} -->\n(.*?)<!-- end -->", tree.read("docs/reference/benchmarks.md"), re.DOTALL
+    )
     _headings, _rule, *rows = block[1].splitlines()
     assert rows
     for row in rows:

@@ -29,7 +29,17 @@ def visible_strings(module):
 
 def test_every_page_is_listed():
     pages = {name for name in tree.markdown_files() if name.startswith("docs/")}
-    assert {f"docs/{page.name}.md" for page in manual.all_pages()} == pages
+    assert {f"docs/{page.path}.md" for page in manual.all_pages()} == pages
+
+
+def test_no_two_pages_share_a_name():
+    names = manual.page_names()
+    assert len(names) == len(set(names))
+
+
+def test_every_released_name_of_a_page_is_still_its_name():
+    released = tree.read("tests/tidy/released_pages.txt").split()
+    assert set(released) - set(manual.page_names()) == set()
 
 
 def test_every_page_that_a_message_or_a_document_names_exists():

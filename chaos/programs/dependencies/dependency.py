@@ -1,4 +1,4 @@
-"""An entry of `dependencies` in an experiment file. docs/dependencies.md describes the fields."""
+"""An entry of `dependencies` in an experiment file. docs/guides/dependencies.md describes the fields."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """How much attention an entry of a report deserves.
 
-Any fault can lead to a finding. The lower levels grade races between HTTP requests, as docs/request-races.md lists, and
-the work that a test leaves half done.
+Any fault can lead to a finding. The lower levels grade races between HTTP requests, as docs/guides/request-races.md
+lists, and the work that a test leaves half done.
 """
 
 from __future__ import annotations

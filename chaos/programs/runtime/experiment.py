@@ -82,7 +82,7 @@ class StopCondition(StrEnum):
 
 @dataclass(frozen=True)
 class Fault:
-    """An entry of `faults` or `timeline`. docs/experiment-files.md describes the fields."""
+    """An entry of `faults` or `timeline`. docs/reference/experiment-files.md describes the fields."""
 
     kind: str
     target: str = ""
@@ -241,7 +241,7 @@ class ExploreRules:
 
 @dataclass(frozen=True)
 class Experiment:
-    """Everything that determines a run. docs/experiment-files.md describes the fields.
+    """Everything that determines a run. docs/reference/experiment-files.md describes the fields.
 
     `setup` runs first, without faults. Then `processes` and `command` run under faults. After the faults have ended,
     `drain` waits for the processes to finish their work, and `check` verifies the data.

@@ -1,8 +1,8 @@
 """Read and write experiment files, the YAML files that describe a run of `tenfold chaos test`.
 
-docs/experiment-files.md describes the format. A file lists the user's commands, which are called steps, the user's
-long-running processes, and the faults. The entries of `faults` are random faults, whose timing the seed decides. The
-entries of `timeline` have fixed times. An endpoint fault affects the client requests to a service, such as SQS.
+docs/reference/experiment-files.md describes the format. A file lists the user's commands, which are called steps, the
+user's long-running processes, and the faults. The entries of `faults` are random faults, whose timing the seed decides.
+The entries of `timeline` have fixed times. An endpoint fault affects the client requests to a service, such as SQS.
 
 A `Value` is one value of the file together with its key and line. Its methods convert it to a type, and raise
 InvalidArgument with that line if they cannot. `Value.locating_errors` adds the line to the errors of other checks.

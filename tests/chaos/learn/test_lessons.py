@@ -57,7 +57,7 @@ def test_a_lesson_declares_its_programs_and_is_in_the_manual(name):
     assert ("curl " in commands) == ("curl" in lesson.needs)
     assert ("tenfold sql" in commands) == ("postgres" in lesson.needs)
     assert set(lesson.reading) <= set(manual.page_names())
-    assert f"`{name}`" in tree.read("docs/learn.md")
+    assert f"`{name}`" in tree.read("docs/tutorials/learn.md")
 
 
 def test_the_list_has_each_name_and_topic():

@@ -14,7 +14,7 @@ from tenfold.cluster import manual
 QUEUES = """# Queues
 
 A message has a visibility
-timeout. See [the log](internals/log.md#entries).
+timeout. See [the log](../internals/log.md#entries).
 
 ## Dead letters
 
@@ -32,20 +32,21 @@ Retry it. Retry it later.
 |---|---|
 | `A_VERY_LONG_NAME_OF_A_VARIABLE_THAT_ENDS_IN_QZ` | [bold]one[/bold] |
 """
+LOG = "# Retry log\n\n## Entries\n\n[Up](../services/queues.md), [here](#entries), [code](../../node/log.py).\n"
 PAGES = {
-    "queues": QUEUES,
-    "retries": "# Retry\n",
-    "blobs": "# Blobs\n\n## When to retry\n",
-    "keys": "# Keys\n\nRetry.\n",
+    "services/queues": QUEUES,
+    "guides/retries": "# Retry\n",
+    "services/blobs": "# Blobs\n\n## When to retry\n",
+    "services/keys": "# Keys\n\nRetry.\n",
     "internals/queues": "# The queue engine\n",
-    "internals/log": "# Retry log\n\n## Entries\n\n[Up](../queues.md), [here](#entries), [code](../../node/log.py).\n",
+    "internals/log": LOG,
 }
 
 
 @pytest.fixture(autouse=True)
 def small_manual(tmp_path, monkeypatch):
-    (tmp_path / "docs/internals").mkdir(parents=True)
     for name, markdown in PAGES.items():
+        (tmp_path / "docs" / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / f"docs/{name}.md").write_text(markdown)
     (tmp_path / "private.md").write_text("# Private\n")
     monkeypatch.setattr(manual, "DIRECTORY", tmp_path / "docs")
@@ -59,14 +60,20 @@ def docs(capsys):
 
 def test_the_list_has_users_pages_first(docs):
     listed = json.loads(docs("--json")[1])
-    names = ["blobs", "keys", "queues", "retries", "internals/log", "internals/queues"]
+    names = ["retries", "blobs", "keys", "queues", "internals/log", "internals/queues"]
     assert [entry["page"] for entry in listed] == names and listed[-1]["title"] == "The queue engine"
     assert "The queue engine" in docs()[1]
 
 
 @pytest.mark.parametrize(
     ("typed", "name"),
-    [("queues", "queues"), ("docs/queues.md", "queues"), ("internals/queues",) * 2, ("log.md", "internals/log")],
+    [
+        ("queues", "services/queues"),
+        ("docs/queues.md", "services/queues"),
+        ("docs/services/queues.md", "services/queues"),
+        ("internals/queues",) * 2,
+        ("log.md", "internals/log"),
+    ],
 )
 def test_a_pipe_gets_the_markdown_of_a_page(docs, typed, name):
     assert docs(typed) == (0, PAGES[name], "")

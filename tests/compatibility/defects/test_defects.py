@@ -1,4 +1,4 @@
-"""The defects of docs/defects.md, and a finding for each kind of AWS request, are confirmed with `--against`."""
+"""`--against` confirms docs/reference/defects.md, and a finding for each kind of AWS request."""
 
 import json
 import os

@@ -1,6 +1,6 @@
 """The responses in which Tenfold differs from Apache Kafka on purpose, by scenario and step.
 
-docs/streams.md lists those that a program can notice.
+docs/services/streams.md lists those that a program can notice.
 """
 
 

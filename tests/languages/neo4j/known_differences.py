@@ -1,4 +1,4 @@
-"""The statements for which Tenfold and Neo4j are known to differ. docs/graph.md lists the kinds."""
+"""The statements for which Tenfold and Neo4j are known to differ. docs/services/graph.md lists the kinds."""
 
 ACCEPTED_ONLY_HERE = """
 MATCH p = shortestPath((a {n: 1})-[* {w: 1}]-(b {n: 2})) RETURN length(p)

@@ -1,4 +1,4 @@
-"""The entry point of the plugin: the options of docs/explore-tests.md, the start, and the verdict of the session.
+"""The plugin's entry point: the options of docs/guides/explore-tests.md, the start, and the verdict of the session.
 
 `tenfold pytest` loads this module with `-p`, and so does Tenfold's installed plugin in every run of pytest. It
 therefore imports the rest only when something is to be explored. `hooks.py` then takes over the running of tests.

@@ -157,8 +157,8 @@ def _item_id(schema: Schema, item: JsonObject) -> str:
 
     A slash within a value becomes `%2F`. An ID that is too long is replaced by its hash.
 
-    `%` is not escaped, so the keys `a/b` and `a%2Fb` share an ID (see docs/search.md). Escaping it would change IDs in
-    stored indexes, where later updates and deletions would then miss the documents under the old IDs.
+    `%` is not escaped, so the keys `a/b` and `a%2Fb` share an ID (see docs/services/search.md). Escaping it would
+    change IDs in stored indexes, where later updates and deletions would then miss the documents under the old IDs.
     """
     parts = [str(comparable_content(item[name])).replace("/", "%2F") for name in schema.keys]
     return id_from_key("/".join(parts).encode())

@@ -18,7 +18,7 @@ from tenfold.chaos.selftest.sim.replay.steps import Ballot, Election, ReplicaSta
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 from tenfold.client.cli.output import run_app
 
-MANUAL = Path(__file__).parents[4] / "docs" / "simulator.md"
+MANUAL = Path(__file__).parents[4] / "docs" / "guides" / "simulator.md"
 STATE = ReplicaState("n1", 1, "leader", 3, 1, 0, 5, 6, 7, ((6, 3), (1, 1)))
 
 
