@@ -24,7 +24,7 @@ import typer
 
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.programs import chaos_test_command, replay_command
-from tenfold.chaos.programs.explore import command_line as explore
+from tenfold.chaos.programs.explore.command import command_line as explore
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones

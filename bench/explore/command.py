@@ -86,7 +86,7 @@ async def _explore(
     program: Program, out: Path, limits: Limits, *, is_naive: bool, has_check: bool, is_thorough: bool
 ) -> Trial:
     """The report replaces the last one in a folder of `out`."""
-    from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
+    from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, explore
     from tenfold.chaos.programs.runtime.experiment import ExploreRules
     from tenfold.chaos.programs.runtime.options import Options
 

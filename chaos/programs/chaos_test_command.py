@@ -102,7 +102,7 @@ async def chaos_test(
     for example because no fault hit the program, and 3 if the cluster did not recover.
     """
     from tenfold.chaos.programs.chaos_test.session import run_session
-    from tenfold.chaos.programs.explore.replay import is_replay, replay
+    from tenfold.chaos.programs.explore.command.replay import is_replay, replay
     from tenfold.chaos.programs.runtime.options import Options
 
     options = Options(

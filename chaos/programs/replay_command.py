@@ -64,7 +64,7 @@ async def chaos_replay(
     The exit code is 0 if the program now passes, 1 if the finding occurs again, and 2 if the plan did not take effect
     or the program fails without faults.
     """
-    from tenfold.chaos.programs.explore.replay import replay, require_finding_file
+    from tenfold.chaos.programs.explore.command.replay import replay, require_finding_file
     from tenfold.chaos.programs.runtime.options import Options
 
     options = Options(

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore.accepted import read_accepted
-from tenfold.chaos.programs.explore.journal import read_journal
+from tenfold.chaos.programs.explore.explaining.accepted import read_accepted
+from tenfold.chaos.programs.explore.running.journal import read_journal
 from tenfold.chaos.programs.pytest_explore.replay_file import read_replay
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.node.engines.postgres import programs

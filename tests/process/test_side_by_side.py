@@ -4,9 +4,9 @@ import sys
 
 import pytest
 
-from tenfold.chaos.programs.explore import side_by_side
-from tenfold.chaos.programs.explore.local_host import LocalHost
-from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
+from tenfold.chaos.programs.explore.command.local_host import LocalHost
+from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, explore
+from tenfold.chaos.programs.explore.running import side_by_side
 from tenfold.chaos.programs.isolation.options import ALLOW_VARIABLE
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.options import Options

@@ -7,7 +7,7 @@ import socket
 import pytest
 import redis
 
-from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, explore
+from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, explore
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.cluster.errors import TenfoldError

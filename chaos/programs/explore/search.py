@@ -23,25 +23,25 @@ from collections.abc import Callable, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 
-from tenfold.chaos.programs.explore.agenda import Agenda, Scope
-from tenfold.chaos.programs.explore.budget import Budget, OutOfTime
-from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
-from tenfold.chaos.programs.explore.clean_runs import CleanRuns
-from tenfold.chaos.programs.explore.concurrency import run_concurrently
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
-from tenfold.chaos.programs.explore.executor import Executor
+from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
-from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.investigation import REPEATS_MAX, Investigation
-from tenfold.chaos.programs.explore.journal import Journal
-from tenfold.chaos.programs.explore.judge import Assessment, Criteria, Knowledge
-from tenfold.chaos.programs.explore.planner import Planner
+from tenfold.chaos.programs.explore.judging.judge import Assessment, Criteria, Knowledge
+from tenfold.chaos.programs.explore.judging.stuck_workers import judge_loops
+from tenfold.chaos.programs.explore.planning.agenda import Agenda, Scope
+from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
+from tenfold.chaos.programs.explore.running.budget import Budget, OutOfTime
+from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
+from tenfold.chaos.programs.explore.running.concurrency import run_concurrently
+from tenfold.chaos.programs.explore.running.executor import Executor
+from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX, Investigation
+from tenfold.chaos.programs.explore.running.journal import Journal
+from tenfold.chaos.programs.explore.running.side_by_side import Host, SideBySide, Superseded
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
-from tenfold.chaos.programs.explore.side_by_side import Host, SideBySide, Superseded
-from tenfold.chaos.programs.explore.stuck_workers import judge_loops
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, CALLS_MAX, Operation

@@ -4,7 +4,7 @@ An *actor* is a part of the program that sends requests and can be killed as a w
 of a background process. A *gate* is a place where requests wait until the scheduler has decided about them.
 
 The driver uses only these interfaces, so it works alike for the processes of an experiment
-(`explore/program_actors.py`), for a pytest process, and for the programs in memory that our own tests use.
+(`explore/command/program_actors.py`), for a pytest process, and for the programs in memory that our own tests use.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@ run without that fault, so the same run can go on to test another one. Such a se
     SET b -> error    SET b -> ok        absorbed
     SET c -> error    SET d              not retried: the chain is broken, and no further fault is injected
 
-The search chooses the faults of a chain (`explore/agenda.py`). This module watches the run, and stops the chain as soon
-as the run may differ from one without faults.
+The search chooses the faults of a chain (`explore/planning/agenda.py`). This module watches the run, and stops the
+chain as soon as the run may differ from one without faults.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ A `Loop` is a request that keeps getting an error from its service, or that a pr
 answer while it does nothing new. A poll that finds nothing is none. Loops also occur without a fault, as when a worker
 polls a setting, so one is *suspicious* only if it has more rounds than in the runs without faults.
 
-A run stays open while a suspicious loop may go on, which shows whether it ends by itself. `explore/stuck_workers.py`
-decides what a loop that has not ended means for the verdict.
+A run stays open while a suspicious loop may go on, which shows whether it ends by itself.
+`explore/judging/stuck_workers.py` decides what a loop that has not ended means for the verdict.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """How a run is carried out, apart from its plan: how long to wait for the program, and how to save time.
 
 The first run of a program uses cautious defaults. The search then learns from the runs without faults how the program
-behaves (`explore/clean_runs.py`), and gives each later run a `Pacing` with that knowledge. If the longest pause of a
-worker was 0.2 s, for example, later runs end after 0.6 s of idleness instead of 2.5 s.
+behaves (`explore/running/clean_runs.py`), and gives each later run a `Pacing` with that knowledge. If the longest pause
+of a worker was 0.2 s, for example, later runs end after 0.6 s of idleness instead of 2.5 s.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Log the files that a Python process loads and the programs that it starts, so that `--resume` can rest on them.
 
 The events come from an audit hook (PEP 578). Each record is appended at once, because the process may be killed. It is
-a kind and its fields, separated by `FIELD_END` and ended by `RECORD_END`. explore/loaded_files.py reads the log.
-The same hook serves `use_log.py`.
+a kind and its fields, separated by `FIELD_END` and ended by `RECORD_END`. explore/command/loaded_files.py reads the
+log. The same hook serves `use_log.py`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Log what a Python process uses that two runs of a program could share: files that it changes, ports and servers.
 
-The events come from the audit hook of `load_log.py`, and the records go into the same log. explore/shared_state.py
-reads them, to decide whether plans may run side by side. The folders that each run has for itself are left out.
+The events come from the audit hook of `load_log.py`, and the records go into the same log.
+explore/command/shared_state.py reads them, to decide whether plans may run side by side. The folders that each run has
+for itself are left out.
 """
 
 from __future__ import annotations

@@ -20,23 +20,23 @@ import heapq
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore.accepted import fault_family
-from tenfold.chaos.programs.explore.budget import OutOfTime
-from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
-from tenfold.chaos.programs.explore.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.explaining.accepted import fault_family
+from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
-from tenfold.chaos.programs.explore.fault_options import LIKELY, LOST_REPLY
-from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.levels import Level
-from tenfold.chaos.programs.explore.planner import Planner
+from tenfold.chaos.programs.explore.judging.levels import Level
+from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.planning.fault_options import LIKELY, LOST_REPLY
+from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
+from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
+from tenfold.chaos.programs.explore.running.budget import OutOfTime
+from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
 from tenfold.chaos.programs.explore.search import Search, Settings
-from tenfold.chaos.programs.explore.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan, PlannedFault

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from http import HTTPStatus
 
-from tenfold.chaos.programs.explore.fault_options import FAILURES
+from tenfold.chaos.programs.explore.planning.fault_options import FAILURES
 from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault

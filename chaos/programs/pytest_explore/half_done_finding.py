@@ -14,18 +14,18 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from tenfold.chaos.programs.explore.accepted import request_id
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.causes.steps import sends, suffers
 from tenfold.chaos.programs.explore.causes.unfinished import dual_write
-from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.judge import Assessment
-from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.explaining.accepted import request_id
+from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis
+from tenfold.chaos.programs.explore.explaining.findings import Finding
+from tenfold.chaos.programs.explore.judging.judge import Assessment
+from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.verdict import Harm
+from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_request
 from tenfold.chaos.programs.explore.runs import Result, Run
-from tenfold.chaos.programs.explore.sentences import as_sentence, describe_request
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.pytest_explore.half_done import HalfDone
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from tenfold.chaos.programs.explore.starting_data import shift_sequences
+from tenfold.chaos.programs.explore.running.starting_data import shift_sequences
 from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_call import HttpCall

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from tenfold.chaos.programs.explore.accepted import read_accepted
+from tenfold.chaos.programs.explore.explaining.accepted import read_accepted
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Start
 from tenfold.chaos.programs.isolation.options import Isolation, parse_isolation
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from tenfold.chaos.programs.explore.candidate import Candidate
+from tenfold.chaos.programs.explore.planning.candidate import Candidate
 from tenfold.chaos.programs.explore.runs import TRIED, Result
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.pytest_explore.race_obstacles import COPY_TAKES_OTHER_PATH, with_advice

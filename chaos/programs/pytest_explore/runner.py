@@ -25,8 +25,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 
-from tenfold.chaos.programs.explore.budget import OutOfTime
 from tenfold.chaos.programs.explore.comparison import Dump
+from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.driver import Driver

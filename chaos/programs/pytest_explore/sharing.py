@@ -22,8 +22,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore.accepted import fault_family
-from tenfold.chaos.programs.explore.fault_options import UNLIKELY
+from tenfold.chaos.programs.explore.explaining.accepted import fault_family
+from tenfold.chaos.programs.explore.planning.fault_options import UNLIKELY
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import Request
@@ -64,7 +64,7 @@ class Prospect(NamedTuple):
     role: Role
     is_write: bool
     rank: int
-    """As in `explore/fault_options.py`."""
+    """As in `explore/planning/fault_options.py`."""
     write_count: int = 0
     """How many writes of its own its route sends. It is 0 if the plan is for another, such as a session's."""
 

@@ -3,7 +3,7 @@
     stock.take("nut", 1)        the reply is lost, the client retries, and the count is 8 instead of 9: judged here
     shelf.put("nut", 50)        the final data is as in a clean run
 
-Two things can be wrong then: a write has left a *surplus* (`explore/surplus.py`), or the work is *half done*
+Two things can be wrong then: a write has left a *surplus* (`explore/judging/surplus.py`), or the work is *half done*
 (`half_done.py`). Only if the trace suggests one of these are two further clean runs made, which show the usual data
 around the unit. They also observe the test's other HTTP requests with several writes, and serve for all later plans.
 """
@@ -17,10 +17,10 @@ from dataclasses import dataclass, field
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
 from tenfold.chaos.programs.explore.evidence import CleanTraces, lasting_writes
-from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
+from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge, assess
+from tenfold.chaos.programs.explore.judging.surplus import find_repeated_writes, find_surplus
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.runs import Run
-from tenfold.chaos.programs.explore.surplus import find_repeated_writes, find_surplus
 from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request, Trace
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer
 from tenfold.chaos.programs.pytest_explore.half_done import DataChange, InterruptedWork, Leftovers

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore.program_runner import program_runner
+from tenfold.chaos.programs.explore.command.program_runner import program_runner
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.runtime.experiment import Experiment, Process
 

@@ -13,7 +13,7 @@ from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
-from tenfold.chaos.programs.explore.fault_options import STALL
+from tenfold.chaos.programs.explore.planning.fault_options import STALL
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.client.dump import Contract

@@ -14,19 +14,19 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore.budget import OutOfTime
-from tenfold.chaos.programs.explore.candidate import Candidate
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
-from tenfold.chaos.programs.explore.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.exploration import Exploration
-from tenfold.chaos.programs.explore.investigation import REPEATS_MAX
-from tenfold.chaos.programs.explore.judge import Assessment
-from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.judging.judge import Assessment
+from tenfold.chaos.programs.explore.judging.levels import Level
+from tenfold.chaos.programs.explore.planning.candidate import Candidate
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import reversed_overlaps
 from tenfold.chaos.programs.explore.races.serial import Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, judge_overlap, judge_resend
+from tenfold.chaos.programs.explore.running.budget import OutOfTime
+from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
+from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX
 from tenfold.chaos.programs.explore.runs import Result, Run, Runner
 from tenfold.chaos.programs.gating.plan import OVERLAPS, Action, GateFault, Lane, Pairing, PlannedFault, Point, Shape
 from tenfold.chaos.programs.gating.trace import OVERDUE_S

@@ -30,8 +30,8 @@ from tenfold.chaos.programs.explore.causes.conflicts import deadlock
 from tenfold.chaos.programs.explore.causes.races import check_then_act, lost_update, stale_cache_fill
 from tenfold.chaos.programs.explore.causes.repeats import non_idempotent_retry
 from tenfold.chaos.programs.explore.causes.steps import Step
-from tenfold.chaos.programs.explore.diagnosis import Diagnosis
-from tenfold.chaos.programs.explore.masking import leaves, to_text
+from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis
+from tenfold.chaos.programs.explore.judging.masking import leaves, to_text
 from tenfold.chaos.programs.explore.races import remedies
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.serial import Answer, is_cache_entry

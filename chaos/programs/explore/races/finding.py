@@ -19,20 +19,20 @@ from functools import cached_property
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.accepted import fault_family, request_id
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
-from tenfold.chaos.programs.explore.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
-from tenfold.chaos.programs.explore.judge import Assessment
-from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.explaining.accepted import fault_family, request_id
+from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis
+from tenfold.chaos.programs.explore.explaining.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
+from tenfold.chaos.programs.explore.judging.judge import Assessment
+from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend, lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
+from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.explore.runs import Result
-from tenfold.chaos.programs.explore.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request

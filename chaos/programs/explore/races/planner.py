@@ -20,8 +20,8 @@ from http import HTTPStatus
 from itertools import islice
 
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.evidence import CleanTraces
+from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.gating.plan import Action, GateFault, Lane, Pairing, PlannedFault, Point
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request

@@ -20,7 +20,7 @@ from functools import cached_property
 from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
-from tenfold.chaos.programs.explore.levels import Level
+from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder, without_referring_rows

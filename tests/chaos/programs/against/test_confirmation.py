@@ -7,7 +7,7 @@ import pytest
 from tenfold.chaos.programs.against.ports import identify
 from tenfold.chaos.programs.against.redis_proxy import _read_value
 from tenfold.chaos.programs.against.servers import parse_servers
-from tenfold.chaos.programs.explore.confirmation import Answer, conclude, find_obstacle
+from tenfold.chaos.programs.explore.command.confirmation import Answer, conclude, find_obstacle
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.gating.plan import Action, PlannedFault, Point, Shape
 from tenfold.cluster.errors import TenfoldError

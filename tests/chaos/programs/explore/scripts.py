@@ -14,8 +14,8 @@ import re
 
 from tenfold.chaos.programs.explore.comparison import Baseline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
+from tenfold.chaos.programs.explore.explaining.findings import Finding
+from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge, assess
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.plan import Action, PlannedFault
 from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request, Trace

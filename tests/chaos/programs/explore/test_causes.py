@@ -6,8 +6,8 @@ The traces of the first tests are those of real programs, without their librarie
 import pytest
 
 from tenfold.chaos.programs.explore.causes.catalog import CAUSES
-from tenfold.chaos.programs.explore.page import Replay, finding_section
-from tenfold.chaos.programs.explore.reports import _finding_lines
+from tenfold.chaos.programs.explore.reporting.page import Replay, finding_section
+from tenfold.chaos.programs.explore.reporting.reports import _finding_lines
 from tenfold.client.dump import Record
 from tests.chaos.programs.explore.scripts import finding_of, key, mail, row
 

@@ -3,9 +3,9 @@
 import pytest
 
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.fault_options import LIKELY, THROTTLE
-from tenfold.chaos.programs.explore.planner import Planner
-from tenfold.chaos.programs.explore.rivals import RIVALS_MAX
+from tenfold.chaos.programs.explore.planning.fault_options import LIKELY, THROTTLE
+from tenfold.chaos.programs.explore.planning.planner import Planner
+from tenfold.chaos.programs.explore.planning.rivals import RIVALS_MAX
 from tenfold.chaos.programs.gating import trace as trace_module
 from tenfold.chaos.programs.gating.plan import Action, Point
 from tenfold.chaos.programs.gating.trace import Request, Trace

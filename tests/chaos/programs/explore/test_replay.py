@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold import InvalidArgument
-from tenfold.chaos.programs.explore.replay import require_finding_file
+from tenfold.chaos.programs.explore.command.replay import require_finding_file
 from tenfold.chaos.programs.runtime.options import Options
 
 

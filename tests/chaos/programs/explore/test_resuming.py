@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold import InvalidArgument
-from tenfold.chaos.programs.explore.journal import FILE_NAME, Entry
-from tenfold.chaos.programs.explore.opaque_programs import Launch, find_opaque_program
-from tenfold.chaos.programs.explore.resuming import ResumingJournal
+from tenfold.chaos.programs.explore.command.opaque_programs import Launch, find_opaque_program
+from tenfold.chaos.programs.explore.command.resuming import ResumingJournal
+from tenfold.chaos.programs.explore.command.sources import check_sources
+from tenfold.chaos.programs.explore.running.journal import FILE_NAME, Entry
 from tenfold.chaos.programs.explore.runs import Result
-from tenfold.chaos.programs.explore.sources import check_sources
 from tenfold.chaos.programs.runtime.commands import Commands
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.preloading import Preloader

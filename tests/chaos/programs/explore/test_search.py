@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore import journal
-from tenfold.chaos.programs.explore.accepted import read_accepted
-from tenfold.chaos.programs.explore.agenda import Scope, Shard
-from tenfold.chaos.programs.explore.page import Replay
-from tenfold.chaos.programs.explore.reports import Report
+from tenfold.chaos.programs.explore.command.session import parse_shard
+from tenfold.chaos.programs.explore.command.sources import fingerprint
+from tenfold.chaos.programs.explore.explaining.accepted import read_accepted
+from tenfold.chaos.programs.explore.planning.agenda import Scope, Shard
+from tenfold.chaos.programs.explore.reporting.page import Replay
+from tenfold.chaos.programs.explore.reporting.reports import Report
+from tenfold.chaos.programs.explore.running import journal
 from tenfold.chaos.programs.explore.runs import Result
-from tenfold.chaos.programs.explore.session import parse_shard
-from tenfold.chaos.programs.explore.sources import fingerprint
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.gating.retries import FAILED_ATTEMPTS_MAX
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore.loaded_files import LoadCollector
-from tenfold.chaos.programs.explore.shared_state import SharedState
+from tenfold.chaos.programs.explore.command.loaded_files import LoadCollector
+from tenfold.chaos.programs.explore.command.shared_state import SharedState
 from tenfold.chaos.programs.in_process import use_log
 from tenfold.chaos.programs.isolation.options import ALLOW_VARIABLE, FurtherPort, Isolation
 from tenfold.chaos.programs.runtime.commands import Commands

@@ -6,9 +6,9 @@ import pytest
 
 from tenfold.chaos.programs.explore.comparison import Baseline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.findings import Finding
-from tenfold.chaos.programs.explore.judge import Criteria, Knowledge, assess
-from tenfold.chaos.programs.explore.planner import Planner
+from tenfold.chaos.programs.explore.explaining.findings import Finding
+from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge, assess
+from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result
 from tests.chaos.programs.explore import transcripts
 

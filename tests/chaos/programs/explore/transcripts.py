@@ -18,10 +18,10 @@ import msgspec
 from google.protobuf.message import Message
 
 from tenfold.bench.explore.command import PROGRAMS
-from tenfold.chaos.programs.explore.program_runner import program_runner
+from tenfold.chaos.programs.explore.command.program_runner import program_runner
+from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, settings_for
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.search import Search
-from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment, settings_for
 from tenfold.chaos.programs.gating import events
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan, Shape

@@ -11,7 +11,7 @@ import uuid
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
-from tenfold.chaos.programs.explore.agenda import Scope
+from tenfold.chaos.programs.explore.planning.agenda import Scope
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.gating.driver import Driver

@@ -6,7 +6,7 @@ from unittest import mock
 
 import pytest
 
-from tenfold.chaos.programs.explore.budget import OutOfTime
+from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import CaseStatus
 from tenfold.chaos.programs.pytest_explore.runner import CaseRunner, TimeLimit

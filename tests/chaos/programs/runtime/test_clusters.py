@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.programs.explore.program_runner import program_runner
+from tenfold.chaos.programs.explore.command.program_runner import program_runner
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -46,7 +46,7 @@ def test_no_other_code_asks_for_it():
     asks = re.compile(r"make_disposable\(|\bdisposable=|spares_nodes=")
     sources = (path for top in ("bench", "chaos", "client", "cluster") for path in (REPOSITORY / top).rglob("*.py"))
     assert {str(path.relative_to(REPOSITORY)) for path in sources if asks.search(path.read_text())} == {
-        "chaos/programs/explore/program_runner.py",
+        "chaos/programs/explore/command/program_runner.py",
         "chaos/programs/pytest_explore/explorer.py",
         "chaos/programs/runtime/clusters.py",
     }

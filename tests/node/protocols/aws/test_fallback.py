@@ -10,7 +10,7 @@ from botocore.config import Config
 from botocore.exceptions import ClientError
 
 from tenfold import InvalidArgument, LocalCluster, SyncClient, SyncLocalCluster
-from tenfold.chaos.programs.explore.session import ExploreOptions, build_explored_experiment
+from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.cluster.faults.rule import Rule

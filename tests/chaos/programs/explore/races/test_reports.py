@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tenfold import InvalidArgument
-from tenfold.chaos.programs.explore.session import write_report
+from tenfold.chaos.programs.explore.command.session import write_report
 from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, Pairing, PlannedFault, Point, Shape
 from tenfold.chaos.programs.runtime.experiment import Experiment, Process
 from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_experiment, read_experiment
