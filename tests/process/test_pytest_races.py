@@ -144,3 +144,42 @@ def test_a_pair_that_hangs_is_a_finding_and_does_not_disturb_a_later_resend(proj
     resent, hung = report["findings"]
     assert (resent["cause"], resent["routes"]) == ("non-idempotent-retry", ["PUT /tags"]), output
     assert "neither request ends" in hung["summary"] and not report["unjudged_races"], output
+
+
+STREAMING_TESTS = """import flask
+from app import app, redeem, store
+
+@app.post("/progress/<int:steps>")
+def progress(steps):
+    def chunks():
+        yield from "." * steps
+        redeem("spring")
+    return flask.Response(chunks())
+
+@app.post("/events")
+def events():
+    return flask.Response(iter(lambda: store.get("news") or b"none", None))
+
+inner = app.wsgi_app
+app.wsgi_app = lambda environ, start: inner(environ, lambda *reply: start(*reply, exc_info=None))
+
+def test_progress():
+    assert app.test_client().post("/progress/STEPS").text == "." * STEPS
+
+def test_endless_stream():
+    chunks = app.test_client().post("/events").iter_encoded()
+    assert next(chunks) == b"none"
+    store.set("news", "some")
+    assert next(chunks) == b"some"
+"""
+
+
+@pytest.mark.parametrize(
+    "steps", [pytest.param(2, marks=pytest.mark.long), pytest.param(5000, marks=pytest.mark.extended)]
+)
+def test_the_writes_of_a_streamed_response_are_raced_and_those_of_its_reader_are_not(project, steps):
+    project.write(STREAMING_TESTS.replace("STEPS", str(steps)))
+    report, output = explore(project, "--tenfold-faults=double-submit")
+    assert [finding["routes"] for finding in report["findings"]] == [["POST /progress/<int:steps>"]], output
+    assert "Check then act" in output and "A 500" not in output, output
+    assert "1 failed, 1 passed" in output and not report["unjudged_races"], output

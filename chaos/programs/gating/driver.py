@@ -113,6 +113,9 @@ class Driver:
     def note_http_ended(self, http: HttpRequest, status: int) -> None:
         self._step(events.HttpEnded(http, status))
 
+    def note_http_streaming(self, http: HttpRequest, *, is_running: bool) -> None:
+        self._step(events.HttpStreaming(http, is_running))
+
     async def finish_faults(self) -> None:
         """Wait until no crash, hold or expiry is under way."""
         self._report_deaths()

@@ -3,7 +3,7 @@
 An *event* tells the scheduler what has happened, and a *command* is what it wants done. `driver.py` produces the events
 and carries out the commands. A *gate* is the place in a node or proxy where a request waits for a decision.
 
-Most events come unasked: `Started`, `Arrived`, `Died`, `Tick`, `Settling`, `Ended`, `HttpBegan` and `HttpEnded`. The
+Most events come unasked: `Started`, `Arrived`, `Died`, `Tick`, `Settling`, `Ended` and each `HttpInput`. The
 others answer a command:
 
     command    its answer
@@ -122,7 +122,16 @@ class HttpEnded:
     status: int
 
 
-Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended | HttpBegan | HttpEnded
+@dataclass(frozen=True)
+class HttpStreaming:
+    """The application begins or stops to produce more of a response whose status it has already sent."""
+
+    http: HttpRequest
+    is_running: bool
+
+
+HttpInput = HttpBegan | HttpEnded | HttpStreaming
+Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended | HttpInput
 
 
 # -- commands ----------------------------------------------------------------------------------------------------------

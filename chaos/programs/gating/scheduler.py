@@ -139,6 +139,10 @@ class Scheduler:
                 self._on_http_began(event.http)
             case events.HttpEnded():
                 self._on_http_ended(event.http, event.status)
+            case events.HttpStreaming(is_running=True):
+                self._running_http.begin(event.http)
+            case events.HttpStreaming():
+                self._running_http.end(event.http)
             case _:
                 assert_never(event)
         commands, self._commands = self._commands, []

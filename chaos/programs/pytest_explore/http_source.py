@@ -19,6 +19,7 @@ from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Continue,
     HttpEnded,
+    HttpStreaming,
     HttpSubmitted,
     SendHttp,
     StopBody,
@@ -70,6 +71,12 @@ class PytestSource:
         ending = self._endings.get(message.number)
         if ending is not None and not ending.done():  # Otherwise its pair has been abandoned.
             ending.set_result(message)
+
+    def on_streaming(self, message: HttpStreaming) -> None:
+        for http in self._driver.trace.http:
+            if http.number == message.number:
+                self._driver.note_http_streaming(http, is_running=message.is_running)
+        self._process.send(Continue())
 
     @property
     def is_sending_pair(self) -> bool:

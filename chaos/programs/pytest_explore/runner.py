@@ -39,6 +39,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Continue,
     Ending,
     HttpEnded,
+    HttpStreaming,
     HttpSubmitted,
     Layer,
     Origin,
@@ -240,6 +241,11 @@ class CaseRunner:
                     await process.catch_up()
                     await self._dump_at(Boundary(Moment.AFTER_HTTP_REQUEST, message.number), dumps)
                     http.on_ended(message)
+                case HttpStreaming():
+                    await process.catch_up()
+                    if not message.is_running:
+                        await self._dump_at(Boundary(Moment.AFTER_HTTP_REQUEST, message.number), dumps)
+                    http.on_streaming(message)
                 case Checkpoint():
                     await self._dump_at(Boundary(Moment.BEFORE_STEP, message.step), dumps)
                     process.send(Continue())

@@ -502,6 +502,14 @@ class HttpEnded:
 
 
 @dataclass(frozen=True)
+class HttpStreaming:
+    """The test begins or stops to read the response of an ended request. The answer is `Continue`."""
+
+    number: int
+    is_running: bool
+
+
+@dataclass(frozen=True)
 class StopBody:
     """The pair has ended, and the rest of the test is not needed."""
 

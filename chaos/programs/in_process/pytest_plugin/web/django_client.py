@@ -20,6 +20,7 @@ from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import Environ
 from .http_run import SERVER_ERROR, PairSent, Patches, WebContext
 from .routes import django_route
+from .streamed_body import follow_django_response
 
 FORCED_LOGIN = ("_force_user", "_force_token")
 """Where Django REST framework's handler keeps the arguments of `force_authenticate`."""
@@ -51,12 +52,13 @@ def _patch_client(module: Any, context: WebContext) -> None:
                     return UNAUTHORIZED
             return status_of_copy(lambda: original(own_handler, request.new_environ(recorded)))
 
-        return run.submit(
+        response = run.submit(
             request.describe(django_route(environ["PATH_INFO"]), is_portable=not login),
             partial(original, handler, environ),
             status_of=lambda response: int(response.status_code),
             copy=send_copy,
         )
+        return follow_django_response(run, response)
 
     module.ClientHandler.__call__ = handle
     original_request = module.Client.request

@@ -29,6 +29,7 @@ from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import WsgiRequest
 from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext
 from .routes import django_route
+from .streamed_body import follow_django_response
 
 NOT_FOUND = 404
 OWN_ATTRIBUTES = ("environ", "META", "_stream", "_read_started")
@@ -136,6 +137,7 @@ class _ViewWatcher:
                 status = int(getattr(response, "status_code", SERVER_ERROR))
         finally:
             self._run.end(running.number, status)
+        follow_django_response(self._run, response)
 
 
 def _is_async(call: _Call) -> bool:
@@ -151,7 +153,10 @@ def _run_view(call: _Call) -> int:
 
     try:
         with _request_transactions(call.function):
-            return int(call.function(call.request, *call.arguments, **call.keywords).status_code)
+            response = call.function(call.request, *call.arguments, **call.keywords)
+        if response.streaming:
+            response.getvalue()
+        return int(response.status_code)
     except Http404:
         return NOT_FOUND
     except PermissionDenied:

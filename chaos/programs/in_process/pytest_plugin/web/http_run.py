@@ -27,7 +27,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from ..link import ExplorerLink
-from ..messages import HttpEnded, HttpSubmitted, RaceObstacle, SendHttp, UnracedRequest
+from ..messages import HttpEnded, HttpStreaming, HttpSubmitted, RaceObstacle, SendHttp, UnracedRequest
 
 SERVER_ERROR = 500
 """What a real server answers if an exception comes out of the application."""
@@ -93,6 +93,9 @@ class HttpRun:
         self.is_request_running = False
         self.adapter_state: dict[str, Any] = {}
         """What each adapter remembers for this run, by the name of its module."""
+        self.last_number = 0
+        """That of the ordinary request which has ended last."""
+        self._streaming_number: int | None = None
         self._link = link
         self._pid = os.getpid()
         self._test_thread: int | None = None  # None unless the body may submit requests
@@ -118,6 +121,7 @@ class HttpRun:
             with ExitStack() as self._body_resources:
                 for create_context in self._contexts_for_body:
                     self._body_resources.enter_context(create_context())
+                self._body_resources.callback(self._set_streaming, None)
                 yield
         finally:
             self._test_thread = None
@@ -182,7 +186,38 @@ class HttpRun:
         """Report the end of an ordinary request."""
         _is_within_request.set(False)
         self.is_request_running = False
+        self.last_number = number
         self._link.exchange(HttpEnded(number, status))
+
+    @contextmanager
+    def streaming(self, number: int, *, continues: bool = False) -> Iterator[None]:
+        """Attribute the block's store requests to an ended request, whose response the application is producing.
+
+        With `continues`, that lasts beyond a block without an exception: until the next such block or request.
+        """
+        if not self.is_test_thread or self.is_request_running or os.getpid() != self._pid:
+            yield
+            return
+        self._set_streaming(number)
+        self.is_request_running = True
+        _is_within_request.set(True)
+        next_number = None
+        try:
+            yield
+            next_number = number if continues else None
+        finally:
+            _is_within_request.set(False)
+            self.is_request_running = False
+            self._set_streaming(next_number)
+
+    def _set_streaming(self, number: int | None) -> None:
+        previous, self._streaming_number = self._streaming_number, number
+        if previous == number:
+            return
+        if previous is not None:
+            self._link.exchange(HttpStreaming(previous, is_running=False))
+        if number is not None:
+            self._link.exchange(HttpStreaming(number, is_running=True))
 
     async def begin_async(self, call: HttpSubmitted, copy: SendAsyncCopy) -> int:
         """Like `begin`. The copies are tasks of the test's event loop, to which the application's pools are bound."""
@@ -204,6 +239,7 @@ class HttpRun:
 
     def _submit(self, call: HttpSubmitted) -> Any:
         """Return the explorer's first command for a request."""
+        self._set_streaming(None)
         self.is_request_running = True
         _is_within_request.set(True)
         return self._link.exchange(call)

@@ -16,6 +16,7 @@ from typing import Any
 from ..messages import HttpSubmitted, RaceObstacle
 from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext, describe_call
 from .routes import route_in
+from .streamed_body import StreamedBody
 
 IN_PROCESS_TRANSPORTS = ("_TestClientTransport", "ASGITransport", "WSGITransport")
 FRAMING_HEADERS = ("content-length", "transfer-encoding")
@@ -59,12 +60,15 @@ def _wrap_sync(original: Callable[[Any, Any], Any], context: WebContext) -> Call
         run = _run_for(context, client, request)
         if run is None:
             return original(client, request)
-        return run.submit(
+        response = run.submit(
             _describe(run, client, request),
             partial(original if _streams_response.get() else send_and_read, client, request),
             status_of=lambda response: int(response.status_code),
             copy=lambda recorded: int(send_and_read(client, _new_request(request, recorded)).status_code),
         )
+        if hasattr(response.stream, "_stream") and not response.is_closed:  # httpx checks the outer stream's class.
+            response.stream._stream = StreamedBody(run, response.stream._stream)
+        return response
 
     return send_single_request
 

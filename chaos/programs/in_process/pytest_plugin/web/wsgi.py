@@ -17,6 +17,7 @@ from ..messages import HttpSubmitted, RaceObstacle
 from .environ import Environ, WsgiRequest
 from .http_run import SERVER_ERROR, Patches, WebContext
 from .routes import route_in
+from .streamed_body import StreamedBody
 
 
 def _patch_werkzeug(module: Any, context: WebContext) -> None:
@@ -26,7 +27,7 @@ def _patch_werkzeug(module: Any, context: WebContext) -> None:
     def run_wsgi_app(app: Any, environ: Any, *arguments: Any, **keywords: Any) -> Any:
         send = partial(original, app, environ, *arguments, **keywords)
         # It takes a request in place of its environ too, and returns the body, the status line and the headers.
-        return _submit(context, app, getattr(environ, "environ", environ), send, status_index=1)
+        return _submit(context, app, getattr(environ, "environ", environ), send, status_index=1, body_index=0)
 
     module.run_wsgi_app = run_wsgi_app
 
@@ -37,7 +38,7 @@ def _patch_webtest(module: Any, context: WebContext) -> None:
     @wraps(original)
     def call_application(request: Any, application: Any, *arguments: Any, **keywords: Any) -> Any:
         send = partial(original, request, application, *arguments, **keywords)
-        return _submit(context, _without_lint(application), request.environ, send, status_index=0)
+        return _submit(context, _without_lint(application), request.environ, send, status_index=0, body_index=2)
 
     module.TestRequest.call_application = call_application
 
@@ -49,8 +50,10 @@ def _without_lint(application: Any) -> Any:
     return application
 
 
-def _submit(context: WebContext, application: Any, environ: Environ, send: Callable[[], Any], status_index: int) -> Any:
-    """Return the result of `send`, which is a tuple with the status line at `status_index`."""
+def _submit(
+    context: WebContext, application: Any, environ: Environ, send: Callable[[], Any], status_index: int, body_index: int
+) -> Any:
+    """Return the result of `send`, which is a tuple with the status line and the body at these indexes."""
     run = context.run_for_request()
     if run is None:
         return send()
@@ -59,12 +62,15 @@ def _submit(context: WebContext, application: Any, environ: Environ, send: Calla
         run.obstacles.add(RaceObstacle.STREAMED_REQUEST)
     request = WsgiRequest(dict(environ), body or b"", BytesIO)
     route = route_in(application, environ["REQUEST_METHOD"], environ.get("PATH_INFO", ""))
-    return run.submit(
+    result = run.submit(
         request.describe(route),
         send,
         status_of=lambda result: _status_code(result[status_index]),
         copy=partial(_send_copy, application, request),
     )
+    if isinstance(result[body_index], (list, tuple)):
+        return result
+    return (*result[:body_index], StreamedBody(run, result[body_index]), *result[body_index + 1 :])
 
 
 def _peek(stream: Any) -> bytes | None:
@@ -83,11 +89,12 @@ def _peek(stream: Any) -> bytes | None:
 
 def _send_copy(application: Any, request: WsgiRequest, recorded: HttpSubmitted | None) -> int:
     """Call the application as a server does. It may do its work only while its response is read or closed."""
-    status = SERVER_ERROR
+    code = SERVER_ERROR
 
-    def start_response(status_line: str, _headers: object, _error: object = None) -> Callable[[bytes], object]:
-        nonlocal status
-        status = _status_code(status_line)
+    def start_response(status: str, headers: object, exc_info: object = None) -> Callable[[bytes], object]:
+        """The parameters are named as in Werkzeug and gunicorn, since middleware passes them as keywords."""
+        nonlocal code
+        code = _status_code(status)
         return len  # The application may write its body to this function.
 
     response = application(request.new_environ(recorded), start_response)
@@ -97,7 +104,7 @@ def _send_copy(application: Any, request: WsgiRequest, recorded: HttpSubmitted |
     finally:
         if hasattr(response, "close"):
             response.close()
-    return status
+    return code
 
 
 def _status_code(status_line: str) -> int:
