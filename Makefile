@@ -10,8 +10,7 @@ NIGHT ?= 60m
 JOBS ?= 2
 FUZZ ?= $(basename $(notdir $(wildcard tests/fuzz/targets/*.py)))
 FUZZ_SECONDS ?= 600
-ROTATION ?= $(shell date -u +%F)
-ROTATION_SECONDS ?= 90
+NEWEST_PYTHON := 3.14
 # The quick tests use about 150 s. The set-up and the collection need another 90, and two cores have 360 in three minutes.
 TEST_CPU_SECONDS ?= 190
 
@@ -23,8 +22,12 @@ SHELL := /bin/bash
 MAKEFLAGS += --no-print-directory
 # If this were set, each of the hundreds of processes that the tests start would compile the project again.
 export PYTHONDONTWRITEBYTECODE :=
+# The AWS clients of the tests must not look for a metadata server.
+export AWS_EC2_METADATA_DISABLED := true
+# `make programs` puts those that Debian lacks here.
+export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
-.PHONY: help setup demo test test-long test-extended test-rotating test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -52,41 +55,55 @@ setup: $(READY) ## build .venv from requirements.txt
 demo: $(firstword $(wildcard $(READY)) $(DEMO_READY)) ## kill nodes and lock holders under load, then run a ticket shop under faults
 	@$(BIN)/tenfold demo
 
-PYTEST := $(BIN)/pytest --durations 10
+programs: ## install the servers and clients that the long tests use (needs root on Debian, and micromamba)
+	@.ci/programs
+
+# tests/stages.py assigns each test to a stage. TESTS holds further options of pytest, such as TESTS="-k lock".
+PYTEST_OPTIONS := -p tests.stages $(TESTS)
+PYTEST := $(BIN)/python -m pytest --durations 10 $(PYTEST_OPTIONS)
 
 # Tests that use Hypothesis are long. Its plugin would still parse every imported module in each worker, for constants.
-QUICK := -m "not long and not compatibility" --ignore-slow-files -p no:hypothesispytest
+QUICK := $(PYTEST_OPTIONS) --stage quick --ignore-slow-files -p no:hypothesispytest
 
 # Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get four.
 test: $(READY) ## run the quick tests, and compare their CPU time with its budget
 	@$(BIN)/python -m pytest -n 3 $(QUICK) -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
-# CI sets ALONE_UNTIL to the Unix time after which no further test of the second run may start.
-ALONE_DEADLINE = $(if $(ALONE_UNTIL),-p tests.rotation --rotation "$(ROTATION)" --rotation-seconds=$$(($(ALONE_UNTIL) - $$(date +%s))))
+test-experiments: $(READY) ## run the experiments on durability, lock expiry and the upgrade from the last release
+	@$(PYTEST) --stage experiments tests/process
+
 test-long: $(READY) ## run the long tests: sweeps of seeds, and real clusters under load and faults
-	@$(PYTEST) -n 4 -m "long and not extended and not alone"
-	@$(BIN)/python -m pytest --durations 10 -m "alone and not extended" $(ALONE_DEADLINE)
+	@$(PYTEST) --stage long -n 4
 
-test-extended: $(READY) ## run the long tests that CI has no time for: more seeds, benchmarks and slow scenarios
-	@$(PYTEST) -n 4 -m "extended and not alone and not timed"
-	@$(PYTEST) -m "extended and (alone or timed)"
+test-walkthroughs: $(READY) ## run the README, the demo, the failover tutorial, and unchanged clients across a node kill
+	@$(PYTEST) --stage walkthroughs
 
-test-rotating: $(READY) ## run today's sample of the extended tests; ROTATION=YYYY-MM-DD repeats another day's
-	@echo "test: extended tests for ROTATION=$(ROTATION) ROTATION_SECONDS=$(ROTATION_SECONDS)"
-	@$(BIN)/python -m pytest -vv -m "extended and not timed" -p tests.rotation \
-	  --rotation "$(ROTATION)" --rotation-seconds $(ROTATION_SECONDS) $$(grep -rlF --include 'test_*.py' mark.extended tests | sort)
+test-adapters: $(READY) ## find a race through the test client of each web framework; installs their pinned versions
+	@UV_CONSTRAINT=$(CURDIR)/tests/compatibility/suites/constraints.txt $(PYTEST) --stage adapters tests/compatibility
 
-test-all: test test-long test-extended ## run the quick, the long and the extended tests
+test-extended: $(READY) ## run more seeds, older releases' data and slow scenarios
+	@$(PYTEST) --stage extended -n 4
+
+test-extended-alone: $(READY) ## run the extended tests that need the whole machine: experiments, upgrades and benchmarks
+	@$(PYTEST) --stage extended-alone
+
+test-all: test-experiments test test-long test-walkthroughs test-extended test-extended-alone ## run the tests that need no further environment
+
+NEWEST := build/ci/venv-$(NEWEST_PYTHON)
+test-newest-python: ## run the quick tests on the newest supported Python
+	@python=$$(.ci/programs python $(NEWEST_PYTHON)) && "$$python" .ci/install.py $(NEWEST)
+	@$(NEWEST)/bin/python -m pytest -n 3 $(QUICK)
 
 COMPATIBILITY := build/compatibility
-test-compatibility: ## run the quick starts of third-party libraries and tools across a node kill (needs node and npm)
+test-compatibility: node-tools ## run the quick starts of third-party libraries and tools across a node kill (needs node and npm)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
+	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"
 	@$(COMPATIBILITY)/venv/bin/pip --disable-pip-version-check install --quiet $(addprefix -r ,$(wildcard tests/compatibility/*/requirements.txt))
 	@npm install --silent --no-package-lock --install-links --prefix $(COMPATIBILITY) $(addprefix ./,$(dir $(wildcard tests/compatibility/*/package.json)))
-	@NODE_PATH=$(CURDIR)/$(COMPATIBILITY)/node_modules AWS_EC2_METADATA_DISABLED=true $(COMPATIBILITY)/venv/bin/pytest -m compatibility tests/compatibility
+	@NODE_PATH=$(CURDIR)/$(COMPATIBILITY)/node_modules $(COMPATIBILITY)/venv/bin/python -m pytest $(PYTEST_OPTIONS) --stage compatibility tests/compatibility
 
-# tests/languages/programs.py describes the projects. ONLY="redis aws" chooses folders, and TESTS options of pytest.
+# tests/languages/programs.py describes the projects. ONLY="redis aws" chooses folders.
 LANGUAGES := build/languages
 ONLY ?= *
 LANGUAGE_FOLDERS := $(filter-out %/__pycache__/,$(wildcard $(ONLY:%=tests/languages/%/)))
@@ -157,10 +174,10 @@ build-real-servers: $(call built,server/pom.xml) $(call built,java/pom.xml)
 	$(ONLY_EXISTS)
 
 test-java-go: $(READY) build-java-go ## run the quick starts of Java and Go clients across a node kill; ONLY=redis chooses a folder
-	@AWS_EC2_METADATA_DISABLED=true $(PYTEST) -m "not real_server" $(LANGUAGE_FOLDERS) $(TESTS)
+	@$(PYTEST) --stage java-go $(LANGUAGE_FOLDERS)
 
 test-real-servers: $(READY) build-real-servers ## compare Tenfold with real servers, most of them from Maven's jars; ONLY=kafka chooses a folder
-	@$(PYTEST) -m real_server $(LANGUAGE_FOLDERS) $(TESTS)
+	@$(PYTEST) --stage real-servers $(LANGUAGE_FOLDERS)
 
 # Each gets its own environment, because Flink's dependencies conflict with Tenfold's.
 build/stream-processors/%/.ready: examples/%/requirements.txt examples/%/pom.xml | java-tools
@@ -172,7 +189,7 @@ build/stream-processors/%/.ready: examples/%/requirements.txt examples/%/pom.xml
 	@touch $@
 
 test-stream-processors: $(READY) $(patsubst %,build/stream-processors/%/.ready,spark flink) ## run the Spark and Flink examples across kills (needs Java 17, Maven and Python 3.11)
-	@$(PYTEST) tests/stream_processors $(TESTS)
+	@$(PYTEST) --stage stream-processors tests/stream_processors
 
 CONTAINER := $(CURDIR)/build/container
 CONTAINER_PACKAGES := buildah iproute2 iptables mmdebstrap podman runc
@@ -194,19 +211,25 @@ container-image: $(CONTAINER)/base.tar
 
 # In a network namespace, the published ports cannot collide with the host's servers.
 test-container: $(READY) container-image ## build the container image and run docs/guides/containers.md in it (needs root on Debian)
-	@CONTAINER_STORE='$(CONTAINER_STORE)' unshare --net sh -c 'ip link set lo up && $(PYTEST) tests/container'
+	@CONTAINER_STORE='$(CONTAINER_STORE)' unshare --net sh -c 'ip link set lo up && $(PYTEST) --stage container tests/container'
 
 LOWEST := build/lowest
-test-lowest: ## run the quick tests with every direct dependency at its lower bound (needs uv and Python 3.11)
-	@uv venv --quiet --clear --python 3.11 $(LOWEST)
-	@uv pip install --quiet --python $(LOWEST) --resolution lowest-direct --only-binary :all: --extra dev -r pyproject.toml
-	@uv pip install --quiet --python $(LOWEST) --no-deps --no-build-isolation -e .
-	@$(LOWEST)/bin/pytest -n 4 $(QUICK)
+test-lowest: $(READY) ## run the quick tests with every direct dependency at its lower bound (needs Python 3.11)
+	@$(BIN)/uv venv --quiet --clear --python 3.11 $(LOWEST)
+	@$(BIN)/uv pip install --quiet --python $(LOWEST) --resolution lowest-direct --only-binary :all: --extra dev -r pyproject.toml
+	@$(BIN)/uv pip install --quiet --python $(LOWEST) --no-deps --no-build-isolation -e .
+	@$(LOWEST)/bin/python -m pytest -n 4 $(QUICK)
 
 static: $(READY) ## check format, lint, types, import contracts and generated code
 	@$(MAKE) types & $(MAKE) format-check lint contracts generated || { wait; exit 1; }; wait $$!
 
-check: static test-all ## run everything that a change must pass
+check: test-experiments test static test-long test-walkthroughs test-adapters ## run everything that a change must pass, as CI does
+
+RELEASE_TARGETS := test-extended test-extended-alone test-newest-python test-lowest test-compatibility test-java-go \
+  test-real-servers test-stream-processors test-container
+RUN ?= $(RELEASE_TARGETS)
+release-check: $(READY) programs ## run or resume all that CI leaves out; RUN chooses targets, and AGAIN forgets their results
+	@$(BIN)/python -m tests.release.check $(RELEASE_TARGETS) --run $(RUN) --again $(AGAIN)
 
 format-check: $(READY) ## check that the code is formatted
 	@echo "check: format"

@@ -17,7 +17,7 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60 # .ci/run has 45, and the image and packages must be downloaded.
+    timeout-minutes: 90 # .ci/run may take 60 on a slow machine, and the image and packages must be downloaded.
     container:
       # The script installs Debian's packages, and some tests need root. In CI, a skipped test fails.
       image: python:3.11-bookworm
@@ -30,7 +30,7 @@ jobs:
           persist-credentials: false
       - name: Let root use the checkout, which belongs to the runner's user
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - name: Install micromamba, for the programs and Pythons that Debian lacks
+      - name: Install micromamba, for the programs that Debian lacks
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -58,25 +58,6 @@ def test_ci_stops_before_the_tests_if_a_program_is_missing(tmp_path):
     assert result.returncode == 1 and "postgresql kcat redis-server" in result.stderr
 
 
-@pytest.mark.long
-def test_the_rotation_depends_on_the_date_and_ends_when_its_time_is_used_up(tmp_path):
-    (tmp_path / "test_many.py").write_text("".join(f"def test_{n}(): assert {n} != 3\n" for n in range(8)))
-    environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
-
-    def run(date, seconds):
-        options = ["-v", "-p", "tests.rotation", f"--rotation={date}", f"--rotation-seconds={seconds}"]
-        command = [sys.executable, "-m", "pytest", *options]
-        result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120)
-        names = re.findall(r"^test_many.py::(\w+)", result.stdout, re.MULTILINE)
-        assert result.returncode == int("test_3" in names), result
-        assert ("no time was left for 7" in result.stdout) == (len(names) == 1), result
-        return names
-
-    first, second = run("2030-01-01", 600), run("2030-01-02", 600)
-    assert first != second and sorted(first) == sorted(second) and len(first) == 8
-    assert run("2030-01-01", 0) == first[:1]
-
-
 def test_every_slow_file_and_function_exists():
     """A renamed test would otherwise return to the quick tests unnoticed."""
     listed = [line.split("::") for line in (ROOT / "tests/slow.txt").read_text().splitlines()[1:]]

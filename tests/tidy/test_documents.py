@@ -2,7 +2,7 @@
 
 A fenced block marked `sh run` or `python run` is executed in an empty directory with the project's commands on the
 PATH. The blocks of one document run in order and share that directory. A block must succeed, or with the mark `fails`
-exit with 1. One with the mark `slow` runs only in an extended test. A `text output` block that follows quotes its
+exit with 1. The mark `slow` makes its page's test extended. A `text output` block that follows quotes its
 output. Every `tenfold` command that a document shows on a line of its own must parse.
 """
 
@@ -34,11 +34,10 @@ EXTENDED_PAGES = frozenset(
         *("access", "backup", "blobs", "chaos", "edge", "faults", "firewall", "graph", "items", "operations"),
         "chaos-test",
         *("postgres", "pytest", "queues", "search", "search-mappings", "simulator", "streams", "test-your-program"),
-        "test-your-web-service",
     )
 )
 """Pages with slow examples, whose commands also have tests of their own."""
-TIMED_PAGES = frozenset({"docs/guides/failover.md"})
+ALONE_PAGES = frozenset({"docs/guides/failover.md"})
 """Pages whose examples must keep a rate."""
 
 
@@ -142,24 +141,22 @@ def test_a_command_that_does_not_parse_is_detected(line):
 
 
 def marks_of(name):
-    if name in TIMED_PAGES:
-        return [pytest.mark.extended, pytest.mark.alone, pytest.mark.timed]
-    return [pytest.mark.extended] if name in EXTENDED_PAGES else []
+    if name in ALONE_PAGES:
+        return [pytest.mark.alone]
+    is_slow = name in EXTENDED_PAGES or any(block.slow for block in runnable()[name])
+    return [pytest.mark.extended] if is_slow else []
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
     "name",
-    [pytest.param(name, marks=marks_of(name)) for name in sorted(runnable())],
+    [pytest.param(name, marks=marks_of(name)) for name in sorted(runnable()) if name != "README.md"],
 )
 def test_the_examples_of_a_document_run(name, tmp_path):
-    run_blocks([block for block in runnable()[name] if not block.slow], tmp_path)
+    run_blocks(runnable()[name], tmp_path)
 
 
-@pytest.mark.long
-@pytest.mark.extended
 @pytest.mark.alone
-@pytest.mark.timed
 def test_the_whole_readme_runs_in_order(tmp_path):
     run_blocks(runnable()["README.md"], tmp_path)
     assert "<html" in (tmp_path / "build/bench/replication.html").read_text()

@@ -101,12 +101,3 @@ def test_the_formats_on_disk_are_listed():
         host_directory.FORMAT,
         founding.FORMAT,
     ]
-
-
-def test_continuous_integration_runs_what_a_developer_runs():
-    """It runs the parts of `make check`, with only a sample of the extended tests, and never pytest itself."""
-    script, makefile = tree.read(".ci/run"), tree.read("Makefile")
-    targets = re.findall(r"^ *(?:nice -n 19 )?make ([a-z-]+)", script, re.MULTILINE)
-    assert targets == ["test", "static", "test-long", "test", "test-rotating"]
-    assert "\ncheck: static test-all #" in makefile and "\ntest-all: test test-long test-extended #" in makefile
-    assert "pytest" not in script

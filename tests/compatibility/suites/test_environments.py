@@ -1,4 +1,4 @@
-"""`tenfold pytest` on suites as people write them, each in an environment of its own. This needs uv."""
+"""`tenfold pytest` on suites as people write them, each in an environment of its own."""
 
 import json
 import os
@@ -128,8 +128,9 @@ class Committed(TransactionTestCase):
 
 
 def create_environment(root, python, *requirements):
-    subprocess.run(["uv", "venv", "--quiet", "--python", python, ".venv"], cwd=root, check=True)
-    subprocess.run(["uv", "pip", "install", "--quiet", "--python", ".venv", *requirements], cwd=root, check=True)
+    uv = Path(sys.executable).with_name("uv")
+    subprocess.run([uv, "venv", "--quiet", "--python", python, ".venv"], cwd=root, check=True)
+    subprocess.run([uv, "pip", "install", "--quiet", "--python", ".venv", *requirements], cwd=root, check=True)
 
 
 def explore(root, environment, tests, *options, app=APP, faults="lose-reply"):

@@ -1,4 +1,4 @@
-"""Races between HTTP requests, from ordinary tests that use the real web frameworks. This needs uv."""
+"""Races between HTTP requests, from ordinary tests that use the real web frameworks."""
 
 import json
 import os
@@ -52,6 +52,7 @@ DJANGO_ROUTES = ["POST /client/<code>", "POST by_factory", "POST ByClass", "POST
 ASYNC_ROUTE = "POST /async/<code>"
 
 
+@pytest.mark.adapters
 def test_wsgi_and_asgi_clients_show_the_double_redemption(tmp_path):
     report = explore(tmp_path, "coupons", FRAMEWORKS, "--tenfold-setup=python schema.py")
     check_coupon_findings(report, tmp_path / "apps.py", ROUTES)
@@ -66,6 +67,7 @@ def test_wsgi_and_asgi_clients_pass_with_a_row_lock(tmp_path):
     assert (report["verdict"], report["warnings"], report["coverage"]["routes_raced"]) == ("ok", [], len(ROUTES))
 
 
+@pytest.mark.adapters
 def test_django_test_cases_commit_and_show_the_double_redemption(tmp_path):
     report = explore(tmp_path, "django_coupons", DJANGO, "--ds=settings")
     check_coupon_findings(report, tmp_path / "shop/views.py", [*DJANGO_ROUTES, ASYNC_ROUTE])
