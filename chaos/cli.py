@@ -14,8 +14,10 @@ every node in turn.
 
 from __future__ import annotations
 
+import asyncio
 import inspect
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
@@ -135,6 +137,14 @@ Seed = Annotated[
 Out = Annotated[
     Path | None, typer.Option(help="Write the results to this directory. Default: a directory under build/chaos.")
 ]
+Require = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAMES",
+        help="Give the verdict unknown unless these comma-separated guarantees, or `all`, were exercised. "
+        "Default: none.",
+    ),
+]
 RunningCluster = Annotated[
     Path | None,
     typer.Option(
@@ -170,6 +180,44 @@ def _parse_faults(text: str, choices: Iterable[str]) -> tuple[str, ...]:
     return tuple(stored_names[name] for name in parse_names("faults", standardized, stored_names))
 
 
+def _parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:
+    """Parse `--require`. Raises InvalidArgument for a guarantee that none of the workloads checks."""
+    from tenfold.chaos.selftest.verdict import ALL_GUARANTEES, guarantees_of
+
+    return () if text is None else parse_names("require", text, [ALL_GUARANTEES, *guarantees_of(workloads)])
+
+
+def _parse_bug(name: str | None) -> str:
+    """Return the value of `--bug`, or "" for none. Raises InvalidArgument if the catalogue has no such bug."""
+    if name is None:
+        return ""
+    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+
+    if name not in CATALOGUE:
+        raise invalid("bug", f"{name!r} is not a planted bug; `tenfold docs guarantees` names one for each guarantee")
+    return name
+
+
+@contextmanager
+def _reporting_if_aborted(results: Path, output: Output) -> Iterator[None]:
+    """Check the history in `results` if the block is interrupted or crashes, and end with a violation if it has one."""
+    from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+    from tenfold.chaos.selftest import experiment
+
+    try:
+        yield
+    except (Exception, asyncio.CancelledError) as error:
+        if not (results / experiment.HISTORY).exists():
+            raise
+        findings = experiment.check_run(results, note, ClusterTimeline())
+        is_interrupted = isinstance(error, asyncio.CancelledError)
+        if findings.violations or is_interrupted:
+            _print_verdict(findings, output, results / experiment.REPORT)
+        if findings.violations and not is_interrupted:
+            fail(Exit.FAILED, f"the run ended early: {error!r}")
+        raise
+
+
 async def run(
     output: Output,
     context: typer.Context,
@@ -203,6 +251,15 @@ async def run(
     ] = True,
     directory: RunningCluster = None,
     zones: Zones = None,
+    require: Require = None,
+    bug: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAME",
+            help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs guarantees` names one "
+            "for each guarantee. Default: none.",
+        ),
+    ] = None,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
@@ -232,17 +289,21 @@ async def run(
         faults=kinds,
         workloads=workloads,
         zones=tuple(zone_names),
+        require=_parse_required(require, workloads),
+        bug=_parse_bug(bug),
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     if directory is None and not target_in_environment():
         results = create_run_directory(out, run_name)
-        outcome = await experiment.run(options, results, note)
+        with _reporting_if_aborted(results, output):
+            outcome = await experiment.run(options, results, note)
         advice = f"its files are in {results / 'cluster'}"
     else:
         async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
             options = await _prepare_running_cluster(cluster, options, context)
             results = create_run_directory(out, run_name)
-            outcome = await experiment.run_on(cluster, options, results, note)
+            with _reporting_if_aborted(results, output):
+                outcome = await experiment.run_on(cluster, options, results, note)
         advice = "see `tenfold status`"
     code = _print_verdict(outcome.check, output, results / experiment.REPORT)
     if outcome.recovery_error:
@@ -267,6 +328,8 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     from tenfold.chaos.selftest import experiment
     from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 
+    if options.bug:
+        raise invalid("bug", "needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
     for size_option in ("nodes", "replicas", "shards", "zones"):
         if was_passed(context, size_option):
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
@@ -420,7 +483,7 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
     output.result(document, summary.format_summary(findings, report_path))
     if reasons := [*findings.violations, *findings.undecided]:
         reason = reasons[0]
-        if findings.faults_not_run and not findings.violations:
+        if findings.faults_not_run and not findings.violations and not findings.ended_early:
             reason = f"requested faults never ran: {', '.join(map(standard_fault_name, findings.faults_not_run))}"
         note(f"error: verdict {findings.result.verdict}: {reason}")
     return EXIT_CODES[findings.result.verdict]
@@ -428,19 +491,24 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
 
 @command(app, rich_help_panel=TENFOLD_ITSELF)
 def check(
-    output: Output, history: Annotated[Path, typer.Argument(help="The history.jsonl file that the experiment wrote.")]
+    output: Output,
+    history: Annotated[Path, typer.Argument(help="The history.jsonl file that the experiment wrote.")],
+    require: Require = None,
 ) -> int:
     """Check the history of an earlier experiment again.
 
     The verdict and the exit codes are the same as for `tenfold chaos run`.
     """
     from tenfold.chaos.selftest.history import HistoryError, read_history
-    from tenfold.chaos.selftest.verdict import check_history
+    from tenfold.chaos.selftest.verdict import check_history, workload_names
 
     if history.is_dir():
         fail(Exit.USAGE, f"{history}: is a directory; pass the history file, such as {history / 'history.jsonl'}")
     try:
-        return _print_verdict(check_history(read_history(history), history), output)
+        recorded = read_history(history)
+        if require is not None:
+            recorded.header.options["require"] = _parse_required(require, workload_names(recorded.header))
+        return _print_verdict(check_history(recorded, history), output)
     except OSError as error:
         fail(Exit.USAGE, f"{history}: {error.strerror}")
     except HistoryError as error:

@@ -11,9 +11,9 @@ from __future__ import annotations
 import asyncio
 import textwrap
 from pathlib import Path
-from statistics import median
 from typing import Literal
 
+from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
@@ -23,10 +23,9 @@ from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.chaos.selftest import experiment as chaos_run
-from tenfold.chaos.selftest.checkers.availability import find_outages
-from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
 from tenfold.chaos.selftest.history import History, read_history
-from tenfold.chaos.selftest.workloads.lock.checker import check_invariants
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.client.cli.output import Exit, note
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.examples.command import EXPERIMENT, find_examples
@@ -99,6 +98,7 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 
     outcome = await chaos_run.run(KILLS, directory, print_progress)
     print_line("")
+    _print_indented("\n".join([*guarantee_lines(outcome.check.guarantees), ""]))
     for label, value in describe_kills(read_history(directory / chaos_run.HISTORY), outcome.check).items():
         _print_indented(f"{label:<21}{value}")
     for reason in [*outcome.check.violations, *outcome.check.undecided][:REASONS_SHOWN_MAX]:
@@ -109,22 +109,10 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 def describe_kills(history: History, check: CheckResult) -> dict[str, object]:
     """Return the main figures of the first experiment by their labels."""
     faults = [event.f for event in history.faults if event.type == "ok"]
-    # The lock clients also wait for each other, so only the key-value clients show how long a shard was unavailable.
-    outages = find_outages(history.for_workload("kv").operations, history.faults, history.end_ns)
-    failover = "not measured: no node was killed"
-    if outages:
-        failover = f"every shard served again within {max(outage.milliseconds for outage in outages):.0f} ms of a kill"
-    orphans = check_invariants(history.for_workload("lock")).orphaned_locks
-    expiry = "not measured: no holder was killed while it had a lock"
-    if delays_ms := [orphan.release_delay_ms for orphan in orphans]:
-        spread = f"median of {len(delays_ms)}; at most {max(delays_ms):.0f} ms, failovers included"
-        expiry = f"{median(delays_ms):.0f} ms after the TTL of a killed holder ended ({spread})"
     return {
         "kills": f"{faults.count('kill')} of nodes, {faults.count('kill-holder')} of lock holders",
-        "writes acknowledged": check.result.acknowledged,
-        "writes lost": check.result.acknowledged_lost,
-        "failover": failover,
-        "lock expired": expiry,
+        "acknowledged writes": describe_writes(check.result),
+        "longest outage": format_duration(check.result.max_unavailable_ms / 1000),
         "verdict": check.result.verdict,
     }
 

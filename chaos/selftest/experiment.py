@@ -24,7 +24,7 @@ import secrets
 import shutil
 import time
 from collections.abc import Coroutine, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -44,14 +44,17 @@ from tenfold.chaos.selftest.faults.injector import FaultInjector, PausableWorker
 from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, plan_faults
 from tenfold.chaos.selftest.history import Header, Recorder, make_header, merge_worker_histories, read_history
+from tenfold.chaos.selftest.planted_node import wrapper_for
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -88,7 +91,10 @@ REDUCED_INTENSITY = 0.1
 HEAL_TIMEOUT_S = 60.0
 READ_BACK_TIMEOUT_S = 600.0
 """The limit for one workload's final reads. It is generous, because a long run leaves many keys to read."""
-PROGRESS_INTERVAL_S = 5.0
+UNHEALED_READ_BACK_TIMEOUT_S = 15.0
+"""The limit if the cluster did not recover. The shards that still work answer at once, and the others never."""
+STEP_TIMEOUT_S = 180.0
+"""The limit for opening a workload, and for its last operations. It is well above the deadline of any client."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -108,6 +114,10 @@ class Options(msgspec.Struct, frozen=True):
     workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
     zones: tuple[str, ...] = ()
     """Assigned to the nodes in turn."""
+    require: tuple[str, ...] = ()
+    """The guarantees that must have been exercised for the verdict to be ok, or `all`."""
+    bug: str = ""
+    """The planted bug with which the nodes and the clients of this process run."""
 
 
 class Outcome(NamedTuple):
@@ -143,7 +153,10 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
         repair_after_s=_repair_after_s(options),
     )
     try:
-        async with cluster:
+        async with AsyncExitStack() as stack:
+            if options.bug:
+                _plant_bug(options.bug, cluster, stack)
+            await stack.enter_async_context(cluster)
             try:
                 await _Experiment(cluster, options, directory, progress).record_history(timeline)
             except RecoveryError as error:
@@ -173,6 +186,15 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     except RecoveryError as error:
         recovery_error = str(error)
     return Outcome(check_run(directory, progress, timeline), recovery_error)
+
+
+def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
+    """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
+    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE  # It imports most of the node.
+    from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+
+    cluster.launcher.wrapper = wrapper_for(name)
+    stack.enter_context(inject_bug(CATALOGUE[name]))
 
 
 def _write_options(options: Options, directory: Path) -> None:
@@ -258,7 +280,7 @@ class _Experiment:
         )
         workload: BaseWorkload = load_modules("workload")[name].WORKLOAD.create(context)
         stack.push_async_callback(workload.close)
-        await workload.open()
+        await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
         return workload
 
     async def _run_workloads(self, workloads: Sequence[BaseWorkload], recorder: Recorder, client: Client) -> None:
@@ -319,11 +341,30 @@ async def run_under_load(
 ) -> None:
     """Run the workloads until `faults` returns. Then heal the cluster, wait for it to converge, and read back.
 
-    Raises RecoveryError if the cluster does not recover. The history then ends without final reads.
+    Raises RecoveryError if the cluster does not recover. What can still be read is read first, since a lost write is
+    often the reason.
 
     `faults` is the coroutine that injects the faults, and `injector` undoes them, also after an error or a
     cancellation. If a workload fails, the faults are stopped and its error is raised.
     """
+    try:
+        await _run_until_faults_end(workloads, injector, faults, progress)
+        progress("healing: all nodes are running; waiting for the replicas to catch up")
+        await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
+    except RecoveryError as error:
+        progress(f"{error}; reading back what can still be read")
+        await run_together(_try_to_read_back(workload, progress) for workload in workloads)
+        raise
+    recorder.record_fault("ok", "healed")
+    progress("the cluster is healthy; reading the data back")
+    for workload in workloads:
+        await _read_back(workload, READ_BACK_TIMEOUT_S, progress)
+
+
+async def _run_until_faults_end(
+    workloads: Sequence[BaseWorkload], injector: FaultInjector, faults: Coroutine[Any, Any, None], progress: Progress
+) -> None:
+    """Run the workloads until `faults` returns or either fails. Then undo the faults and stop the workloads."""
     workload_task = start_task(run_together(workload.run() for workload in workloads), "loads")
     fault_task = start_task(faults, "faults")
     progress_task = start_task(_report_progress(workloads, injector, progress), "progress")
@@ -342,34 +383,22 @@ async def run_under_load(
         # Healing comes first, because a client's last operation may be waiting for a node that is down. The workloads
         # are awaited even if healing fails, so that none of them writes to the history after it is closed.
         try:
-            await injector.heal()
+            await wait_with_progress("the nodes' return", injector.heal(), STEP_TIMEOUT_S, progress)
         finally:
-            await workload_task
-    progress("healing: all nodes are running; waiting for the replicas to catch up")
-    await wait_until_converged(cluster, HEAL_TIMEOUT_S)
-    recorder.record_fault("ok", "healed")
-    progress("the cluster is healthy; reading the data back")
-    for workload in workloads:
-        await _read_back(workload, progress)
+            await wait_with_progress("the clients' last operations", workload_task, STEP_TIMEOUT_S, progress)
 
 
-async def _read_back(workload: BaseWorkload, progress: Progress) -> None:
-    """Make a workload's final reads, and report it if they are slow. Raises RecoveryError if they do not end."""
+async def _read_back(workload: BaseWorkload, timeout_s: float, progress: Progress) -> None:
+    """Make a workload's final reads. Raises RecoveryError if they do not end."""
     name = workload.recorder.workload or DEFAULT_WORKLOAD
+    await wait_with_progress(f"the final reads of {name}", workload.read_back(), timeout_s, progress)
 
-    async def report_delay() -> None:
-        while True:
-            await asyncio.sleep(PROGRESS_INTERVAL_S)
-            progress(f"still reading back {name}")
 
-    progress_task = start_task(report_delay(), "progress")
-    try:
-        async with asyncio.timeout(READ_BACK_TIMEOUT_S):
-            await workload.read_back()
-    except TimeoutError:
-        raise RecoveryError(f"the final reads of {name} timed out") from None
-    finally:
-        progress_task.cancel()
+async def _try_to_read_back(workload: BaseWorkload, progress: Progress) -> None:
+    """Make the final reads that an unhealed cluster allows, if the workload's checker can trust them."""
+    if workload.reads_back_unhealed:
+        with suppress(RecoveryError, TenfoldError):
+            await _read_back(workload, UNHEALED_READ_BACK_TIMEOUT_S, progress)
 
 
 async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:

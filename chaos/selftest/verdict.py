@@ -8,17 +8,21 @@ rolling restarts caused no errors.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.outages import find_outages
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -34,6 +38,7 @@ from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_mod
 from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
+ALL_GUARANTEES = "all"
 _WORST_FIRST = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OK)
 
 _INTENDED_FAILURES = frozenset(
@@ -69,17 +74,20 @@ def check_history(history: History, path: Path) -> CheckResult:
     """
     check = _check_workloads(history, path)
     violations, undecided = _rolling_restart_problems(history, check.result)
+    undecided += recovery_problems(history)
     not_run = faults_not_run(history)
     undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
-    undecided += recovery_problems(history)
     undecided += unexplained_errors(history)
+    undecided += _unmet_requirements(check, history.header.options.get("require", ()))
     verdict = _worst([check.result.verdict, verdict_for(violations, undecided)])
     return replace(
         check,
         result=msgspec.structs.replace(check.result, verdict=verdict),
+        figures=[*check.figures, *_outage_figures(check.result)],
         violations=[*check.violations, *violations],
         undecided=[*undecided, *check.undecided],
         faults_not_run=list(not_run),
+        ended_early=bool(recovery_problems(history)),
     )
 
 
@@ -88,6 +96,23 @@ def workload_names(header: Header) -> list[str]:
     options = header.options
     # "loads" is the stored name of `Options.workloads`. A header may name a single "workload" instead.
     return list(options.get("loads") or [options.get("workload", DEFAULT_WORKLOAD)])
+
+
+def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
+    """Return the guarantees that these workloads check, by their full names. An unknown workload has none."""
+    modules = load_modules("workload")
+    specs = {name: modules[name].WORKLOAD for name in workloads if name in modules}
+    return {guarantee.full_name(name): guarantee for name, spec in specs.items() for guarantee in spec.guarantees}
+
+
+def _unmet_requirements(check: CheckResult, required: Collection[str]) -> list[str]:
+    """Return a line for each guarantee that `--require` names, and that neither held nor was violated."""
+    unproven = (GuaranteeResult.NOT_EXERCISED, GuaranteeResult.UNDECIDED)
+    return [
+        f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"
+        for row in check.guarantees
+        if row.result in unproven and (row.name in required or ALL_GUARANTEES in required)
+    ]
 
 
 def _worst(verdicts: Iterable[Verdict]) -> Verdict:
@@ -138,8 +163,22 @@ def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path)
     """Run the checker of one workload, and give its guarantees their full names."""
     check = spec.check(history, path)
     full_names = {guarantee.name: guarantee.full_name(name) for guarantee in spec.guarantees}
-    assessments = [msgspec.structs.replace(row, name=full_names[row.name]) for row in check.guarantees]
-    return replace(check, guarantees=assessments)
+    # A shared checker may assess a feature that this service lacks, such as dead letters.
+    assessments = [
+        msgspec.structs.replace(row, name=full_names[row.name]) for row in check.guarantees if row.name in full_names
+    ]
+    return replace(check, result=_with_outages(check.result, history), guarantees=assessments)
+
+
+def _with_outages(result: Result, history: History) -> Result:
+    outages_ms = [1000 * seconds for outage in find_outages(history) for seconds in outage.seconds_by_part.values()]
+    longest_ms = round(max(outages_ms, default=0.0), 1)
+    p99_ms = round(percentile(outages_ms, 0.99), 1)
+    return msgspec.structs.replace(result, max_unavailable_ms=longest_ms, unavailable_p99_ms=p99_ms)
+
+
+def _outage_figures(result: Result) -> list[tuple[str, str]]:
+    return [("longest outage", format_duration(result.max_unavailable_ms / 1000))] if result.max_unavailable_ms else []
 
 
 def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
@@ -190,6 +229,7 @@ def _combine_results(results_by_name: dict[str, Result]) -> CombinedResult:
         unknown=sum(result.unknown for result in results),
         failed=sum(result.failed for result in results),
         acknowledged_lost=sum(result.acknowledged_lost for result in results),
+        acknowledged_unverified=sum(result.acknowledged_unverified for result in results),
         linearizable=all(linearizable) if linearizable else None,
         keys_checked=sum(result.keys_checked for result in results),
         faults=max(result.faults for result in results),

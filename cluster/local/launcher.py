@@ -83,6 +83,8 @@ class Launcher:
         """A function from the stored protocol settings to those to start with."""
         self.fork_server: subprocess.Popen[bytes] | None = None
         """A fork server that was started ahead of time. The next `start` uses or discards it."""
+        self.wrapper: Sequence[str] = ()
+        """Arguments of the interpreter that run each node inside another module. They are never stored."""
         self._children: dict[str, _Child] = {}
 
     @property
@@ -337,7 +339,7 @@ class Launcher:
         if started_server is not None and not nodes:
             forking.discard(started_server)
         saves_time = len(nodes) > 1 or started_server is not None
-        if not nodes or not saves_time:
+        if not nodes or not saves_time or self.wrapper:
             return list(nodes)
         requests = []
         try:
@@ -360,6 +362,7 @@ class Launcher:
             self.layout.node_directory(node),
             self.layout.log_path(node),
             die_with_parent=self.die_with_parent,
+            wrapper=self.wrapper,
         )
 
     async def _wait_until_listening(self, waiting: set[str], failures: dict[str, _StartFailure]) -> None:

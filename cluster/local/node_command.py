@@ -21,10 +21,10 @@ DIE_WITH_PARENT = "--die-with-parent"
 PARENT_VARIABLE = "TENFOLD_PARENT_PID"
 
 
-def command(directory: Path, die_with_parent: bool) -> list[str]:
+def command(directory: Path, die_with_parent: bool, wrapper: Sequence[str] = ()) -> list[str]:
     """Return the command line of the node in `directory`. -P keeps the working directory off the import path."""
     extra = [DIE_WITH_PARENT] if die_with_parent else []
-    return [sys.executable, "-P", "-m", "tenfold.node", "--dir", str(directory), *extra]
+    return [sys.executable, "-P", *wrapper, "-m", "tenfold.node", "--dir", str(directory), *extra]
 
 
 def command_bytes(arguments: Sequence[str]) -> bytes:

@@ -19,7 +19,7 @@ import psutil
 from tenfold.cluster.local.node_command import PARENT_VARIABLE, command, environment
 
 
-def spawn(directory: Path, log: Path, *, die_with_parent: bool) -> subprocess.Popen[bytes]:
+def spawn(directory: Path, log: Path, *, die_with_parent: bool, wrapper: Sequence[str] = ()) -> subprocess.Popen[bytes]:
     """Start the node in `directory` in a new session, with its output in `log`.
 
     The node inherits no file descriptors. With `die_with_parent`, it asks the kernel for SIGKILL when its parent dies.
@@ -27,7 +27,7 @@ def spawn(directory: Path, log: Path, *, die_with_parent: bool) -> subprocess.Po
     """
     with log.open("ab") as output:
         return subprocess.Popen(
-            command(directory, die_with_parent),
+            command(directory, die_with_parent, wrapper),
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

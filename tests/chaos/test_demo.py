@@ -52,8 +52,7 @@ def test_the_figures_come_from_the_history_and_a_lost_write_is_a_problem(final_r
     history = parse_history(script.play(f"read {final_read}").to_bytes().split(b"\n"))
     check = check_history(history, Path())
     figures = demo.describe_kills(history, check)
-    assert (figures["writes acknowledged"], figures["writes lost"]) == (2, lost)
-    assert figures["lock expired"].startswith("30 ms after") and "not measured" in figures["failover"]
+    assert figures["acknowledged writes"] == f"2, {lost} lost"
     assert bool(demo.find_cluster_problem(check)) == bool(lost)
 
 

@@ -100,9 +100,9 @@ sys.argv[1:] = ["demo"]
 tenfold.main()
 """
     output = run([installed / "python", "-c", program], tmp_path, tmp_path)
-    figures = r"kills +[1-9]\d* of nodes, [1-9].*acknowledged +[1-9].*lost +0\n +failover .* \d+ ms.*lock expired"
+    figures = r"kills +[1-9]\d* of nodes, [1-9].*acknowledged writes +[1-9]\d*, 0 lost\n +longest outage +\d"
     assert re.search(figures, output.partition("ticket shop")[0], re.DOTALL), output
-    assert re.search(r"lock expired +\d+ ms after the TTL", output), output
+    assert re.search(r"kv-durable +held.*lock-expires +held", output, re.DOTALL), output
     assert "in an item table" in output and "slow dynamodb" in output
     assert "was sold twice" in output and "was charged 2 times" in output and "Invariant holds" in output
     assert output.split()[-1] == str(tmp_path / "build/chaos/demo/naive/report.html")

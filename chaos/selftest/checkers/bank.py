@@ -20,8 +20,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import was_starved
-from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, CheckResult, Witness, build_result
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, CheckResult, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, HistoryError, Operation, line_of_event
 from tenfold.cluster.errors import Code
 
@@ -43,6 +45,26 @@ DIFFERENCES_SHOWN_MAX = 5
 """The witness of two ledgers that differ names at most this many transfers."""
 TRANSFERS_SHOWN_MAX = 2
 """The witness of a bad read shows this many of the transfers that were acknowledged before it."""
+
+DURABLE = Guarantee(
+    "durable",
+    "A committed transaction is never lost.",
+    "A transfer is acknowledged before a fault, and the ledger is read after healing.",
+    ADD_KILLS,
+)
+ATOMIC = Guarantee(
+    "atomic",
+    "A transaction takes effect once and as a whole, and a read sees every earlier commit and no partial one.",
+    "The accounts are read during or after a fault.",
+    ADD_KILLS,
+)
+PROGRESS = Guarantee(
+    "progress",
+    "A valid transaction is neither refused nor stalled without a reason.",
+    "A transfer commits during or after a fault.",
+    ADD_KILLS,
+)
+BANK_GUARANTEES = (DURABLE, ATOMIC, PROGRESS)
 
 
 class AccountState(NamedTuple):
@@ -91,26 +113,28 @@ def check_bank(history: History, path: Path, *, is_optimistic: bool = False) -> 
 
     lost = list(_find_lost_transfers(attempts, acknowledged, operations["ledger"]))
     violations = [
-        *lost,
-        *_find_internal_errors(history.operations),
-        *_find_refused_retries(attempts),
-        *_find_bad_reads(attempts, reads),
+        *breaking(DURABLE, lost),
+        *breaking(PROGRESS, _find_internal_errors(history.operations)),
+        *breaking(ATOMIC, _find_refused_retries(attempts), _find_bad_reads(attempts, reads)),
     ]
     if ledgers and final_reads:
-        violations += _find_ledger_mismatches(attempts, ledgers, final_reads[-1])
-        violations += _find_wrong_refusals(attempts, ledgers, reads, is_optimistic=is_optimistic)
+        violations += breaking(ATOMIC, _find_ledger_mismatches(attempts, ledgers, final_reads[-1]))
+        violations += breaking(PROGRESS, _find_wrong_refusals(attempts, ledgers, reads, is_optimistic=is_optimistic))
     undecided = []
     for delay in (*find_long_waits(final_transfers), *_find_outage_after_healing(final_transfers)):
         if all(was_starved(history, transfer.invoked_ns, transfer.done_ns) for transfer in delay.operations):
             undecided.append(blame_machine(delay.text))
         else:
-            violations.append(delay)
+            violations += breaking(PROGRESS, [delay])
     if final_transfers and not any(map(_was_answered, final_transfers)):
         undecided.append("no transfer was answered after healing")
-    if not ledgers:
-        undecided.append("the ledger was not read at the end")
+    unread = [] if ledgers else ["the ledger was not read at the end"]
     if not final_reads:
-        undecided.append("the accounts were not read at the end")
+        unread.append("the accounts were not read at the end")
+    faults = NodeFaults(history)
+    kept = len({transfer.value for transfer in operations["transfer"] if faults.count_before([transfer])})
+    checked = faults.count_after(reads)
+    committed = faults.count_after(operations["transfer"])
     return build_result(
         history,
         path,
@@ -119,7 +143,13 @@ def check_bank(history: History, path: Path, *, is_optimistic: bool = False) -> 
         lost=len(lost),
         keys=len(ACCOUNTS) if attempts else 0,
         violations=violations,
-        undecided=undecided,
+        undecided=[*undecided, *unread],
+        unverified=0 if ledgers else len(acknowledged),
+        guarantees=[
+            DURABLE.assess(kept, f"{kept:,} transfers were in the ledger after {faults}", violations, unread),
+            ATOMIC.assess(checked, f"{checked:,} reads during and after faults were correct", violations, unread),
+            PROGRESS.assess(committed, f"{committed:,} transfers committed after a fault", violations, undecided),
+        ],
     )
 
 

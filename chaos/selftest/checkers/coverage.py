@@ -37,6 +37,18 @@ EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
 )
 """For each kind that `--faults` accepts, the names of its steps. The kind has run if one of these has succeeded."""
 
+FIRST_SIGNS: Mapping[str, str] = MappingProxyType(
+    {
+        "members": "rebalance",
+        "rolling": "roll",
+        "disk": "refill",
+        "zone": "outage",
+        "replicas": "replicas",
+        "damage": "make-whole",
+    }
+)
+"""For a kind that runs in rounds, the step whose start shows that it has hit the cluster, even if it never ends."""
+
 SETTLED_AFTER_NS = 5 * SECOND_NS
 """How long after a node's recovery every service should work again."""
 UNEXPLAINED_ERRORS_MIN = 10
@@ -52,13 +64,17 @@ def faults_not_run(history: History) -> dict[str, str]:
     injected = {event.f for event in history.faults if event.type == "ok"}
     if options.get("lying_clocks"):  # the nodes started with skewed clocks
         injected.update(FAULTS_BY_KIND["clock"])
+    started = {event.f for event in history.faults}
+    ended_early = bool(recovery_problems(history))
     skipped = options.get("skipped", {})
     not_run = {}
     for kind in options.get("faults", ()):
         has_run = not injected.isdisjoint(EVIDENCE.get(kind, (kind,)))
+        was_cut_short = ended_early and FIRST_SIGNS.get(kind) in started
         is_exempt = kind == "clock" and kind in skipped and options.get("loads") == ["lock"]
-        if not has_run and not is_exempt:
-            not_run[kind] = skipped.get(kind) or _likely_reason(kind)
+        if not (has_run or was_cut_short or is_exempt):
+            reason = "the run ended before its turn" if ended_early else _likely_reason(kind)
+            not_run[kind] = skipped.get(kind) or reason
     return not_run
 
 

@@ -23,7 +23,7 @@ the history.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice, pairwise
@@ -32,7 +32,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, build_result
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, HistoryError, Operation, line_of_event
 from tenfold.cluster.limits import DEFAULT
 
@@ -51,6 +53,39 @@ DELIVERIES_MAX = 3
 ByItem = Mapping[str, Sequence[Operation]]
 """The operations that mention each item, in the order of invocation."""
 
+DURABLE = Guarantee(
+    "durable",
+    "An accepted message is delivered until it is acknowledged, and no other message appears.",
+    "A message is accepted before a fault. Consumers leave some messages unacknowledged.",
+    ADD_KILLS,
+)
+NOT_REPEATED = Guarantee(
+    "not-repeated",
+    "A message is not delivered again once it is acknowledged, or its offset is committed.",
+    "A message is acknowledged before a fault, and consumers keep reading.",
+    ADD_KILLS,
+)
+EXCLUSIVE = Guarantee(
+    "exclusive",
+    "Only one consumer has a message at a time, and only that consumer can acknowledge it.",
+    "Several consumers compete for a message during or after a fault. Some acknowledge too late.",
+    ADD_KILLS,
+)
+ORDERED = Guarantee(
+    "ordered",
+    "The messages of a FIFO group or of a producer are delivered in order.",
+    "A message is delivered that has a predecessor in its group.",
+    "raise --shards or --duration",
+)
+DEAD_LETTERS = Guarantee(
+    "dead-letters",
+    "A message moves to the dead-letter queue after exactly `max_receives` deliveries.",
+    "A message that consumers never acknowledge arrives in the dead-letter queue.",
+    "raise --shards or --duration",
+)
+DELIVERY_GUARANTEES = (DURABLE, NOT_REPEATED, EXCLUSIVE, ORDERED)
+"""The guarantees of every delivery workload. One that has dead-letter queues adds `DEAD_LETTERS`."""
+
 
 class DeliveryResult(Result):
     """`messages` counts the accepted items. `acknowledged` counts those plus the items that consumers acknowledged."""
@@ -66,6 +101,8 @@ class _LaneFindings(NamedTuple):
     violations: list[Witness]
     losses: list[Witness]
     is_drained: bool
+    unverified: int
+    occasions: Counter[Guarantee]
 
 
 def check_delivery(history: History, path: Path) -> CheckResult:
@@ -73,10 +110,13 @@ def check_delivery(history: History, path: Path) -> CheckResult:
 
     `path` is the file of the history. It is only named in the result.
     """
-    lanes = {lane: _check_lane(operations) for lane, operations in _group_by_lane(history.operations).items()}
+    faults = NodeFaults(history)
+    lanes = {lane: _check_lane(operations, faults) for lane, operations in _group_by_lane(history.operations).items()}
     messages = sum(findings.accepted for findings in lanes.values())
     losses = [loss.with_prefix(lane) for lane, findings in lanes.items() for loss in findings.losses]
     violations = [witness.with_prefix(lane) for lane, findings in lanes.items() for witness in findings.violations]
+    undrained = [f"{lane}: not drained at the end of the run" for lane in lanes if not lanes[lane].is_drained]
+    occasions = sum((findings.occasions for findings in lanes.values()), Counter[Guarantee]())
     check = build_result(
         history,
         path,
@@ -85,10 +125,41 @@ def check_delivery(history: History, path: Path) -> CheckResult:
         lost=len(losses),
         keys=len(lanes),
         violations=losses + violations,
-        undecided=[f"{lane}: not drained at the end of the run" for lane in lanes if not lanes[lane].is_drained],
+        undecided=undrained,
+        unverified=sum(findings.unverified for findings in lanes.values()),
+        guarantees=list(_assess(occasions, faults, losses + violations, undrained)),
     )
     result = DeliveryResult(**msgspec.structs.asdict(check.result), messages=messages)
     return replace(check, result=result, figures=[("messages accepted", messages), *check.figures])
+
+
+def _assess(
+    occasions: Counter[Guarantee], faults: NodeFaults, violations: list[Witness], undrained: list[str]
+) -> Iterator[Assessment]:
+    observations = {
+        DURABLE: f"messages from before a fault were delivered despite {faults}",
+        NOT_REPEATED: "messages that were acknowledged before a fault did not return",
+        EXCLUSIVE: "deliveries during and after faults had one consumer each",
+        ORDERED: "messages arrived after their predecessors",
+        DEAD_LETTERS: f"messages became dead letters after {DELIVERIES_MAX} deliveries",
+    }
+    for guarantee, observation in observations.items():
+        count = occasions[guarantee]
+        yield guarantee.assess(count, f"{count:,} {observation}", violations, undrained if guarantee is DURABLE else ())
+
+
+def _count_occasions(sends: ByItem, receives: ByItem, acks: ByItem, faults: NodeFaults) -> Counter[Guarantee]:
+    """Count the occasions of each guarantee in one lane."""
+    occasions: Counter[Guarantee] = Counter()
+    for item, deliveries in receives.items():
+        certain_acks = [ack for ack in acks.get(item, ()) if _is_certain_ack(ack, item)]
+        occasions[DURABLE] += faults.count_before(sends.get(item, ())) > 0
+        occasions[NOT_REPEATED] += faults.count_before(certain_acks) > 0
+        occasions[EXCLUSIVE] += faults.count_after(deliveries)
+        occasions[DEAD_LETTERS] += any(delivery.f == RECEIVE_DEAD_LETTERS for delivery in deliveries)
+    groups = {item.rpartition(".")[0] for item in receives}
+    occasions[ORDERED] = len(receives) - len(groups)
+    return occasions
 
 
 def _group_by_lane(operations: Sequence[Operation]) -> dict[str, list[Operation]]:
@@ -102,7 +173,7 @@ def _group_by_lane(operations: Sequence[Operation]) -> dict[str, list[Operation]
     return lanes
 
 
-def _check_lane(all_operations: Sequence[Operation]) -> _LaneFindings:
+def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults) -> _LaneFindings:
     """Check the operations of one lane.
 
     An accepted item is lost if no acknowledgement of it can have taken effect, but the lane was empty at the end.
@@ -113,12 +184,11 @@ def _check_lane(all_operations: Sequence[Operation]) -> _LaneFindings:
     acks = _group_by_item(operations, ACKNOWLEDGE)
     accepted = [item for item in sends if any(send.type == "ok" for send in sends[item])]
     violations = [
-        *_find_phantoms(sends, _group_by_item(all_operations, *_RECEIVES)),
+        *breaking(DURABLE, _find_phantoms(sends, _group_by_item(all_operations, *_RECEIVES))),
         *_find_ineffective_acks(operations, receives),
-        *_find_concurrent_deliveries(receives),
-        *_find_double_commits(receives, acks),
-        *_find_reorderings(accepted, receives, acks),
-        *_find_dead_letter_errors(operations, receives),
+        *breaking(EXCLUSIVE, _find_concurrent_deliveries(receives), _find_double_commits(receives, acks)),
+        *breaking(ORDERED, _find_reorderings(accepted, receives, acks)),
+        *breaking(DEAD_LETTERS, _find_dead_letter_errors(operations, receives)),
     ]
     is_drained = _is_drained(operations)
     empty_receives = [operation for operation in operations if _is_final_and_empty(operation)]
@@ -127,12 +197,15 @@ def _check_lane(all_operations: Sequence[Operation]) -> _LaneFindings:
         Witness(
             f"{item} was accepted but {'never redelivered' if item in receives else 'never delivered'}",
             [*sends[item], *receives.get(item, ()), *empty_receives[-1:]],
+            guarantee=DURABLE.name,
         )
         for item in accepted
         if is_drained and all(ack.type == "fail" for ack in acks.get(item, ()))
     ]
     acknowledged = sum(any(_is_certain_ack(ack, item) for ack in acks[item]) for item in acks)
-    return _LaneFindings(len(accepted), acknowledged, violations, losses, is_drained)
+    unverified = 0 if is_drained else sum(item not in receives for item in accepted)
+    occasions = _count_occasions(sends, receives, acks, faults)
+    return _LaneFindings(len(accepted), acknowledged, violations, losses, is_drained, unverified, occasions)
 
 
 def _drop_uncommitted_receives(operations: Sequence[Operation]) -> Sequence[Operation]:
@@ -206,14 +279,17 @@ def _find_phantoms(sends: ByItem, receives: ByItem) -> Iterator[Witness]:
 
 def _find_ineffective_acks(operations: Sequence[Operation], receives: ByItem) -> Iterator[Witness]:
     """Report acknowledgements that succeeded although the item came again later or had gone to another consumer."""
+    reported: set[str] = set()  # An item that returns forever would otherwise give a quadratic number of witnesses.
     last_receives: dict[int, Operation] = {}  # by process
     for operation in operations:
         if operation.f in _RECEIVES and operation.type == "ok":
             last_receives[operation.process] = operation
         elif operation.f == ACKNOWLEDGE:
             for item in _items(operation):
-                if item in receives and _is_certain_ack(operation, item):
-                    yield from _check_ack(item, operation, last_receives, receives[item])
+                if item in receives and item not in reported and _is_certain_ack(operation, item):
+                    for witness in islice(_check_ack(item, operation, last_receives, receives[item]), 1):
+                        reported.add(item)
+                        yield witness
 
 
 def _check_ack(
@@ -231,11 +307,13 @@ def _check_ack(
             yield Witness(
                 f"{item} was redelivered after it was acknowledged",
                 [last_receives.get(ack.process, ack), ack, delivery],
+                guarantee=NOT_REPEATED.name,
             )
         elif last_receives[ack.process].done_ns < delivery.invoked_ns and delivery.done_ns < ack.invoked_ns:
             yield Witness(
                 f"{item} was acknowledged by a consumer that no longer held it",
                 [last_receives[ack.process], delivery, ack],
+                guarantee=EXCLUSIVE.name,
             )
 
 

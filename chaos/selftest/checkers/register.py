@@ -18,10 +18,13 @@ from pathlib import Path
 
 from tenfold.chaos.selftest.checkers import register_model as model
 from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Witness,
+    breaking,
     build_result,
     markdown_table,
     markdown_text,
@@ -35,15 +38,36 @@ LOST_WRITES_SHOWN_MAX = 50
 DURABLE_CLAIM = "every key is linearizable, and no acknowledged write was lost"
 CACHE_CLAIM = "every key is linearizable, and none was lost without a crash, a pause or a partition"
 
+DURABLE = Guarantee(
+    "durable",
+    "An acknowledged write is never lost.",
+    "A write is acknowledged before a fault, and its key is read back after healing.",
+    ADD_KILLS,
+)
+LINEARIZABLE = Guarantee(
+    "linearizable",
+    "A read sees every write that was acknowledged before it began, and only one of two conditional writes wins.",
+    "A key that several clients write is read during or after a fault.",
+    ADD_KILLS,
+)
+REGISTER_GUARANTEES = (DURABLE, LINEARIZABLE)
+
 
 def check_registers(
-    history: History, path: Path, *, missing_keys: Collection[str] | None = None, faults_abort_cas: bool = False
+    history: History,
+    path: Path,
+    *,
+    missing_keys: Collection[str] | None = None,
+    faults_abort_cas: bool = False,
+    destroyed_keys: Collection[str] = (),
 ) -> CheckResult:
     """Check linearizability and durability of every key. Raises HistoryError if it is not a register history.
 
     A key without a successful final read makes the verdict `unknown`, unless it is among `missing_keys`. Those are
     the keys that a cache no longer holds. `faults_abort_cas` allows a service to refuse any compare-and-set during a
     fault, as Redis aborts a transaction whose WATCH it can no longer vouch for.
+
+    `destroyed_keys` are known to have no data left, so that their acknowledged writes are lost.
 
     `path` is the file of the history. It is only named in the result.
     """
@@ -55,7 +79,7 @@ def check_registers(
     violations = [finding for finding in findings if finding.verdict is Verdict.VIOLATION]
     undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
     durability = model.check_durability(by_key)
-    unread = [key for key in durability.unread if key not in (missing_keys or ())]
+    unread = [key for key in durability.unread if key not in (missing_keys or ()) and key not in destroyed_keys]
     excuses = Excuses(history)
     refusals = []
     present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
@@ -76,6 +100,10 @@ def check_registers(
         Witness(f"lost: {model.describe(write)}", (write, final_read), headline="An acknowledged write was lost")
         for write, final_read in durability.lost
     ]
+    losses += [Witness(f"lost: no node has the data of {key}", by_key[key][-1:]) for key in destroyed_keys]
+    contradictions = [Witness(f"key {finding.key}: {finding.reason}") for finding in violations]
+    witnesses = [*breaking(LINEARIZABLE, contradictions), *breaking(DURABLE, losses), *breaking(LINEARIZABLE, refusals)]
+    unanswered = [f"{key}: no final read was answered" for key in unread]
 
     @cache
     def counterexamples() -> list[model.KeyFinding]:
@@ -87,17 +115,37 @@ def check_registers(
         path,
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
-        lost=len(durability.lost),
+        lost=len(losses),
+        unverified=sum(operation.is_write and operation.type == "ok" for key in unread for operation in by_key[key]),
         keys=len(by_key),
         linearizable=linearizable,
-        violations=[*(Witness(f"key {finding.key}: {finding.reason}") for finding in violations), *losses, *refusals],
-        undecided=[*undecided, *(f"{key}: no final read was answered" for key in unread)],
+        violations=witnesses,
+        undecided=[*undecided, *unanswered],
+        guarantees=[
+            _assess_durability(history, set(durability.unread), witnesses, unanswered),
+            _assess_linearizability(history, witnesses, undecided),
+        ],
         proofs=chain(
             _counterexample_sections(counterexamples),
             _lost_writes_section(durability.lost[:LOST_WRITES_SHOWN_MAX]),
         ),
     )
     return replace(check, witnesses=lambda: [*map(_to_witness, counterexamples()), *losses, *refusals])
+
+
+def _assess_durability(
+    history: History, unread: set[str], witnesses: list[Witness], undecided: list[str]
+) -> Assessment:
+    faults = NodeFaults(history)
+    count = faults.count_before(op for op in history.operations if op.is_write and op.key not in unread)
+    return DURABLE.assess(
+        count, f"{count:,} writes from before a fault were read back after {faults}", witnesses, undecided
+    )
+
+
+def _assess_linearizability(history: History, witnesses: list[Witness], undecided: list[str]) -> Assessment:
+    count = NodeFaults(history).count_after(operation for operation in history.operations if not operation.is_write)
+    return LINEARIZABLE.assess(count, f"{count:,} reads during and after faults were current", witnesses, undecided)
 
 
 def _to_witness(counterexample: model.KeyFinding) -> Witness:

@@ -12,16 +12,14 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import groupby
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.statistics import percentile
-from tenfold.chaos.selftest.checkers.availability import Outage, find_outages, injected_faults
-from tenfold.chaos.selftest.checkers.guarantees import Assessment
+from tenfold.chaos.selftest.checkers.availability import injected_faults
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
@@ -35,9 +33,6 @@ SERVICE_ERRORS = frozenset(
     code.name for code in Code if code >= Code.NOT_LEADER or Code.OK < code <= Code.PERMISSION_DENIED
 )
 """The errors that are no answer to a workload's request: the service was unavailable, or refused a valid request."""
-
-LONG_OUTAGE_MS = 500
-"""The report lists the shards that were unavailable for at least this long."""
 
 MARKDOWN_SYNTAX = re.compile(r"[\\`*~|]|(?<=\])[(\[:]|(?<!\w)_|^[#>+-]")
 """The characters that start Markdown markup.
@@ -70,6 +65,11 @@ class Witness(NamedTuple):
         return self._replace(text=f"{prefix}: {self.text}")
 
 
+def breaking(guarantee: Guarantee, *groups: Iterable[Witness]) -> list[Witness]:
+    """Return the witnesses of all `groups`, marked as violations of `guarantee`."""
+    return [witness._replace(guarantee=guarantee.name) for group in groups for witness in group]
+
+
 class Result(msgspec.Struct):
     """The figures that `--json` prints."""
 
@@ -84,13 +84,15 @@ class Result(msgspec.Struct):
     """The operations that certainly had no effect, except those whose condition or expected version did not match."""
     acknowledged_lost: int
     """The acknowledged writes that were missing at the end of the run."""
+    acknowledged_unverified: int
+    """The acknowledged writes that could not be read back, and so are neither verified nor known to be lost."""
     linearizable: bool | None
     """None if it is undecided or the workload does not check it."""
     keys_checked: int
     faults: int
     """The number of faults that were injected into nodes."""
     max_unavailable_ms: float
-    """The longest outage over all pairs of a kill (or a clean restart) and a data shard."""
+    """The longest outage over all pairs of a fault and a data shard."""
     unavailable_p99_ms: float
     """The 99th percentile of the same outages."""
     seed: int
@@ -121,6 +123,8 @@ class CheckResult:
     """Returns the violations with their operations. Only a report calls it, because it may be slow."""
     guarantees: Sequence[Assessment] = ()
     """The result of each guarantee of the workload."""
+    ended_early: bool = False
+    """Whether the run was interrupted, or its cluster did not recover."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""
@@ -160,6 +164,8 @@ def build_result(
     undecided: Sequence[str],
     linearizable: bool | None = None,
     proofs: Iterable[str] = (),
+    unverified: int = 0,
+    guarantees: Sequence[Assessment] = (),
 ) -> CheckResult:
     """Combine a checker's findings with the figures that all workloads share.
 
@@ -175,8 +181,6 @@ def build_result(
     """
     operations = history.operations
     unknown = sum(operation.type == "info" for operation in operations)
-    outages = find_outages(operations, history.faults, history.end_ns)
-    outages_ms = [outage.milliseconds for outage in outages]
     faults = len(injected_faults(history.faults))
     if not keys or not acknowledged:
         undecided = [*undecided, "no write was acknowledged, so there was nothing to check"]
@@ -189,18 +193,19 @@ def build_result(
         unknown=unknown,
         failed=sum(map(counts_as_failed, operations)),
         acknowledged_lost=lost,
+        acknowledged_unverified=unverified,
         linearizable=linearizable,
         keys_checked=keys,
         faults=faults,
-        max_unavailable_ms=round(max(outages_ms, default=0.0), 1),
-        unavailable_p99_ms=round(percentile(outages_ms, 0.99), 1),
+        max_unavailable_ms=0.0,  # `verdict.py` measures the outages of every workload in the same way.
+        unavailable_p99_ms=0.0,
         seed=history.header.seed,
         history=str(path),
         weak=bool(low_confidence_reasons),
     )
 
     def sections(directory: Path, progress: Progress) -> list[str]:
-        return [*proofs, *_outage_section(outages)]
+        return list(proofs)
 
     return CheckResult(
         result=result,
@@ -211,6 +216,7 @@ def build_result(
         low_confidence_reasons=low_confidence_reasons,
         sections=sections,
         witnesses=lambda: violations,
+        guarantees=guarantees,
     )
 
 
@@ -231,17 +237,25 @@ def _low_confidence_reasons(operations: int, unknown: int, faults: int, keys: in
         yield f"only {operations} operations on {keys} keys"
 
 
+def describe_writes(result: Result) -> str:
+    """Return the number of acknowledged writes and their fate. It says `0 lost` only if all were verified."""
+    parts = [str(result.acknowledged)]
+    if result.acknowledged_lost or not result.acknowledged_unverified:
+        parts.append(f"{result.acknowledged_lost} lost")
+    if result.acknowledged_unverified:
+        parts.append(f"{result.acknowledged_unverified} could not be read back")
+    return ", ".join(parts)
+
+
 def summary_figures(result: Result) -> list[tuple[str, object]]:
     """Return the labels and values that the summary shows for every workload."""
-    longest_outage = f"{result.max_unavailable_ms:.0f} ms (p99 {result.unavailable_p99_ms:.0f} ms)"
     return [
         ("operations", result.operations),
-        ("acknowledged writes", f"{result.acknowledged}, {result.acknowledged_lost} lost"),
+        ("acknowledged writes", describe_writes(result)),
         ("unknown outcomes", result.unknown),
         ("failed", result.failed),
         ("keys checked", result.keys_checked),
         ("faults", result.faults),
-        ("longest outage", longest_outage if result.max_unavailable_ms else "measured after kills only"),
         ("seed", result.seed),
     ]
 
@@ -273,26 +287,3 @@ def markdown_table(columns: Sequence[str], rows: Iterable[Sequence[object]]) -> 
     for row in rows:
         cells = [markdown_text(str(cell)) for cell in row]
         yield f"| {' | '.join(cells)} |"
-
-
-def _outage_section(outages: list[Outage]) -> Iterable[str]:
-    """Yield a section of the report with one row per kill, if any: the longest outage and the shards affected."""
-    if not outages:
-        return
-    yield from ["", "## Outages", ""]
-    yield "An outage lasts from a shard's last success before a kill to the first success of a later request."
-    yield ""
-    rows = []
-    by_kill_then_length = sorted(outages, key=lambda outage: (outage.killed_ns, -outage.milliseconds))
-    for killed_ns, group in groupby(by_kill_then_length, lambda outage: outage.killed_ns):
-        longest_first = list(group)
-        longest = longest_first[0]
-        affected = [
-            f"shard {outage.shard} ({outage.milliseconds:.0f} ms)"
-            for outage in longest_first
-            if outage.milliseconds >= LONG_OUTAGE_MS
-        ]
-        shards = ", ".join(affected) or "none"
-        rows.append([f"{killed_ns / 1e9:.2f}", longest.node, f"{longest.milliseconds:.0f}", shards])
-    columns = ["killed at (s)", "node", "longest (ms)", f"shards unavailable for {LONG_OUTAGE_MS} ms or more"]
-    yield from markdown_table(columns, rows)

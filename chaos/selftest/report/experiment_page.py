@@ -30,16 +30,12 @@ from tenfold.chaos.base.report.markup import (
 from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
-from tenfold.chaos.selftest.checkers.result import LONG_OUTAGE_MS, CheckResult, Result, Witness, counts_as_failed
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.history import Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
-from tenfold.chaos.selftest.report.operation_series import (
-    FaultOutage,
-    completed_requests,
-    find_fault_outages,
-    throughput_and_latency,
-)
+from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.cluster.renamed import standard_fault_name
@@ -132,14 +128,16 @@ def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[F
     figures = [
         ("Operations", f"{result.operations:,}"),
         ("Acknowledged writes", f"{result.acknowledged:,}"),
-        ("Lost", f"{result.acknowledged_lost:,}"),
-        ("Unknown outcomes", f"{result.unknown:,}"),
-        ("Faults", f"{len(outages):,}"),
     ]
+    if result.acknowledged_lost or not result.acknowledged_unverified:
+        figures.append(("Lost", f"{result.acknowledged_lost:,}"))
+    if result.acknowledged_unverified:
+        figures.append(("Not read back", f"{result.acknowledged_unverified:,}"))
+    figures += [("Unknown outcomes", f"{result.unknown:,}"), ("Faults", f"{result.faults:,}")]
     if timeline.leaderships:
         figures.append(("Elections", f"{timeline.elections:,}"))
     if outages:
-        figures.append(("Longest outage", format_duration(max(outage.longest_s for outage in outages))))
+        figures.append(("Longest outage", format_duration(result.max_unavailable_ms / 1000)))
     return figures
 
 
@@ -221,23 +219,20 @@ def _outages_section(outages: Sequence[FaultOutage]) -> Html:
 def _fault_row(outage: FaultOutage) -> list[Content]:
     """Return the cells for one fault, ending with the shards or workloads that had a long outage."""
     fault = outage.fault
-    parts = [part for part, seconds in outage.seconds_by_part.items() if seconds * 1000 >= LONG_OUTAGE_MS]
-    parts_in_order = sorted(parts, key=lambda part: (len(part), part))  # `shard 2` before `shard 10`
     return [
         format_time(fault.start_ns / 1e9),
         fault.label,
         shorten(fault.note, FINDING_CHARACTERS_MAX),
         format_duration((fault.end_ns - fault.start_ns) / 1e9),
         format_duration(outage.longest_s),
-        ", ".join(parts_in_order) or "none",
+        ", ".join(outage.long_parts) or "none",
     ]
 
 
 def _run_section(header: Header, check: CheckResult) -> Html:
     """Return the commands that repeat the run and its check, and all figures of the checker."""
     skipped = header.options.get("skipped", {})  # the kinds of fault that could not be injected, with the reasons
-    # The checker measures outages only after kills. This report has its own, for every fault.
-    rows = [(label, str(value)) for label, value in check.figures if label != "longest outage"]
+    rows = [(label, str(value)) for label, value in check.figures]
     rows += [(f"skipped: {standard_fault_name(kind)}", reason) for kind, reason in skipped.items()]
     return section(
         "Repeat this run",
@@ -262,4 +257,8 @@ def _repeat_command(header: Header) -> str:
         words += ["--duration", f"{options['duration_s']:g}s"]
     if options.get("fencing") is False:
         words.append("--no-fencing")
+    if options.get("bug"):
+        words += ["--bug", options["bug"]]
+    if options.get("require"):
+        words += ["--require", ",".join(options["require"])]
     return shlex.join([*words, "--seed", str(header.seed)])

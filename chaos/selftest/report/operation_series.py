@@ -1,8 +1,7 @@
-"""Compute the throughput and latency charts of the HTML report, and the outage around each fault.
+"""Compute the throughput and latency charts of the HTML report.
 
 The input is the history, the record of all client operations and faults of a chaos run. A series is one line of a
-chart, and has a bounded number of points however long the run is. Outages are measured for each part of the cluster.
-A part is a shard, or a whole workload whose requests name no shard.
+chart, and has a bounded number of points however long the run is.
 
 An operation's `f` is its name, and the `type` `info` means that its outcome is unknown. A request counts as answered if
 it succeeded, or failed only because its condition did not hold.
@@ -10,10 +9,8 @@ it succeeded, or failed only because its condition did not hold.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections import defaultdict
+from bisect import bisect_left
 from collections.abc import Iterator, Sequence
-from itertools import accumulate
 from math import ceil
 from operator import attrgetter
 from typing import NamedTuple
@@ -21,30 +18,11 @@ from typing import NamedTuple
 from tenfold.chaos.base.report.page import DASHED, DOTTED, FIRST_TONE, THIRD_TONE, Series
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.faults.periods import FaultPeriod
-from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import Operation
 
 POINTS_MAX = 400
 STEP_NS = 200_000_000
 """A point of a series covers a multiple of this time."""
-NOT_REQUESTS = frozenset({"believe", "lost", "resend", "serve", "run", "socket"})
-"""The operations that are not requests to the cluster, and so have no latency.
-
-In the lock workload, a client relies on its lock (`believe`), has lost it (`lost`), or sends a pending acquire again
-(`resend`). In other workloads, a backend handles a request (`serve`), a worker runs a job (`run`), or a WebSocket stays
-open (`socket`).
-"""
-
-
-class FaultOutage(NamedTuple):
-    """How long each part of the cluster, such as `shard 3`, answered no request around a fault."""
-
-    fault: FaultPeriod
-    seconds_by_part: dict[str, float]
-
-    @property
-    def longest_s(self) -> float:
-        return max(self.seconds_by_part.values(), default=0.0)
 
 
 class _Bucket(NamedTuple):
@@ -62,20 +40,6 @@ class _Bucket(NamedTuple):
         """Return the rate of `count` events in this period."""
         length_ns = self.end_ns - self.start_ns
         return round(count * 1e9 / length_ns, 1) if length_ns else 0.0
-
-
-class _Wait(NamedTuple):
-    """A period in which a part of the cluster had requests and answered none."""
-
-    start_ns: int
-    end_ns: int
-
-
-def completed_requests(history: History) -> list[Operation]:
-    """Return the requests that ended, in the order of their ends."""
-    requests = [op for op in history.operations if op.completed_ns is not None and op.f not in NOT_REQUESTS]
-    requests.sort(key=attrgetter("completed_ns"))
-    return requests
 
 
 def throughput_and_latency(requests: Sequence[Operation], end_ns: int) -> tuple[list[Series], list[Series]]:
@@ -120,73 +84,3 @@ def _split_into_buckets(requests: Sequence[Operation], end_ns: int) -> Iterator[
         yield _Bucket(start_ns, start_ns + step_ns, requests[first:after_last])
         first = after_last
     yield _Bucket(last_start_ns, end_ns, requests[first:])
-
-
-def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeriod], end_ns: int) -> list[FaultOutage]:
-    """Return, for each fault and part, the longest wait for an answer that overlaps the fault.
-
-    A wait is cut off at the start of the first fault that begins after this one has ended, because that later fault may
-    have caused the rest of it. `requests` are in the order of their ends, and `end_ns` is the end of the run.
-    """
-    requests_by_part: defaultdict[tuple[str, int | None], list[Operation]] = defaultdict(list)
-    for request in requests:
-        requests_by_part[request.workload, request.shard].append(request)
-    # Several workloads may use one shard. Their waits are found separately, and the longest counts.
-    waits_by_part = [
-        (_name_part(workload, shard), _find_waits(part_requests, end_ns))
-        for (workload, shard), part_requests in requests_by_part.items()
-    ]
-    fault_starts_ns = sorted(fault.start_ns for fault in faults)
-    outages = []
-    for fault in faults:
-        next_fault_ns = _first_after(fault_starts_ns, fault.end_ns)
-        seconds_by_part: dict[str, float] = {}
-        for part, waits in waits_by_part:
-            lengths_ns = (min(wait.end_ns, next_fault_ns) - wait.start_ns for wait in _overlapping(waits, fault))
-            seconds_by_part[part] = max(seconds_by_part.get(part, 0.0), max(lengths_ns, default=0) / 1e9)
-        outages.append(FaultOutage(fault, seconds_by_part))
-    return outages
-
-
-def _name_part(workload: str, shard: int | None) -> str:
-    """Return the name that the report shows for a part. `workload` is empty if the run has only one."""
-    if shard is not None:
-        return f"shard {shard}"
-    return workload or "all requests"
-
-
-def _first_after(sorted_times_ns: Sequence[int], time_ns: int) -> int:
-    """Return the first of the times that is later than `time_ns`, or `NEVER_NS`."""
-    position = bisect_right(sorted_times_ns, time_ns)
-    return sorted_times_ns[position] if position < len(sorted_times_ns) else NEVER_NS
-
-
-def _overlapping(waits: Sequence[_Wait], fault: FaultPeriod) -> Sequence[_Wait]:
-    """Return the waits that overlap the fault. `waits` are in order and do not overlap each other."""
-    first = bisect_left(waits, fault.start_ns, key=attrgetter("end_ns"))
-    after_last = bisect_right(waits, fault.end_ns, key=attrgetter("start_ns"))
-    return waits[first:after_last]
-
-
-def _find_waits(requests: Sequence[Operation], end_ns: int) -> list[_Wait]:
-    """Return the waits between answers, in order. If the last requests got no answer, their wait ends at `end_ns`.
-
-    A wait begins at the previous answer. If no request was in progress then, it begins at the next invocation instead,
-    because idle time is not an outage. `requests` are in the order of their ends.
-    """
-    # For each request, the earliest invocation among itself and all requests that ended later.
-    earliest_invocations_ns = list(accumulate((request.invoked_ns for request in reversed(requests)), min))
-    earliest_invocations_ns.reverse()
-    waits = []
-    previous_answer_ns = 0
-    waiting_since_ns: int | None = None
-    for request, earliest_invocation_ns in zip(requests, earliest_invocations_ns, strict=True):
-        if waiting_since_ns is None:
-            waiting_since_ns = max(previous_answer_ns, earliest_invocation_ns)
-        if request.type != "info" and not counts_as_failed(request):
-            waits.append(_Wait(waiting_since_ns, request.done_ns))
-            previous_answer_ns = request.done_ns
-            waiting_since_ns = None
-    if waiting_since_ns is not None:
-        waits.append(_Wait(waiting_since_ns, end_ns))
-    return waits

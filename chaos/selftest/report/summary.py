@@ -12,8 +12,10 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.chaos.selftest.report.guarantee_table import COLUMNS, guarantee_lines, guarantee_rows
@@ -96,8 +98,23 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     findings = [f"* {markdown_text(line)}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)]
     yield from findings or ["None."]
     yield from check.sections(path.parent, progress)
+    yield from _outage_lines(history)
     yield from ["", "## Faults", ""]
     yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))
+
+
+def _outage_lines(history: History) -> Iterator[str]:
+    """Yield a section with the outage around each fault, if there was a fault."""
+    rows = []
+    for outage in find_outages(history):
+        start = f"{outage.fault.start_ns / 1e9:.2f}"
+        rows.append(
+            [start, outage.fault.label, format_duration(outage.longest_s), ", ".join(outage.long_parts) or "none"]
+        )
+    if rows:
+        yield from ["", "## Outages", ""]
+        yield from ["An outage is the longest time around a fault in which a shard had requests and answered none.", ""]
+        yield from markdown_table(["time (s)", "fault", "outage", f"unavailable for {LONG_OUTAGE_MS} ms or more"], rows)
 
 
 def _fault_row(event: Event) -> list[str]:

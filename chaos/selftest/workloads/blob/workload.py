@@ -17,8 +17,9 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+from tenfold.chaos.selftest.checkers.coverage import recovery_problems
 from tenfold.chaos.selftest.checkers.register import check_registers
-from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.workloads.generic import register
 from tenfold.client.blob.file_objects import Reader
@@ -127,14 +128,13 @@ def _write_count(version: str) -> int:
 
 def check_blobs(history: History, path: Path) -> CheckResult:
     """Check as `check_registers` does, and also report a key whose data is unavailable after healing as lost."""
-    outcome = check_registers(history, path)
+    was_healed = any((event.f, event.type) == ("healed", "ok") for event in history.faults)
+    if recovery_problems(history) and not was_healed:  # The data may be on a node that is down.
+        return check_registers(history, path)
     final_reads = [read for read in history.operations if read.final]
     readable_keys = {read.key for read in final_reads if read.type == "ok"}
     unavailable_keys = {read.key for read in final_reads if read.error == Code.UNAVAILABLE.name}
-    lost_keys = sorted(unavailable_keys - readable_keys)
-    last_reads = {read.key: read for read in final_reads}
-    losses = [Witness(f"lost: no node has the data of {key}", [last_reads[key]]) for key in lost_keys]
-    return outcome.with_findings(losses, undecided=[], lost=len(losses))
+    return check_registers(history, path, destroyed_keys=sorted(unavailable_keys - readable_keys))
 
 
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(check=check_blobs)

@@ -36,8 +36,10 @@ from tenfold.chaos.selftest.checkers.excuses import (
     Excuses,
     blame_machine,
 )
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import was_starved
-from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 ANSWER_NS = 3 * SECOND_NS
@@ -49,6 +51,23 @@ PROPAGATION_NS = 2 * SECOND_NS
 
 ANY_SERVICE = "service-*"
 NODE_STOPS = CRASHES | CLEAN_STOPS
+
+AVAILABLE = Guarantee(
+    "available",
+    "A request that can be repeated does not fail, and a WebSocket ends only with its node or service.",
+    "A GET is answered during or after a fault.",
+    ADD_KILLS,
+)
+SERVED_ONCE = Guarantee(
+    "served-once",
+    "A successful POST reaches a service exactly once.",
+    "A POST succeeds during or after a fault.",
+    ADD_KILLS,
+)
+ROUTED = Guarantee(
+    "routed", "A service that was removed from a route gets no further requests.", "A route changes under load."
+)
+GUARANTEES = (AVAILABLE, SERVED_ONCE, ROUTED)
 
 
 def check_history(history: History, path: Path) -> CheckResult:
@@ -74,25 +93,28 @@ def check_history(history: History, path: Path) -> CheckResult:
         if timed_out_in_lag or _is_acceptable(operation, faults.with_all_lag):
             undecided.append(blame_machine(text))
         else:
-            violations.append(Witness(text, [operation]))
+            violations.append(Witness(text, [operation], guarantee=AVAILABLE.name))
     # An unknown outcome that a fault explains says nothing about the edge, so it must not lower the confidence.
     counted_operations = [operation for operation in client_operations if not _is_excused_unknown(operation, faults)]
 
     served = {serve.key for serve in by_kind["serve"]}
     acknowledged = [post for post in by_kind["post"] if post.type == "ok"]
     lost = [post for post in acknowledged if post.key not in served]
-    violations += [Witness(f"POST {post.key} succeeded, but no service received it", [post]) for post in lost]
-    violations += _find_repeated_posts(by_kind["post"], by_kind["serve"])
+    losses = [Witness(f"POST {post.key} succeeded, but no service received it", [post]) for post in lost]
+    violations += breaking(SERVED_ONCE, losses, _find_repeated_posts(by_kind["post"], by_kind["serve"]))
+    undecided_routes = []
     for get, witness in _find_stale_routing(by_kind["get"], by_kind["route"]):
         span_ns = (get.invoked_ns - PROPAGATION_NS, get.done_ns)
         if not faults.with_all_lag.has_node_fault(DISRUPTIONS, *span_ns):
-            violations.append(witness)
+            violations += breaking(ROUTED, [witness])
         elif not faults.has_node_fault(DISRUPTIONS, *span_ns):
-            undecided.append(blame_machine(witness.text))
+            undecided_routes.append(blame_machine(witness.text))
 
     if by_kind["socket"] and not any(socket.value for socket in by_kind["socket"]):
         undecided.append("no WebSocket received a message")
 
+    gets, posts = (NodeFaults(history).count_after(by_kind[kind]) for kind in ("get", "post"))
+    changes = sum(change.type == "ok" for change in by_kind["route"])
     result = build_result(
         History(history.header, counted_operations, history.faults, history.end_ns),
         path,
@@ -101,7 +123,14 @@ def check_history(history: History, path: Path) -> CheckResult:
         lost=len(lost),
         keys=1,  # the main route
         violations=violations,
-        undecided=undecided,
+        undecided=[*undecided, *undecided_routes],
+        guarantees=[
+            AVAILABLE.assess(gets, f"{gets:,} GETs were answered during and after faults", violations, undecided),
+            SERVED_ONCE.assess(posts, f"{posts:,} POSTs during and after faults were served once", violations),
+            ROUTED.assess(
+                changes, f"requests followed {changes:,} changes of their route", violations, undecided_routes
+            ),
+        ],
     )
     return replace(result, figures=[*result.figures, *_figures(history, by_kind)])
 

@@ -5,8 +5,8 @@ It uses aiohttp, so it runs on real processes and not in the simulator. The regi
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.workloads.edge.checker import check_history
+from tenfold.chaos.selftest.workloads.edge.checker import GUARANTEES, check_history
 from tenfold.chaos.selftest.workloads.edge.clients import EdgeClients
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 
-WORKLOAD = WorkloadSpec(EdgeClients, check_history, simulated=False)
+WORKLOAD = WorkloadSpec(EdgeClients, check_history, simulated=False, guarantees=GUARANTEES)

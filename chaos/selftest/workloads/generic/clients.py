@@ -94,6 +94,9 @@ class BaseWorkload:
     The runner calls `open`, then `run` until `stop`, then `read_back` once the cluster is healed, and always `close`.
     """
 
+    reads_back_unhealed = False
+    """Whether `read_back` is tried on a cluster that did not recover. Silence must then not count as a loss."""
+
     def __init__(self, recorder: Recorder) -> None:
         self.recorder = recorder
         self.outcome_counts: dict[EventType, int] = {"ok": 0, "fail": 0, "info": 0}

@@ -40,6 +40,7 @@ POISON_EVERY = 16
 DEADLINE_S = 4.0
 DRAIN_TIMEOUT_S = 15.0
 """How long the final reads wait for accepted items that have not arrived."""
+STALL_TIMEOUT_S = 2 * DRAIN_TIMEOUT_S
 DRAIN_POLL_S = 0.01
 
 Receipts = Mapping[str, Any]
@@ -268,13 +269,21 @@ class DeliveryWorkload(BaseWorkload):
     async def _drain(self, lane: Lane) -> None:
         """Consume until the lane is empty, and every accepted item has arrived or `DRAIN_TIMEOUT_S` has passed.
 
-        A failed receive is repeated without a limit, because only an empty reply shows that a missing item is lost.
+        Only an empty reply shows that a missing item is lost, so a failed receive is repeated. A lane that yields no
+        new item for `STALL_TIMEOUT_S` is left undrained, whether its receives fail or its old items keep returning.
         """
         loop = asyncio.get_running_loop()
         consumer = self._new_client(lane, self._channels[0], "end")
         deadline = loop.time() + DRAIN_TIMEOUT_S
+        progressed_at = loop.time()
+        acknowledged = len(lane.acknowledged)
         has_more = True
         while has_more or (lane.outstanding and loop.time() < deadline):
+            if len(lane.acknowledged) > acknowledged:
+                acknowledged = len(lane.acknowledged)
+                progressed_at = loop.time()
+            elif loop.time() > progressed_at + STALL_TIMEOUT_S:
+                return
             has_more = await self._consume_batch(consumer, dead_letters=False, final=True)
             # Polling an empty queue may take a second, so the dead-letter queue comes last.
             if lane.guarantees.has_dead_letters and not has_more:

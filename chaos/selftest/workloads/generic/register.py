@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple, Protocol
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.checkers.register_model import ABSENT_VERSION
 from tenfold.chaos.selftest.history import EventFields, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import (
@@ -25,6 +25,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import (
     Completion,
     LogicalProcess,
     TaskStarter,
+    run_together,
     start_task,
 )
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -137,6 +138,8 @@ class RegisterWorkload(BaseWorkload):
     `starts` at the same position starts tasks in that process.
     """
 
+    reads_back_unhealed = True
+
     def __init__(
         self,
         recorder: Recorder,
@@ -171,8 +174,13 @@ class RegisterWorkload(BaseWorkload):
 
     async def read_back(self) -> None:
         """Read every key that was used, through the first store."""
-        registers = [Register(key, lane.shard) for lane in self.lanes for key in lane.used_keys]
-        await read_final_values(self, self._stores[0], self._starts[0], registers, self._options.deadline_s)
+        # Each shard has its own readers, so that one which never answers does not hold up the others.
+        await run_together(self._read_lane_back(lane) for lane in self.lanes)
+
+    async def _read_lane_back(self, lane: Lane) -> None:
+        registers = [Register(key, lane.shard) for key in lane.used_keys]
+        readers = max(1, FINAL_READERS // len(self.lanes))
+        await read_final_values(self, self._stores[0], self._starts[0], registers, self._options.deadline_s, readers)
 
     async def _run_register_client(self, lane: Lane, number: int, store: Store, mean_pause_s: float) -> None:
         """Run random operations on the lane's active key until the workload is stopped.
@@ -239,11 +247,16 @@ async def _get(store: Store, key: str, deadline_s: float) -> EventFields:
 
 
 async def read_final_values(
-    workload: BaseWorkload, store: Store, start: TaskStarter, registers: Iterable[Register], deadline_s: float
+    workload: BaseWorkload,
+    store: Store,
+    start: TaskStarter,
+    registers: Iterable[Register],
+    deadline_s: float,
+    readers: int = FINAL_READERS,
 ) -> None:
     """Record a final read of each register, in at most `FINAL_ATTEMPTS` attempts.
 
-    `FINAL_READERS` tasks share the work. `start` starts each in the process that owns `store`, and `deadline_s` applies
+    `readers` tasks share the work. `start` starts each in the process that owns `store`, and `deadline_s` applies
     to each attempt. A register whose attempts all fail is left without a successful final read.
     """
     remaining = iter(registers)  # shared by the readers
@@ -257,7 +270,7 @@ async def read_final_values(
                 if completion.type == "ok":
                     break
 
-    await asyncio.gather(*(start(read_remaining(), "read back") for _ in range(FINAL_READERS)))
+    await asyncio.gather(*(start(read_remaining(), "read back") for _ in range(readers)))
 
 
 def register_spec(
@@ -272,4 +285,4 @@ def register_spec(
         options = RegisterOptions(operations_per_key=operations_per_key, rate_per_s=context.rate_per_s)
         return RegisterWorkload(context.recorder, stores, context.shards, context.seed, options, starts)
 
-    return WorkloadSpec(create, check_registers)
+    return WorkloadSpec(create, check_registers, guarantees=REGISTER_GUARANTEES)

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from tenfold.chaos.selftest.checkers.bank import AccountState, check_bank
+from tenfold.chaos.selftest.checkers.bank import BANK_GUARANTEES, AccountState, check_bank
 from tenfold.chaos.selftest.workloads.generic.bank import BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -164,4 +164,4 @@ class GraphWorkload(BankWorkload):
         await self._bank.driver.close()
 
 
-WORKLOAD = WorkloadSpec(GraphWorkload, check_bank, simulated=False)
+WORKLOAD = WorkloadSpec(GraphWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES)

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, keys_in_shard
 from tenfold.client.kv.results import KvValue
@@ -122,4 +122,4 @@ def _update_for(value: str) -> dict[str, object]:
     return {"$set": {"value": value}, "$inc": {"version": 1}}
 
 
-WORKLOAD = WorkloadSpec(MongoWorkload, check_registers, simulated=False)
+WORKLOAD = WorkloadSpec(MongoWorkload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)

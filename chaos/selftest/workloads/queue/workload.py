@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from tenfold.chaos.selftest.checkers.delivery import DELIVERIES_MAX, check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERIES_MAX, DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client.client import Client
@@ -94,4 +94,8 @@ def _build_ack(lane: str, message: QueueMessage) -> TxnOp:
     return op(QueueOp.DELETE, lane, id=message.id, receives=message.receives)
 
 
-WORKLOAD = WorkloadSpec(partial(DeliveryWorkload, create_channel=QueueChannel), check_delivery)
+WORKLOAD = WorkloadSpec(
+    partial(DeliveryWorkload, create_channel=QueueChannel),
+    check_delivery,
+    guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS),
+)

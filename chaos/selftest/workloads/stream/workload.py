@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.clients import combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
@@ -215,4 +215,5 @@ WORKLOAD = WorkloadSpec(
         options=DeliveryOptions(producers=3, lane_name="lane-{}-{}".format),
     ),
     check_delivery,
+    guarantees=DELIVERY_GUARANTEES,
 )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.cluster.errors import invalid
@@ -44,4 +44,4 @@ class S3Workload(RegisterWorkload):
         self._objects.close()
 
 
-WORKLOAD = WorkloadSpec(S3Workload, check_registers, simulated=False)
+WORKLOAD = WorkloadSpec(S3Workload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)

@@ -24,7 +24,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, build_result
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.workloads.cache.jobs.plan import CELERY_QUEUES, LOCKS, RQ_QUEUES, STREAM_QUEUES
 
@@ -40,6 +42,17 @@ HOLDS_MIN = 20
 
 Operations = Mapping[str, Sequence[Operation]]
 """The operations of a history by their name, in the order of invocation."""
+
+DURABLE = Guarantee(
+    "durable", "Every acknowledged job runs, and no other.", "A job is acknowledged before a fault.", ADD_KILLS
+)
+EXCLUSIVE = Guarantee(
+    "exclusive",
+    "A Redis lock has one holder until it is released or expires.",
+    "A lock is granted during or after a fault.",
+    ADD_KILLS,
+)
+GUARANTEES = (DURABLE, EXCLUSIVE)
 
 
 class JobsResult(Result):
@@ -84,6 +97,15 @@ def check(history: History, path: Path) -> CheckResult:
     overlaps = list(_find_overlaps(holds))
     jobs_per_queue = Counter(job.key for job in acknowledged)
     undecided += [f"no job was acknowledged on {queue}" for queue in QUEUES if not jobs_per_queue[queue]]
+    violations = breaking(EXCLUSIVE, overlaps, _find_vanished_locks(holds, operations))
+    violations += breaking(DURABLE, lost, _find_phantom_jobs(operations))
+    faults = NodeFaults(history)
+    jobs = faults.count_before(acknowledged)
+    grants = faults.count_after(hold.acquire for hold in holds)
+    guarantees = [
+        DURABLE.assess(jobs, f"{jobs:,} jobs ran despite {faults}", violations, undecided),
+        EXCLUSIVE.assess(grants, f"{grants:,} holds during and after faults had no overlap", violations),
+    ]
     if not holds:
         undecided.append("no lock was granted")
     common = build_result(
@@ -93,7 +115,9 @@ def check(history: History, path: Path) -> CheckResult:
         acknowledged=len(acknowledged),
         lost=len(lost),
         keys=len(QUEUES) + len(LOCKS),
-        violations=[*overlaps, *_find_vanished_locks(holds, operations), *lost, *_find_phantom_jobs(operations)],
+        unverified=sum(job.value not in runs for job in acknowledged) - len(lost),
+        guarantees=guarantees,
+        violations=violations,
         undecided=undecided,
     )
     low_confidence_reasons = [*common.low_confidence_reasons, *_low_confidence_reasons(jobs_per_queue, len(holds))]

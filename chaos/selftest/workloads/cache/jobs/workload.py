@@ -15,7 +15,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 
 from tenfold.chaos.base.convergence import RecoveryError
-from tenfold.chaos.selftest.workloads.cache.jobs.checker import WORKER_RESTART, check
+from tenfold.chaos.selftest.workloads.cache.jobs.checker import GUARANTEES, WORKER_RESTART, check
 from tenfold.chaos.selftest.workloads.cache.jobs.plan import DRAIN_TIMEOUT_S, STREAM_QUEUES, WORKERS, Assignment
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -104,4 +104,4 @@ class JobsWorkload(WorkerPool):
             worker = await self._spawn(worker.kind, queues)
 
 
-WORKLOAD = WorkloadSpec(JobsWorkload, check, simulated=False)
+WORKLOAD = WorkloadSpec(JobsWorkload, check, simulated=False, guarantees=GUARANTEES)

@@ -7,13 +7,15 @@ but not a crash, a pause or a partition. The workload stores too little for anyt
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 from tenfold.chaos.selftest.checkers.excuses import CRASHES, PARTITIONS, Excuses, blame_machine
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import clip_intervals, lag_intervals
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import LINEARIZABLE, check_registers
 from tenfold.chaos.selftest.checkers.register_model import group_by_key
-from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, breaking
 from tenfold.chaos.selftest.history import History, Operation
 from tenfold.cluster.errors import Code
 
@@ -21,6 +23,13 @@ MISS = Code.CONDITION_FAILED
 """The error that the history records for an operation that did not find its item."""
 STALL_NS = 500_000_000
 """If the test process stood still for this long, the nodes may have too, which has the effect of a pause."""
+
+RETAINED = Guarantee(
+    "retained",
+    "An item is lost only through a kill, a pause or a partition.",
+    "An item is found again after it was stored.",
+)
+GUARANTEES = (RETAINED, LINEARIZABLE)
 
 
 def check_history(history: History, path: Path) -> CheckResult:
@@ -42,7 +51,10 @@ def check_history(history: History, path: Path) -> CheckResult:
             undecided.append(blame_machine(text))
         else:
             losses.append(Witness(f"{text}, although no node was killed, paused or partitioned", [last_seen, miss]))
-    return check.with_findings(losses, undecided, lost=len(losses))
+    hits = sum(operation.type == "ok" and not operation.is_write for operation in history.operations)
+    retained = RETAINED.assess(hits, f"{hits:,} reads found their item", breaking(RETAINED, losses), undecided)
+    _, linearizable = check.guarantees  # A cache promises no durability.
+    return replace(check.with_findings(losses, undecided, lost=len(losses)), guarantees=[retained, linearizable])
 
 
 def _find_losses(history: History) -> Iterator[tuple[Operation, Operation]]:

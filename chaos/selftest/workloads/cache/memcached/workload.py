@@ -18,7 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple, TypeVar
 
-from tenfold.chaos.selftest.workloads.cache.memcached.checker import MISS, check_history
+from tenfold.chaos.selftest.workloads.cache.memcached.checker import GUARANTEES, MISS, check_history
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_READERS, RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
@@ -154,4 +154,4 @@ class MemcachedWorkload(RegisterWorkload):
         return KvValue(item.value, item.version) if item.version else None
 
 
-WORKLOAD = WorkloadSpec(MemcachedWorkload, check_history, simulated=False)
+WORKLOAD = WorkloadSpec(MemcachedWorkload, check_history, simulated=False, guarantees=GUARANTEES)

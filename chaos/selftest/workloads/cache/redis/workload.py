@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
@@ -110,4 +110,6 @@ async def _write(pipeline: Pipeline, key: str, value: str) -> int:
     return int(version)
 
 
-WORKLOAD = WorkloadSpec(RedisWorkload, partial(check_registers, faults_abort_cas=True), simulated=False)
+WORKLOAD = WorkloadSpec(
+    RedisWorkload, partial(check_registers, faults_abort_cas=True), simulated=False, guarantees=REGISTER_GUARANTEES
+)

@@ -21,7 +21,7 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any
 
-from tenfold.chaos.selftest.checkers.bank import AccountState, check_bank
+from tenfold.chaos.selftest.checkers.bank import BANK_GUARANTEES, AccountState, check_bank
 from tenfold.chaos.selftest.workloads.generic.bank import BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.client import items
@@ -212,5 +212,9 @@ def _add_to_balance(account: str, amount: int) -> TxnOp:
 RANGES = MappingProxyType({"request_bytes_max": (60_000, 65_535)})
 """The range from which the simulator draws this limit. A request must be large enough to deliver a shard's outbox."""
 WORKLOAD = WorkloadSpec(
-    partial(BankWorkload, create_bank=ItemsBank), partial(check_bank, is_optimistic=True), RANGES, rate_per_s=40
+    partial(BankWorkload, create_bank=ItemsBank),
+    partial(check_bank, is_optimistic=True),
+    RANGES,
+    rate_per_s=40,
+    guarantees=BANK_GUARANTEES,
 )

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_READERS, RegisterOptions, RegisterWorkload
 
@@ -35,4 +35,4 @@ class CassandraWorkload(RegisterWorkload):
         await self._registers.close()
 
 
-WORKLOAD = WorkloadSpec(CassandraWorkload, check_registers, simulated=False)
+WORKLOAD = WorkloadSpec(CassandraWorkload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, TypeVar
 
-from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, AccountState, check_bank
+from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, BANK_GUARANTEES, AccountState, check_bank
 from tenfold.chaos.selftest.workloads.generic.bank import Bank, BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import keys_in_shard
@@ -145,4 +145,4 @@ class MongoBankWorkload(BankWorkload):
         await self._bank.client.close()
 
 
-WORKLOAD = WorkloadSpec(MongoBankWorkload, check_bank, simulated=False)
+WORKLOAD = WorkloadSpec(MongoBankWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES)

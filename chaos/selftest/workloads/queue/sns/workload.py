@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tenfold.chaos.selftest.checkers.delivery import SEND, check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, SEND, check_delivery
 from tenfold.chaos.selftest.history import EventFields
 from tenfold.chaos.selftest.workloads.generic.clients import LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.delivery import (
@@ -109,4 +109,4 @@ class SnsWorkload(DeliveryWorkload):
         return completion.type == "ok"
 
 
-WORKLOAD = WorkloadSpec(SnsWorkload, check_delivery, simulated=False)
+WORKLOAD = WorkloadSpec(SnsWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)

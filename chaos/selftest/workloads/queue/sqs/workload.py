@@ -7,7 +7,7 @@ the queues are FIFO queues. The others have a dead-letter queue.
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.cluster.errors import invalid
@@ -45,4 +45,4 @@ class SqsWorkload(DeliveryWorkload):
         self._channel.close()
 
 
-WORKLOAD = WorkloadSpec(SqsWorkload, check_delivery, simulated=False)
+WORKLOAD = WorkloadSpec(SqsWorkload, check_delivery, simulated=False, guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS))

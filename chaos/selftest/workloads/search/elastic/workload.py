@@ -17,7 +17,7 @@ from contextlib import suppress
 from random import Random
 from urllib.parse import quote
 
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_ATTEMPTS, RegisterOptions, RegisterWorkload
 from tenfold.chaos.selftest.workloads.search.workload import value_of_hits
@@ -43,6 +43,8 @@ class ElasticsearchWorkload(RegisterWorkload):
     The base class calls `put`, `get` and `compare_and_set` on a `Store`, and this class passes itself as that store.
     A register's version is its document's `_seq_no`. `deadline_s` is ignored, and REQUEST_TIMEOUT_S applies instead.
     """
+
+    reads_back_unhealed = False  # A draft that could not be deleted would look like a duplicate.
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
@@ -168,4 +170,4 @@ class ElasticsearchWorkload(RegisterWorkload):
         ]
 
 
-WORKLOAD = WorkloadSpec(ElasticsearchWorkload, check_registers, simulated=False)
+WORKLOAD = WorkloadSpec(ElasticsearchWorkload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)

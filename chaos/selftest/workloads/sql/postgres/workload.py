@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from tenfold.chaos.selftest.checkers.bank import AccountState, check_bank
+from tenfold.chaos.selftest.checkers.bank import BANK_GUARANTEES, AccountState, check_bank
 from tenfold.chaos.selftest.workloads.generic.bank import DEADLINE_S, BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -176,4 +176,4 @@ class PostgresWorkload(BankWorkload):
         await self._bank.close()
 
 
-WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False)
+WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES)

@@ -18,7 +18,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from typing import Literal
 
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
 from tenfold.cluster.errors import invalid
@@ -140,4 +140,4 @@ class KafkaWorkload(WorkerPool):
         await self.stop_workers()
 
 
-WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False)
+WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)

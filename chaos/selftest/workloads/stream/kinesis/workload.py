@@ -6,7 +6,7 @@ consumer's checkpoint has passed it.
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.cluster.errors import invalid
@@ -43,4 +43,4 @@ class KinesisWorkload(DeliveryWorkload):
         self._channel.close()
 
 
-WORKLOAD = WorkloadSpec(KinesisWorkload, check_delivery, simulated=False)
+WORKLOAD = WorkloadSpec(KinesisWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)

@@ -8,7 +8,7 @@ import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.run_directory import create_run_directory
-from tenfold.chaos.selftest import experiment
+from tenfold.chaos.selftest import experiment, waiting
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
@@ -87,7 +87,7 @@ async def test_a_correct_store_passes(tmp_path):
     assert max(overlaps) >= 3
     assert Counter(op.key for op in operations if op.final) == Counter(dict.fromkeys(by_key, 1))
     page = outcome.page(tmp_path)
-    assert page.startswith("# Verdict: ok") and "## Outages" in page
+    assert page.startswith("# Verdict: ok") and "| guarantee |" in page
     assert page.count("| kill | ok | n") == 2 and "leads [1]" in page
 
 
@@ -149,21 +149,21 @@ async def test_a_run_heals_however_it_ends(tmp_path):
     cluster.refuse = set(cluster.nodes)
     with pytest.raises(RecoveryError, match="ended while starting"):
         await run_with_one_kill(cluster, CorrectStore(unknown=0), tmp_path / "broken")
-    assert check_registers(read_history(tmp_path / "broken"), tmp_path).result.verdict is Verdict.UNKNOWN, (
-        "nothing was read back"
-    )
+    unhealed = read_history(tmp_path / "broken")
+    assert "healed" not in {event.f for event in unhealed.faults}
+    assert any(operation.final for operation in unhealed.operations), "what can be read is still read back"
 
 
 async def test_final_reads_that_hang_are_named_and_end_the_run(tmp_path, monkeypatch, capsys):
     async def hang(_):
-        monkeypatch.setattr(experiment, "PROGRESS_INTERVAL_S", 0)
+        monkeypatch.setattr(waiting, "PROGRESS_INTERVAL_S", 0)
         await asyncio.Event().wait()
 
     monkeypatch.setattr(RegisterWorkload, "read_back", hang)
     monkeypatch.setattr(experiment, "READ_BACK_TIMEOUT_S", 0.01)
     with pytest.raises(RecoveryError, match="the final reads of kv timed out"):
         await run_with_one_kill(FakeCluster(), CorrectStore(unknown=0), tmp_path / "history")
-    assert "still reading back kv" in capsys.readouterr().out
+    assert "still waiting for the final reads of kv" in capsys.readouterr().out
 
 
 # -- run directories --------------------------------------------------------------------------------------------------

@@ -1,0 +1,48 @@
+"""The longest outage is measured once, and the terminal, `--json` and both reports show that figure."""
+
+import pytest
+
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.outages import find_outages
+from tenfold.chaos.selftest.history import Event, History, Operation, make_header
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.summary import format_summary, write_report
+from tenfold.chaos.selftest.verdict import check_history
+
+MS = 1_000_000
+
+
+def history_with_a_kill(calls):
+    """Return 10 s in which n1 is down from 100 ms to 600 ms. A call is its start, its end and maybe its outcome."""
+    reads = [
+        Operation(1, "get", "k", [*outcome, "ok"][0], start, end, start * MS, end * MS, version=0, shard=1)
+        for start, end, *outcome in calls
+    ]
+    steps = [(100, "invoke", "kill"), (100, "ok", "kill"), (500, "invoke", "restart"), (600, "ok", "restart")]
+    faults = [Event(0, at * MS, "nemesis", type, step, node="n1") for at, type, step in steps]
+    return History(make_header(1, {}, {}), reads, faults, 10_000 * MS)
+
+
+@pytest.mark.parametrize(
+    ("calls", "longest_ms"),
+    [
+        ([(0, 90), (99, 101), (102, 1800), (103, 1700)], 1598),  # an answer on its way does not end it
+        ([(0, 90), (110, 120, "fail"), (111, 130, "info"), (112, 900)], 790),  # an error is no answer
+        ([(110, 120, "fail")], 9890),  # the shard never came back
+        ([(0, 90), (5000, 5001)], 0),  # time without a request is no outage
+    ],
+)
+def test_an_outage_lasts_while_requests_wait_for_an_answer(calls, longest_ms):
+    (outage,) = find_outages(history_with_a_kill(calls))
+    assert round(outage.longest_s * 1000) == longest_ms
+
+
+def test_every_output_has_the_same_longest_outage(tmp_path):
+    history = history_with_a_kill([(0, 10), (110, 900)])
+    check = check_history(history, tmp_path)
+    write_report(tmp_path / "report.md", history, check, print)
+    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
+    assert check.result.max_unavailable_ms == 790
+    assert "longest outage          790 ms" in format_summary(check)
+    assert "| kill n1 | 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
+    assert "Longest outage</dt><dd>790 ms" in (tmp_path / "report.html").read_text()
