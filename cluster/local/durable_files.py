@@ -6,6 +6,9 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+TEMPORARY_SUFFIX = ".new"
+"""Marks the file that `replace_file` writes first, which a crash can leave behind."""
+
 
 def make_directory(path: Path, mode: int = 0o777) -> None:
     """Durably create `path` and any missing parents. `mode` applies only to `path`."""
@@ -20,7 +23,7 @@ def replace_file(path: Path, content: bytes) -> None:
     """Replace a file atomically and durably, unless it already has this content. The new file has mode 0600."""
     if path.exists() and path.read_bytes() == content:
         return
-    temporary = path.with_name(path.name + ".new")
+    temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
     temporary.touch(0o600)  # The content may include a secret.
     with temporary.open("wb") as file:
         file.write(content)

@@ -360,3 +360,10 @@ def test_the_folders_of_a_recovery_do_not_make_a_directory_shared(tmp_path, name
     layout.root.chmod(0o755)
     layout.write(cluster)
     assert layout.root.stat().st_mode & 0o777 == 0o700
+
+
+def test_a_creation_that_a_power_cut_interrupted_can_be_repeated(tmp_path):
+    (tmp_path / "n1").mkdir()
+    (tmp_path / "n1" / "node.json.new").write_bytes(bytes(100))
+    layout, cluster = create_cluster(tmp_path)
+    assert config(layout, "n1").cluster_id == cluster.cluster_id
