@@ -13,6 +13,7 @@ from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import Handle, Injection, RuleHandle
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.launcher import Condition, poll_until
+from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards, find_lost_shards
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
@@ -187,31 +188,48 @@ class ClusterHandle(PlacementOperations, ABC):
         """Return the leader's node name for each shard that has a leader. Shard 0 is the metadata shard."""
         return current_leaders(status.reply for status in await self.status() if status.reply is not None)
 
+    def lost_shards(self, statuses: Sequence[NodeStatus]) -> list[LostShard]:
+        """Return the shards that can never have a leader again, according to a result of `status`.
+
+        On several hosts, this is never certain, because the list of the nodes may itself come from a wiped node.
+        """
+        return find_lost_shards([status.reply for status in statuses], self.settings.shards) if self.is_local else []
+
     async def wait_ready(
         self, timeout_s: float = READY_TIMEOUT_S, progress: Callable[[int, int], None] | None = None
     ) -> dict[int, str]:
         """Wait until every shard has a leader, and return the leaders as `leaders` does.
 
         `progress` is called with the number of shards that have a leader and the total. After `timeout_s` seconds,
-        raises DeadlineExceeded with a message that lists the shards without one.
+        raises DeadlineExceeded with a message that lists the shards without one. If a shard is lost for good, it
+        raises that error at once.
         """
         shards = range(META_SHARD, self.settings.shards + 1)
         leaders: dict[int, str] = {}
+        lost: list[LostShard] = []
 
-        async def is_ready() -> bool:
-            """Refresh `leaders`, report the progress, and return whether every shard has a leader."""
-            leaders.clear()
-            leaders.update(await self.leaders())
+        async def is_decided() -> bool:
+            """Report the progress, and return whether every shard has a leader or one is lost."""
+            nonlocal leaders, lost
+            statuses = await self.status()
+            leaders = current_leaders(status.reply for status in statuses if status.reply is not None)
+            lost = self.lost_shards(statuses)
             if progress is not None:
                 progress(len(leaders), len(shards))
-            return all(shard in leaders for shard in shards)
+            return bool(lost) or all(shard in leaders for shard in shards)
 
         try:
-            await poll_until(is_ready, timeout_s, problem="", poll_s=READY_POLL_S)
+            await poll_until(is_decided, timeout_s, problem="", poll_s=READY_POLL_S)
         except TenfoldError:  # The timeout's empty message is replaced with one that lists the shards.
             leaderless = [shard for shard in shards if shard not in leaders]
             raise await self._not_ready_error(leaderless, timeout_s) from None
-        return dict(leaders)
+        if lost:
+            raise TenfoldError(
+                Code.DEADLINE_EXCEEDED,
+                f"the cluster cannot heal, because {describe_lost_shards(lost)}; "
+                "run `tenfold recover` to continue with the data that is left, or restore a backup",
+            )
+        return leaders
 
     async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:
         """Return an error that lists the shards without a leader and the nodes that do not respond."""

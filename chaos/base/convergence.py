@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.health import CatchUpGoal, changing_shards, first_health_problem, voters_by_shard
+from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards
 
 POLL_S = 0.1
 
@@ -14,10 +16,18 @@ class RecoveryError(Exception):
     """The cluster did not recover from a fault, or did not complete a requested change in time."""
 
 
+class ShardsLost(RecoveryError):
+    """The cluster cannot recover, because these `shards` will never have a leader again."""
+
+    def __init__(self, shards: Sequence[LostShard]) -> None:
+        super().__init__(describe_lost_shards(shards))
+        self.shards = shards
+
+
 async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None:
     """Wait until all nodes respond, no replica moves, every shard has a leader, and all replicas have caught up.
 
-    Raises RecoveryError with the remaining problem after `timeout_s`.
+    Raises RecoveryError with the remaining problem after `timeout_s`, and ShardsLost as soon as that is certain.
     """
     problem = "no status was received"  # reported if the time is up before the first poll has ended
     goals: dict[str, CatchUpGoal] = {}  # by node: what it must apply; `first_health_problem` fills it in
@@ -30,6 +40,8 @@ async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None
                     epoch = shard_map.epoch
                     goals = {}
                 statuses = await cluster.status()
+                if lost := cluster.lost_shards(statuses):
+                    raise ShardsLost(lost)
                 replies = {status.node: status.reply for status in statuses if status.reply is not None}
                 moving_shards = changing_shards(shard_map)
                 problem = first_health_problem(voters_by_shard(shard_map), replies, goals)

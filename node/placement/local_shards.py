@@ -18,6 +18,7 @@ from typing import Any
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.lost_shards import LOG_MISSING
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState
 from tenfold.cluster.ring.shard_map import LEAVING
@@ -31,10 +32,6 @@ from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.log import Log, RecoveredShard
 from tenfold.node.storage.view import NodeState
 from tenfold.proto.gen import meta_pb2, node_pb2
-
-LOG_MISSING = "its log is missing"
-"""The reason for quarantining a replica that this node may have held before, but has no log of."""
-
 
 log = structlog.get_logger("shards")
 

@@ -67,6 +67,9 @@ class FakeCluster:
 
     fetch_shard_map = shard_map
 
+    def lost_shards(self, statuses):
+        return []
+
     async def status(self, timeout_s=1.0):
         for node, looks in self._lag.items():
             self._lag[node] = max(0, looks - 1)

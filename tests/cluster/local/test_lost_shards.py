@@ -1,0 +1,36 @@
+"""When it is certain that a shard will never have a leader again."""
+
+import pytest
+
+from tenfold.cluster.local.lost_shards import LOG_MISSING, LostShard, find_lost_shards
+from tenfold.proto.gen.node_pb2 import ReplicaStatus, StatusReply
+
+
+def node_with(**replica):
+    return StatusReply(replicas=[ReplicaStatus(shard=0, **replica)])
+
+
+FIRST, SECOND = (node_with(replica=number, voters=[1, 2, 3], last_index=9) for number in (1, 2))
+WIPED = node_with(replica=3, quarantine=LOG_MISSING)
+CORRUPT = node_with(replica=3, quarantine="a mark is damaged")
+EMPTY_LEARNER = node_with(replica=4)
+WIPED_WITHOUT_MAP = StatusReply(lost=True)
+DESTROYED = [LostShard(0, is_destroyed=True)]
+WITHOUT_MAJORITY = [LostShard(0, is_destroyed=False)]
+
+
+@pytest.mark.parametrize(
+    ("replies", "expected"),
+    [
+        pytest.param([FIRST, SECOND, WIPED], [], id="a minority is wiped"),
+        pytest.param([FIRST, None, WIPED], [], id="a silent node may be intact"),
+        pytest.param([FIRST, SECOND, WIPED_WITHOUT_MAP], [], id="a node is rejoining"),
+        pytest.param([EMPTY_LEARNER], [], id="no node reports a loss"),
+        pytest.param([FIRST, WIPED, WIPED, EMPTY_LEARNER], WITHOUT_MAJORITY, id="a majority is wiped"),
+        pytest.param([CORRUPT], WITHOUT_MAJORITY, id="the only replica is corrupt"),
+        pytest.param([WIPED, EMPTY_LEARNER], DESTROYED, id="the only replica is wiped"),
+        pytest.param([WIPED_WITHOUT_MAP], DESTROYED, id="the map is gone too"),
+    ],
+)
+def test_a_shard_is_lost_only_if_no_intact_majority_can_exist(replies, expected):
+    assert find_lost_shards(replies, data_shards=0) == expected
