@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable, Mapping
+from enum import StrEnum
 from functools import cached_property
 from pathlib import Path
 from types import MappingProxyType
@@ -138,6 +139,13 @@ STANDARD_PORTS: Mapping[str, int] = MappingProxyType(
 SERVICE_NAMES = tuple(service for protocol in PROTOCOLS.values() for service in protocol.serves)
 
 
+class PowerCutMode(StrEnum):
+    """Whether the nodes of a cluster that is prepared for simulated power cuts sync their logs."""
+
+    SYNC = "sync"
+    NO_SYNC = "no-sync"
+
+
 class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """The protocol settings of a cluster, as stored in cluster.json."""
 
@@ -162,6 +170,8 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """Stored only if it is True. It is fixed when the cluster is created."""
     disposable: bool | msgspec.UnsetType = msgspec.UNSET
     """Stored only if it is True, which it is in the temporary one-node cluster of an exploration."""
+    power_cuts: PowerCutMode | msgspec.UnsetType = msgspec.UNSET
+    """Stored only in the temporary cluster of an experiment with power cuts (see cluster/local/power.py)."""
 
     @property
     def is_disposable(self) -> bool:

@@ -4,8 +4,8 @@ A failed sync *poisons* its file: every later call on it raises StorageFailed. T
 second fsync can report success although the pages are lost (Rebello et al., "Can Applications Recover from fsync
 Failures?", ATC 2020). A lock file keeps other processes out of the directory while the disk is open.
 
-Two mechanisms inject failures for testing. A `failpoint` can kill the process at a named place, and `DiskFaults` makes
-the disk appear slow or full.
+Three mechanisms inject failures for testing. A `failpoint` can kill the process at a named place, `DiskFaults` makes
+the disk appear slow or full, and a `SyncJournal` lets a simulated power cut discard what was not synced.
 
 Synchronous calls run on the event loop. A sync runs inline while the disk is fast, and otherwise on a dedicated thread
 (see `Syncer`).
@@ -24,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path, PurePosixPath
 from time import perf_counter
 
+from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.node.faults.disk import DiskFaults
 from tenfold.node.storage.failpoints import failpoint, torn_wanted
@@ -247,6 +248,29 @@ class RealFile:
             raise StorageFailed(self._poison)
 
 
+class JournalledFile(RealFile):
+    """A new file that records its syncs for simulated power cuts."""
+
+    def __init__(self, path: Path, descriptor: int, syncer: Syncer, journal: SyncJournal) -> None:
+        super().__init__(path, descriptor, syncer)
+        self._journal = journal
+        self._was_synced = False
+        journal.record_creation(descriptor, path)
+
+    async def sync(self) -> None:
+        size = self.size()  # What is appended during the sync may not be part of it.
+        # Only a log segment is synced repeatedly. Its first sync covers the header, which the next start needs.
+        is_skipped = self._journal.skips_log_syncs and self._was_synced
+        if not is_skipped:
+            await super().sync()
+        self._was_synced = True
+        try:
+            self._journal.record_sync(self._descriptor, size, was_skipped=is_skipped)
+        except OSError as error:
+            self._poison = f"{self._path}: recording a sync failed: {error.strerror}"
+            raise StorageFailed(self._poison) from error
+
+
 class RealDisk:
     """The directory `root`, which is created if necessary. Raises DirectoryInUse if another process has it open.
 
@@ -255,6 +279,8 @@ class RealDisk:
 
     def __init__(self, root: Path, faults: DiskFaults | None = None, *, is_disposable: bool = False) -> None:
         self.root = root
+        self.journal: SyncJournal | None = None
+        """If it is set, it records the files that are created from then on."""
         self.syncer = Syncer(faults, is_disposable=is_disposable)
         try:
             root.mkdir(parents=True, exist_ok=True)
@@ -284,7 +310,10 @@ class RealDisk:
         """Open a file. FileExistsError and FileNotFoundError pass through, and other errors become StorageFailed."""
         full_path = self._resolve(path)
         try:
-            return RealFile(full_path, os.open(full_path, flags | os.O_CLOEXEC, 0o644), self.syncer)
+            descriptor = os.open(full_path, flags | os.O_CLOEXEC, 0o644)
+            if self.journal is not None and flags & os.O_CREAT:
+                return JournalledFile(full_path, descriptor, self.syncer, self.journal)
+            return RealFile(full_path, descriptor, self.syncer)
         except (FileExistsError, FileNotFoundError):
             raise
         except OSError as error:
@@ -313,6 +342,8 @@ class RealDisk:
     def rename(self, old: str, new: str) -> None:
         """Rename a file. An OSError is raised as a storage error."""
         try:
+            if self.journal is not None:
+                self.journal.record_rename(self._resolve(old), self._resolve(new))
             os.rename(self._resolve(old), self._resolve(new))
         except OSError as error:
             raise storage_error(f"{self._resolve(old)}: rename to {new}", error) from error

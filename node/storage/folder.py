@@ -9,14 +9,16 @@ import contextlib
 import os
 from pathlib import Path
 
+from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.node.storage.disk import fsync_directory
 
 
 class RealFolder:
     """A flat directory of large files. The directory is created together with its first file."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, journal: SyncJournal | None = None) -> None:
         self._root = root
+        self._journal = journal
 
     def names(self) -> list[str]:
         """Return the sorted file names, or an empty list if the directory does not exist yet."""
@@ -34,6 +36,8 @@ class RealFolder:
             self._root.mkdir(exist_ok=True)
             fsync_directory(self._root.parent)
         with open(self._root / name, "ab", buffering=0) as file:
+            if self._journal is not None and file.tell() == 0:
+                self._journal.record_creation(file.fileno(), self._root / name)
             unwritten = memoryview(data)
             while unwritten:  # An unbuffered write may take only a part.
                 written_bytes = file.write(unwritten)
@@ -48,9 +52,13 @@ class RealFolder:
         """Make the file's contents durable."""
         with open(self._root / name, "rb", buffering=0) as file:
             os.fdatasync(file.fileno())
+            if self._journal is not None:
+                self._journal.record_sync(file.fileno(), os.fstat(file.fileno()).st_size)
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file durably, replacing any file with the new name."""
+        if self._journal is not None:
+            self._journal.record_rename(self._root / old, self._root / new)
         os.rename(self._root / old, self._root / new)
         fsync_directory(self._root)
 

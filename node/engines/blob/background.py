@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
@@ -57,7 +58,7 @@ class BlobTasks(BackgroundTasks):
 
     def __init__(self, chunks: ChunkService | None = None) -> None:
         if chunks is None:
-            files = ChunkFiles(RealFolder(Path(CHUNKS_DIRECTORY)))
+            files = ChunkFiles(RealFolder(Path(CHUNKS_DIRECTORY), SyncJournal.find(Path())))
             master_keys_path = Path("..") / MASTER_KEYS  # In the cluster's directory, which contains the node's.
             chunks = ChunkService(files, master_keys_path, Threads(IO_THREADS, "chunks").run)
         self.chunks = chunks
