@@ -32,7 +32,7 @@ FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall", *_OF_HTTP_REQUESTS),
-        TEST: (*TOP_LEVEL_FAULTS, *Kind),
+        TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", *Kind),
         RUN: (*_OF_NODES, "clock", "holder", "damage", "members", "rolling", "wipe", "zone", "replicas", "standby"),
         SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", *_ONLY_SIMULATED.split()),
     }

@@ -52,7 +52,6 @@ class ClusterTimeline:
         self.origin_s = origin_s
         self.leaderships: defaultdict[int, list[Leadership]] = defaultdict(list)
         self.events: list[Event] = []
-        self.nodes: set[str] = set()
         self._elected_s: dict[tuple[int, int], float] = {}  # by shard and term
 
     @property
@@ -61,9 +60,8 @@ class ClusterTimeline:
         return sum(event.name == LEADER_ELECTED for event in self.events)
 
     def add(self, sample: Sample) -> None:
-        """Record a sample's nodes, the leader of each shard, and its events since `origin_s` other than faults."""
+        """Record a sample's leader of each shard, and its events since `origin_s` other than faults."""
         # Faults are left out because the report has its own record of them.
-        self.nodes.update(node.node for node in sample.nodes)
         for event in sample.events:
             if event.time_s >= self.origin_s and event.category != Category.FAULT:
                 self.events.append(event)
@@ -91,13 +89,18 @@ class ClusterTimeline:
 
     def longest_leaderless_s(self, start_s: float, end_s: float) -> float:
         """Return the whole length of the longest leaderless period of any shard that overlaps the interval, or 0."""
-        lengths_s = (
-            period.end_s - period.start_s
-            for periods in self.leaderships.values()
+        return max(
+            (period.end_s - period.start_s for _, period in self.leaderless_periods(start_s, end_s)), default=0.0
+        )
+
+    def leaderless_periods(self, start_s: float, end_s: float) -> list[tuple[int, Leadership]]:
+        """Return the periods without a leader that overlap the interval, each after its shard."""
+        return [
+            (shard, period)
+            for shard, periods in self.leaderships.items()
             for period in periods
             if not period.node and period.start_s <= end_s and period.end_s >= start_s
-        )
-        return max(lengths_s, default=0.0)
+        ]
 
     @asynccontextmanager
     async def watching(

@@ -8,6 +8,8 @@ NODE_AND_REQUEST_FAULTS = {
     **{kind.value: kind.spec.meaning for kind in Kind},
     "kill": "The node was killed with SIGKILL. Its connections broke, and requests in flight may or may not have taken "
     "effect.",
+    "power": "The nodes were killed at once, and lost what they had not synced to their logs and blob files.",
+    "wipe": "The node was killed, and came back with an empty disk.",
     "pause": "The node was frozen with SIGSTOP. Its connections stayed open, and nothing answered until it resumed.",
     "pause-both": "A leader was frozen with SIGSTOP, together with a lock holder if the workload has any.",
     "partition-in": "The node received no messages from other nodes, but could still send them.",

@@ -4,7 +4,7 @@ An experiment describes one run of `tenfold chaos test`. Its `faults` are inject
 its `timeline` at fixed times. "The program" means the user's commands and processes, and a replica is one running copy
 of such a process.
 
-Every fault other than a kill or a pause is a rule, which the cluster applies until the rule is removed or expires. An
+Every fault outside `SIGNAL_FAULTS` is a rule, which the cluster applies until the rule is removed or expires. An
 endpoint fault is a rule that affects the client requests to a service, and a hit is a client request that it affected.
 
 Many methods take two `Fault`s. `requested` is the fault as the user wrote it in `faults` or `timeline`. `fault` or
@@ -26,10 +26,11 @@ from functools import partial
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.programs.chaos_test import schedule
 from tenfold.chaos.programs.chaos_test.connections import count_connections, has_tcp_connection
+from tenfold.chaos.programs.chaos_test.crashes import take_down
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog
 from tenfold.chaos.programs.chaos_test.work import Evidence, WorkLog
 from tenfold.chaos.programs.dependencies.proxy import Proxy
-from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE, Experiment, Fault, NodeChoice, Scope
+from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE, SIGNAL_FAULTS, Experiment, Fault, NodeChoice, Scope
 from tenfold.chaos.programs.runtime.processes import Replica
 from tenfold.chaos.programs.runtime.program import Program
 from tenfold.client.clusters import create_client
@@ -266,7 +267,7 @@ class Injector:
             elif fault.scope is Scope.PROCESS:
                 await self._inject_into_process(fault, requested)
             else:
-                async with self._node_fault(fault, requested, await self._choose_node(fault)):
+                async with self._node_fault(fault, requested, await self._choose_targets(fault)):
                     await asyncio.sleep(fault.for_s or self._experiment.duration_s)
 
     @contextmanager
@@ -340,10 +341,10 @@ class Injector:
         hold_s = max(requested.for_s or drawn_hold_s for requested in requested_faults)
         faults = [replace(requested, target=NodeChoice.BUSIEST.value, for_s=hold_s) for requested in requested_faults]
         with self._noting_problem(requested_faults[0]):
-            node = await self._choose_node(faults[0])
+            targets = await self._choose_targets(faults[0])
             async with AsyncExitStack() as stack:
                 for number, (fault, requested) in enumerate(zip(faults, requested_faults, strict=True), 1):
-                    await stack.enter_async_context(self._node_fault(fault, requested, node))
+                    await stack.enter_async_context(self._node_fault(fault, requested, targets))
                     more_faults_follow = number < len(faults)
                     if fault.kind in (Kind.PARTITION, PAUSE) and more_faults_follow:
                         await asyncio.sleep(OPENING_STEP_S)
@@ -357,17 +358,16 @@ class Injector:
             await asyncio.sleep(RECOVERY_RETRY_S)
 
     @asynccontextmanager
-    async def _node_fault(self, fault: Fault, requested: Fault, node: str) -> AsyncIterator[None]:
-        """Inject a fault into a node, record it, and undo it at the end of the block.
+    async def _node_fault(self, fault: Fault, requested: Fault, targets: Sequence[str]) -> AsyncIterator[None]:
+        """Inject a fault into nodes or zones, record it, and undo it at the end of the block.
 
         If the block is cancelled, the fault stays in place until the cluster is healed at the end of the run.
         """
-        faults = self._cluster.faults
-        nodes = self._cluster.check_node_names([node])
+        nodes = self._cluster.check_node_names(targets)
         connections = await self._connections_by_node()
 
         def record() -> FaultRecord:
-            injected = self._record(fault, requested, node)
+            injected = self._record(fault, requested, ", ".join(targets))
             injected.nodes = tuple(nodes)
             if requested not in self._experiment.faults:  # A random fault is not due at any time.
                 injected.lateness_s = injected.entry.at_s - fault.at_s
@@ -376,14 +376,15 @@ class Injector:
             return injected
 
         handle: Handle
-        if fault.kind in (KILL, PAUSE):
+        if fault.kind in SIGNAL_FAULTS:
             if isinstance(self._cluster, LocalCluster):
                 self._cluster.launcher.require_processes(nodes)
             # The program may exit as soon as the signal is sent, so the record comes first.
             injected = record()
-            handle = await (faults.kill(node) if fault.kind == KILL else faults.pause(node))
+            handle = await take_down(self._cluster, fault.kind, nodes)
         else:
-            handle = await faults.add(fault.to_rule(node, self._expiry_s(fault)))
+            rule = fault.to_rule(targets[0], self._expiry_s(fault))
+            handle = await self._cluster.faults.add(replace(rule, nodes=tuple(targets)))
             injected = record()
         try:
             yield
@@ -397,24 +398,33 @@ class Injector:
             # A node may exit when its disk is full.
             await self._cluster.launcher.start(nodes)
 
-    async def _choose_node(self, fault: Fault) -> str:
-        """Return the node that a fault's target names, or choose one that is not among the fault's peers.
+    async def _choose_targets(self, fault: Fault) -> list[str]:
+        """Return the nodes or zones that a fault hits. Each `NodeChoice` adds a node that no other target names."""
+        choices = [target for target in fault.targets if not target or target in tuple(NodeChoice)]
+        named = [target for target in fault.targets if target not in choices]
+        chosen = [await find_node(self._cluster, target) if is_role(target) else target for target in named]
+        for choice in choices:
+            chosen.append(await self._choose_node(choice, fault.peers, chosen))
+        return list(dict.fromkeys(chosen))
+
+    async def _choose_node(self, choice: str, peers: Sequence[str], chosen: Sequence[str]) -> str:
+        """Choose a node that is neither among a fault's peers nor already chosen.
 
         `busiest` is the node with the most connections from the program. Without any, it means the same as `leader`:
         the node that leads the most shards. A random node is the last resort.
         """
-        if fault.target and fault.target not in tuple(NodeChoice):
-            return await find_node(self._cluster, fault.target) if is_role(fault.target) else fault.target
         preferences: list[str] = []
-        if fault.target == NodeChoice.BUSIEST:
+        if choice == NodeChoice.BUSIEST:
             preferences = await self._nodes_by_connections()
-        if fault.target in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
+        if choice in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
             leaders = await self._cluster.leaders()
             preferences = [node for node, _ in Counter(leaders.values()).most_common()]
-        peers = self._cluster.check_node_names(fault.peers)
-        if len(peers) == len(self._cluster.nodes):
+        excluded = self._cluster.check_node_names([*peers, *chosen])
+        if len(excluded) == len(self._cluster.nodes):
+            if chosen:
+                raise invalid("target", f"no node is left for {choice}")
             raise invalid("peers", "no node is left for the other side")
-        return next(node for node in itertools.chain(preferences, self._random_nodes) if node not in peers)
+        return next(node for node in itertools.chain(preferences, self._random_nodes) if node not in excluded)
 
     async def _nodes_by_connections(self) -> list[str]:
         """Return the nodes to which the user's commands have TCP connections, the one with the most first."""

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 
+from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage, find_longest_outage
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.impact import Impact, Observations, find_impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
@@ -70,6 +72,11 @@ class Outcome:
         """What each fault of `injected` disturbed."""
         seen = Observations(self.traffic.services, self.samples, self.primaries, self.http)
         return [find_impact(fault, self.injected, seen) for fault in self.injected]
+
+    @cached_property
+    def longest_outage(self) -> ClusterOutage | None:
+        periods = [injected.period for injected in self.injected if injected.entry.scope is Scope.NODE]
+        return find_longest_outage(self.samples, self.started_s, periods)
 
     @property
     def has_spared_program(self) -> bool:
@@ -202,9 +209,14 @@ class Outcome:
             return (
                 f"{format_count(len(self.http.records), 'HTTP request')}, {format_count(len(self.injected), 'fault')}"
             )
-        text = f"faults hit {self.hit_count} of {format_count(self.request_count, 'request')}"
+        requests = format_count(self.request_count, "request")
+        text = f"faults hit {self.hit_count} of {requests}"
         if others := sum(injected.entry.scope is not Scope.SERVICE for injected in self.injected):
-            text += f", besides {format_count(others, 'fault')} of nodes or processes"
+            # Only the clients know how many requests these faults failed or delayed, so "hit 0" would be a guess.
+            other_faults = f"{format_count(others, 'fault')} of nodes or processes"
+            text = f"{text}, besides {other_faults}" if self.hit_count else f"{requests} answered, {other_faults}"
+        if self.longest_outage:
+            text += f", longest outage {format_duration(self.longest_outage.duration_s)}"
         return text
 
     def explain_sparing(self) -> str:

@@ -97,7 +97,8 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
         section(
             "Requests to the cluster" if test.http else "Throughput and latency",
             "As the nodes counted them, with the setup and the check. A shaded band is a fault. The latency "
-            "includes the waits of long polls.",
+            "includes the waits of long polls, and has a gap where nothing was answered. The nodes cannot count a "
+            "request that never reached them or that its client gave up, so your program may have seen more errors.",
             element("h3", "Requests per second"),
             page.chart(LineChart("Requests per second", throughput)),
             element("h3", "Latency, 99th percentile"),
@@ -116,10 +117,15 @@ def _heading(test: UserTest) -> Heading:
     crashes = sum(_has_failed(run) and run.name != test.failed_step for run in test.processes)
     figures = [
         ("Faults", f"{len(test.faults):,}"),
-        ("Requests hit", f"{sum(fault.total_hits for fault in test.faults):,} of {test.request_count:,}"),
+        _requests_figure(test),
         ("Processes killed", f"{sum(run.ending == 'killed' for run in test.processes):,}"),
         ("Processes crashed", f"{crashes:,}"),
     ]
+    outage_sentences = []
+    if test.outage:
+        figures.insert(1, ("Longest outage", format_duration(test.outage.duration_s)))
+        outage_sentences.append(f"{test.outage.describe().capitalize()}.")
+    notes = [*outage_sentences, *test.notes]
     verdict, tone = VERDICTS[test.verdict]
     if test.http is not None and test.headlines:
         summary = " ".join(test.headlines)
@@ -127,10 +133,18 @@ def _heading(test: UserTest) -> Heading:
             summary += f" The {test.failed_step} failed: {test.complaint}"
         # Figures of a run that has shown nothing must not come before the reason for that.
         first, second = (test.reason, summary) if test.verdict == "inconclusive" else (summary, test.reason)
-        return Heading(subject, verdict, tone, first, [second, *test.notes], _http_figures(test, test.http))
+        return Heading(subject, verdict, tone, first, [second, *notes], _http_figures(test, test.http))
     if test.verdict == "failed" and test.complaint:
-        return Heading(subject, verdict, tone, test.complaint, [test.reason, *test.notes], figures)
-    return Heading(subject, verdict, tone, test.reason, test.notes, figures)
+        return Heading(subject, verdict, tone, test.complaint, [test.reason, *notes], figures)
+    return Heading(subject, verdict, tone, " ".join([test.reason, *outage_sentences]), test.notes, figures)
+
+
+def _requests_figure(test: UserTest) -> tuple[str, str]:
+    """Count the requests. How many of them a fault of a node or a process has failed is unknown, and not zero."""
+    hits = sum(fault.total_hits for fault in test.faults)
+    if test.faults and not hits:
+        return "Requests answered", f"{test.request_count:,}"
+    return "Requests hit", f"{hits:,} of {test.request_count:,}"
 
 
 def _http_figures(test: UserTest, http: HttpResult) -> list[tuple[str, str]]:

@@ -13,6 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
+from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.primaries import PrimaryTerm
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
@@ -73,6 +74,8 @@ class InjectedFault:
     """How many requests it hit. This may be more than `hits` lists."""
     hits: Sequence[RequestHit] = ()
     """The requests that it hit, as far as they are known."""
+    on_nodes: bool = False
+    """Whether the target is a node, a zone or a list of them."""
 
     @property
     def total_hits(self) -> int:
@@ -105,6 +108,8 @@ class UserTest:
     processes: Sequence[ProcessRun] = ()
     samples: Sequence[Sample] = ()
     """The results of polling the nodes for traffic, leaders and events. Four per second are enough for the charts."""
+    outage: ClusterOutage | None = None
+    """The longest one."""
     http: HttpResult | None = None
     headlines: Sequence[str] = ()
     """What the clients of the user's servers saw, as sentences. They head the report."""

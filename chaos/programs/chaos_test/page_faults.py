@@ -146,7 +146,7 @@ def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun], ids_to_
 
 def _effect_on_cluster(fault: InjectedFault, timeline: ClusterTimeline) -> str:
     """Describe the longest time without a leader if the fault's target is a node, or else the number of its hits."""
-    if fault.target not in timeline.nodes:
+    if not fault.on_nodes:
         return f"hit {format_count(fault.total_hits, 'request')}"
     outage_s = timeline.longest_leaderless_s(fault.start_s - timeline.origin_s, fault.end_s - timeline.origin_s)
     return f"outage: a shard had no leader for {format_duration(outage_s)}" if outage_s else "no shard lost its leader"

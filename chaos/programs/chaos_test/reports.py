@@ -112,6 +112,11 @@ class Report:
         return lines
 
     @property
+    def _outage_lines(self) -> list[str]:
+        outage = self._outcome.longest_outage
+        return [outage.describe()] if outage else []
+
+    @property
     def _notes(self) -> list[str]:
         outcome = self._outcome
         notes = [*outcome.notes, *(outcome.http.notes() if outcome.http else ())]
@@ -151,6 +156,7 @@ class Report:
             "reason": outcome.reason,
             "requests": outcome.request_count,
             "requests_hit": outcome.hit_count,
+            "longest_outage_s": round(outcome.longest_outage.duration_s, 3) if outcome.longest_outage else 0.0,
             "seed": outcome.experiment.seed,
             "faults": list(map(self._fault_document, outcome.injected, outcome.impacts)),
             "http": outcome.http.document() if outcome.http else None,
@@ -198,6 +204,7 @@ class Report:
         """Return the text for the terminal."""
         outcome = self._outcome
         lines = ["faults:", *_indent(self._fault_lines(TERMINAL_DETAIL))] if outcome.injected else ["faults: none"]
+        lines = [*self._outage_lines, *lines]
         if self._complaint:
             lines.insert(0, f"the {outcome.failed_step} failed: {self._complaint}")
         lines = [*self._headlines, *lines, *filter(None, [self._primary_line]), *self._http_lines()]
@@ -233,7 +240,9 @@ class Report:
         """Return report.md. Text from the user's program is indented as code, so that it is never read as markup."""
         outcome = self._outcome
         sections = {
-            "Why": list(filter(None, [self._complaint, outcome.reason, outcome.extent, *self._notes])),
+            "Why": list(
+                filter(None, [self._complaint, outcome.reason, outcome.extent, *self._outage_lines, *self._notes])
+            ),
             **({"What the clients saw": [*self._headlines, *self._http_lines()]} if self._headlines else {}),
             "Faults": [*(self._fault_lines(FILE_DETAIL) or ["none"]), *filter(None, [self._primary_line])],
             **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
@@ -312,6 +321,7 @@ class Report:
             processes=outcome.runs,
             samples=outcome.samples,
             notes=self._notes,
+            outage=outcome.longest_outage,
             http=outcome.http,
             headlines=[f"{self._capitalised(headline)}." for headline in self._headlines],
             primaries=outcome.primaries if self._primary_line else (),
@@ -334,6 +344,7 @@ def _html_fault(injected: FaultRecord, impact: Impact) -> InjectedFault:
         end_s=injected.period[1],
         options=_describe_options(injected),
         on_process=injected.entry.scope is Scope.PROCESS,
+        on_nodes=injected.entry.scope is Scope.NODE,
         impact=_describe_impact(injected, impact),
         hit_count=len(injected.hits),
         hits=[
@@ -350,8 +361,8 @@ def _describe_options(injected: FaultRecord) -> str:
     entry = injected.entry
     amount_s = entry.effective_amount_s
     options = [f"{name} {value}" for name, value in (("mode", entry.mode), ("code", entry.code)) if value]
-    if is_role(entry.target) and entry.scope is Scope.NODE:
-        options.append(entry.target)
+    if entry.scope is Scope.NODE:
+        options += filter(is_role, entry.targets)
     if entry.applied:
         options.append("applied")
     if amount_s != 0:

@@ -106,7 +106,7 @@ async def _start_protocols(experiment: Experiment, cluster: ClusterHandle, progr
     """Start Postgres if the program seems to need it, and for a server, whose latency is measured, the others too."""
     protocols = possible_protocols(experiment)
     faults = (*experiment.faults, *experiment.timeline)
-    if "postgres" in protocols or any(fault.target == PRIMARY and fault.scope is Scope.NODE for fault in faults):
+    if "postgres" in protocols or any(PRIMARY in fault.targets and fault.scope is Scope.NODE for fault in faults):
         progress("starting Postgres")
         await start_postgres(cluster)
     if experiment.servers and isinstance(cluster, LocalCluster):

@@ -21,7 +21,7 @@ def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Ser
     """Return the throughput series and the latency series of the samples.
 
     Throughput has the requests per second of each protocol, followed by the errors if there were any. Latency has the
-    99th percentile of each protocol.
+    99th percentile of each protocol, with a gap wherever none of its requests was answered.
 
     Times count from the Unix time `origin_s`. In a long run a point combines several samples. It has their mean rate
     and their highest percentile.
@@ -35,7 +35,7 @@ def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Ser
     # A protocol's position selects both its colour (`tone`) and its line pattern (`dash`).
     rates = {name: Series(name, points=[], tone=position, dash=position) for position, name in enumerate(protocols)}
     latencies = {name: Series(name, points=[], tone=position, dash=position) for position, name in enumerate(protocols)}
-    errors = Series("errors", points=[], tone="bad", dash=DOTTED)
+    errors = Series("error replies", points=[], tone="bad", dash=DOTTED)
     samples_per_point = max(1, ceil(len(samples) / POINTS_MAX))
     for first in range(0, len(samples), samples_per_point):
         group = samples[first : first + samples_per_point]
@@ -46,8 +46,8 @@ def traffic_series(samples: Sequence[Sample], origin_s: float) -> tuple[list[Ser
             of_protocol = [traffic for traffic in all_traffic if traffic.protocol == protocol]
             rate = sum(traffic.requests_per_s for traffic in of_protocol) / len(group)
             rates[protocol].points.append((time_s, round(rate, 1)))
-            if of_protocol:
-                latencies[protocol].points.append((time_s, round(max(traffic.p99_s for traffic in of_protocol), 6)))
+            p99s_s = [round(traffic.p99_s, 6) for traffic in of_protocol]
+            latencies[protocol].points.append((time_s, max(p99s_s, default=None)))
     throughput = list(rates.values())
     if any(value for _, value in errors.points):
         throughput.append(errors)

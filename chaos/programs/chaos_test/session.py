@@ -21,7 +21,7 @@ from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
 from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import borrowed_cluster, temporary_cluster
-from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Scope
+from tenfold.chaos.programs.runtime.experiment import DESTRUCTIVE_FAULTS, Experiment, Fault, Scope
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment, format_timeline_entry
 from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster, guard_running_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
@@ -121,8 +121,13 @@ def _with_possible_faults(experiment: Experiment, cluster: ClusterHandle) -> Exp
     """Return the experiment without the default faults that this cluster cannot inject, and print a note about them.
 
     Faults such as a kill need control over the nodes' processes, which a remote cluster may lack. Raises
-    InvalidArgument if the user asked for such a fault and it cannot be injected.
+    InvalidArgument if the user asked for such a fault and it cannot be injected, or if one would delete data.
     """
+    if destructive := sorted(experiment.fault_kinds.intersection(DESTRUCTIVE_FAULTS)):
+        raise invalid(
+            "faults",
+            f"{destructive[0]} deletes data, so it needs a temporary cluster; run without --dir and {ADDRESS_VARIABLE}",
+        )
     if experiment.faults_are_optional and not cluster.controls_processes:
         note(f"no node is killed: {NO_CONTROL_MESSAGE}")
         faults = tuple(fault for fault in experiment.faults if fault.kind not in PROCESS_FAULTS)

@@ -12,7 +12,7 @@ import msgspec
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.programs.isolation.cluster_ports import reachable_fallback, serve_further_ports
 from tenfold.chaos.programs.isolation.namespace import has_standard_ports
-from tenfold.chaos.programs.runtime.experiment import Experiment
+from tenfold.chaos.programs.runtime.experiment import POWER, Experiment
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
@@ -20,6 +20,7 @@ from tenfold.cluster.local.aws_fallback import empty_fallback
 from tenfold.cluster.local.janitor import CleanupAction, janitor
 from tenfold.cluster.local.launcher import KILL_GRACE_S, Launcher, poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.local.process import descendants, is_alive
 
 
@@ -50,6 +51,8 @@ async def temporary_cluster(
     serve_further_ports(cluster.launcher, experiment.isolation.further_ports)
     if spares_nodes and experiment.nodes == 1:
         make_disposable(cluster.launcher)
+    if POWER in experiment.fault_kinds and not spares_nodes:
+        prepare_for_power_cuts(cluster.launcher)
     if aws_fallback:
         note(f"{await empty_fallback(aws_fallback)}; only your own checks see its data")
     with janitor(CleanupAction.DELETE, cluster.layout.root):

@@ -4,8 +4,8 @@ An experiment consists of the user's commands and the faults to inject, whether 
 The entries of `faults` are injected at random, as the seed decides, and those of `timeline` at fixed times.
 
 A fault aims at a node, at one of the user's long-running processes, or at a service such as SQS or S3. A fault of a
-service is called an endpoint fault, and affects the client requests to that service. Every fault other than a kill or
-a pause is injected as a `Rule`, which the cluster applies until the rule is removed or expires.
+service is called an endpoint fault, and affects the client requests to that service. Every fault that does not end or
+freeze a process is injected as a `Rule`, which the cluster applies until the rule is removed or expires.
 """
 
 from __future__ import annotations
@@ -39,7 +39,13 @@ NO_DEPENDENCIES: Dependencies = MappingProxyType({})
 
 KILL = "kill"
 PAUSE = "pause"
-FAULT_NAMES = (KILL, PAUSE, *(kind.value for kind in Kind))
+POWER = "power"
+WIPE = "wipe"
+DESTRUCTIVE_FAULTS = (POWER, WIPE)
+"""These delete data, so only a temporary cluster gets them."""
+SIGNAL_FAULTS = (KILL, PAUSE, *DESTRUCTIVE_FAULTS)
+"""These send a signal to a process. All others are rules."""
+FAULT_NAMES = (*SIGNAL_FAULTS, *(kind.value for kind in Kind))
 
 DEFAULT_NODES = 3
 DEFAULT_SHARDS = 3
@@ -117,6 +123,12 @@ class Fault:
     mode: str = ""
     names_process: bool = False
     """Set if the target is a process that the user has called `primary`, which then hides the role of that name."""
+    further_targets: tuple[str, ...] = ()
+    """The nodes, zones, roles or choices that a fault of nodes hits together with `target`."""
+
+    @property
+    def targets(self) -> tuple[str, ...]:
+        return (self.target, *self.further_targets)
 
     def among(self, processes: Mapping[str, Process]) -> Fault:
         """Return the fault as it is meant in an experiment with these processes."""
@@ -148,7 +160,7 @@ class Fault:
     @property
     def label(self) -> str:
         """The fault as `--faults` names it, followed by its operation and resource."""
-        name = f"{self.kind}:{self.target}" if self.target else self.kind
+        name = f"{self.kind}:{'+'.join(self.targets)}" if self.target else self.kind
         return " ".join(filter(None, (name, self.op, self.resource)))
 
     def services(self, dependencies: Dependencies = NO_DEPENDENCIES) -> list[str]:
@@ -297,6 +309,10 @@ class Experiment:
         """The name in a form that can be part of a path."""
         return re.sub(r"[^\w.-]+", "-", self.name)[:NAME_LENGTH_MAX]
 
+    @property
+    def fault_kinds(self) -> set[str]:
+        return {fault.kind for fault in (*self.faults, *self.timeline)}
+
     def commands(self) -> list[Command]:
         """Return all the commands that the experiment may run."""
         commands = [self.setup, self.command, self.drain, self.invariant, self.check]
@@ -351,7 +367,7 @@ def check_fault(
         _check_endpoint_fault(fault, dependencies)
         return
     _check_target_and_peers(fault, [*nodes, *(ZONE_PREFIX + zone for zone in dict.fromkeys(zones))], processes)
-    if fault.kind not in (KILL, PAUSE):  # These two are signals, and all others are rules.
+    if fault.kind not in SIGNAL_FAULTS:
         _check_node_rule(fault, nodes)
 
 
@@ -369,8 +385,9 @@ def _check_target_and_peers(fault: Fault, nodes: list[str], processes: Mapping[s
     if fault.kind in (KILL, PAUSE):
         for name, process in processes.items():
             targets += [name, *process.replica_names(name)]
-    if fault.target and fault.target not in targets and not is_role(fault.target):
-        raise invalid("target", describe_unknown(fault.target, f"a target of {fault.kind}", targets))
+    for target in fault.targets:
+        if target and target not in targets and not is_role(target):
+            raise invalid("target", describe_unknown(target, f"a target of {fault.kind}", targets))
     if unknown := [peer for peer in fault.peers if peer not in nodes]:
         raise invalid("peers", describe_unknown(unknown[0], "a node", nodes))
 
@@ -379,10 +396,12 @@ def _check_node_rule(fault: Fault, nodes: list[str]) -> None:
     """Raise InvalidArgument unless the cluster has enough nodes for the fault, and its rule is valid."""
     other_nodes = [node for node in nodes if node not in fault.peers]
     needs_two_nodes = fault.kind in (Kind.PARTITION, Kind.LATENCY)
-    if not other_nodes or (needs_two_nodes and len(nodes) == 1):
+    is_one_sided = len(nodes) == 1 or (fault.kind == Kind.PARTITION and len(fault.targets) >= len(nodes))
+    if not other_nodes or (needs_two_nodes and is_one_sided):
         raise invalid("fault", f"{fault.kind} needs a node on each side, and the cluster has too few")
-    example_target = fault.target if fault.target in nodes else other_nodes[0]
-    fault.to_rule(example_target, DEFAULT_DURATION_S)  # A rule validates itself.
+    for target in fault.targets:
+        example_target = target if target in nodes else other_nodes[0]
+        fault.to_rule(example_target, DEFAULT_DURATION_S)  # A rule validates itself.
 
 
 def check_servers(experiment: Experiment) -> None:

@@ -31,7 +31,9 @@ from tenfold.chaos.programs.runtime.experiment import (
     Command,
     Experiment,
     Fault,
+    NodeChoice,
     Process,
+    Scope,
     StopCondition,
     check_duration,
     check_fault,
@@ -237,38 +239,41 @@ def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, override
     """
     nodes = overrides.node_names or experiment.node_names
 
-    def read_checked(entry: Value, is_timed: bool) -> Fault:
-        """Parse a fault and validate it against the nodes and processes. Errors point to the entry."""
-        fault = _read_fault(entry, is_timed, experiment.processes)
+    def read_checked(entry: Value, is_timed: bool) -> list[Fault]:
+        """Parse an entry and validate it against the nodes and processes. Errors point to the entry."""
+        faults = _read_faults(entry, is_timed, experiment.processes)
         with entry.locating_errors():
-            check_fault(fault, nodes, experiment.processes, experiment.dependencies, experiment.zones)
-        return fault
+            for fault in faults:
+                check_fault(fault, nodes, experiment.processes, experiment.dependencies, experiment.zones)
+        return faults
 
     random_entries = fields["faults"].words() if "faults" in fields else []
     timed_entries = fields["timeline"].items() if "timeline" in fields else []
-    faults = tuple(read_checked(entry, is_timed=False) for entry in random_entries)
-    timeline = tuple(read_checked(entry, is_timed=True) for entry in timed_entries)
+    faults = tuple(fault for entry in random_entries for fault in read_checked(entry, is_timed=False))
+    timed = [(entry, fault) for entry in timed_entries for fault in read_checked(entry, is_timed=True)]
+    timeline = tuple(fault for _, fault in timed)
     if "duration" in fields:
         file_duration_s = _read_duration(fields["duration"])
     else:
         ends_s = [fault.at_s + (fault.for_s or OPEN_ENDED_FAULT_S_MIN) for fault in timeline]
         file_duration_s = max([DEFAULT_DURATION_S, *ends_s])
     duration_s = min(overrides.duration_s or file_duration_s, DURATION_S_MAX)
-    for entry, fault in zip(timed_entries, timeline, strict=True):
+    for entry, fault in timed:
         if fault.at_s >= duration_s:
             raise entry.error(f"at {fault.at_s:g} s is not within the duration of {duration_s:g} s")
     return replace(experiment, faults=faults, timeline=timeline, duration_s=duration_s)
 
 
-def _read_fault(value: Value, is_timed: bool, processes: Mapping[str, Process]) -> Fault:
+def _read_faults(value: Value, is_timed: bool, processes: Mapping[str, Process]) -> list[Fault]:
     """Read an entry of `timeline` if `is_timed`, and otherwise one of `faults`.
 
-    An entry is a mapping. An entry of `faults` may also be just `NAME` or `NAME:TARGET`.
+    An entry is a mapping. An entry of `faults` may also be just `NAME` or `NAME:TARGET`. The nodes in a list of
+    targets become one fault, which hits them at once. Each process or service gets its own.
     """
     if not value.is_mapping and not is_timed:
         name = value.text()
         with value.locating_errors():
-            return parse_fault_name(name).among(processes)
+            return [parse_fault_name(name).among(processes)]
     entries = value.entries()
     if "fault" not in entries:
         raise value.error("the entry needs the key `fault`, as in {fault: kill, target: n1}")
@@ -281,10 +286,28 @@ def _read_fault(value: Value, is_timed: bool, processes: Mapping[str, Process]) 
         for parameter in parameters_of(kind)
         if parameter.name in fields
     }
-    fault = Fault(kind, fields["target"].text() if "target" in fields else "", **settings)
+    fault = Fault(kind, **settings)
     if "positions" in fields:
         fault = replace(fault, positions=tuple(word.integer(1, INTEGER_MAX) for word in fields["positions"].words()))
-    return _read_timing(fields, fault.among(processes))
+    targets = _read_targets(fields["target"]) if "target" in fields else [""]
+    aimed = [_read_timing(fields, replace(fault, target=target).among(processes)) for target in targets]
+    of_nodes = [fault for fault in aimed if fault.scope is Scope.NODE]
+    others = [fault for fault in aimed if fault.scope is not Scope.NODE]
+    if not of_nodes:
+        return others
+    return [replace(of_nodes[0], further_targets=tuple(fault.target for fault in of_nodes[1:])), *others]
+
+
+def _read_targets(value: Value) -> list[str]:
+    """Read one target or a list of them. Only a `NodeChoice` may be repeated, and then stands for another node."""
+    if not value.is_list:
+        return [value.text()]
+    targets = [item.text() for item in value.items()]
+    if not targets or not all(targets):
+        raise value.error("a list of targets needs at least one, and none may be empty")
+    if repeated := [target for target in targets if targets.count(target) > 1 and target not in tuple(NodeChoice)]:
+        raise value.error(f"{repeated[0]} is listed twice")
+    return targets
 
 
 def _read_setting(parameter: Parameter, value: Value) -> Any:
@@ -421,7 +444,7 @@ def _fault_document(fault: Fault) -> dict[str, object]:
             "for": duration(fault.for_s),
             "every": duration(fault.every_s),
             "fault": str(fault.kind),
-            "target": str(fault.target),
+            "target": list(fault.targets) if fault.further_targets else str(fault.target),
             **settings,
             "positions": list(fault.positions),
         }

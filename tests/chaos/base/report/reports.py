@@ -93,7 +93,7 @@ def write_user_test(directory, text="", **changes):
         repeat_command=f"tenfold chaos test payments.yaml --seed 7 {text}",
         failed_step="check",
         faults=[
-            InjectedFault("kill", "n1", START_S + 1.9, START_S + 4),
+            InjectedFault("kill", "n1", START_S + 1.9, START_S + 4, on_nodes=True),
             InjectedFault("kill", f"worker.1{text}", START_S + 5, START_S + 5, on_process=True),
             InjectedFault("lose-reply", "dynamodb", START_S, START_S + 6, f"first 25{text}", hit_count=25, hits=hits),
         ],

@@ -149,3 +149,28 @@ def test_a_fault_can_aim_at_a_zone_of_the_cluster(tmp_path):
     assert read(tmp_path, format_experiment(experiment, tmp_path)).zones == ("a", "b")
     with pytest.raises(TenfoldError, match="'zone:c' is not a target"):
         read(tmp_path, content.replace("zone:a", "zone:c"))
+
+
+def with_entry(tmp_path, entry):
+    return read(tmp_path, f"processes: {{worker: work}}\ntimeline:\n  - {entry}\n")
+
+
+def test_a_list_of_targets_is_one_fault_of_its_nodes_and_one_of_each_process(tmp_path):
+    experiment = with_entry(tmp_path, "{fault: kill, target: [n1, worker, 'key:a,b']}")
+    assert [fault.targets for fault in experiment.timeline] == [("n1", "key:a,b"), ("worker",)]
+    assert read(tmp_path, format_experiment(experiment, tmp_path)) == experiment
+
+
+@pytest.mark.parametrize(
+    ("entry", "message"),
+    [
+        ("{fault: power, target: []}", "at least one"),
+        ("{fault: power, target: [n1, n1]}", "n1 is listed twice"),
+        ("{fault: power, target: [n1, n9]}", "'n9' is not a target of power"),
+        ("{fault: wipe, target: [n1, worker]}", "'worker' is not a target of wipe"),
+        ("{fault: partition, target: [n1, n2, n3]}", "a node on each side"),
+    ],
+)
+def test_an_invalid_list_of_targets_is_refused(tmp_path, entry, message):
+    with pytest.raises(TenfoldError, match=message):
+        with_entry(tmp_path, entry)

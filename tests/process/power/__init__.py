@@ -1,0 +1,1 @@
+"""Power cuts of a real cluster on a real file system. `machine.py` describes the method."""
