@@ -27,7 +27,7 @@ export AWS_EC2_METADATA_DISABLED := true
 # `make programs` puts those that Debian lacks here.
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
-.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -95,7 +95,14 @@ test-newest-python: ## run the quick tests on the newest supported Python
 	@$(NEWEST)/bin/python -m pytest -n 3 $(QUICK)
 
 COMPATIBILITY := build/compatibility
-test-compatibility: node-tools ## run the quick starts of third-party libraries and tools across a node kill (needs node and npm)
+TERRAFORM := $(CURDIR)/build/ci/terraform
+$(TERRAFORM)/bin/tofu:
+	@echo "setup: OpenTofu and its AWS provider"
+	@micromamba create --quiet --yes --prefix $(TERRAFORM) --channel conda-forge opentofu terraform-provider-aws
+
+test-compatibility: export PATH := $(PATH):$(TERRAFORM)/bin
+test-compatibility: export TERRAFORM_PROVIDER_MIRROR ?= $(TERRAFORM)/plugins
+test-compatibility: node-tools $(TERRAFORM)/bin/tofu ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
 	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"
@@ -225,7 +232,7 @@ static: $(READY) ## check format, lint, types, import contracts and generated co
 
 check: test-experiments test static test-long test-walkthroughs test-adapters ## run everything that a change must pass, as CI does
 
-RELEASE_TARGETS := test-extended test-extended-alone test-newest-python test-lowest test-compatibility test-java-go \
+RELEASE_TARGETS := site test-extended test-extended-alone test-newest-python test-lowest test-compatibility test-java-go \
   test-real-servers test-stream-processors test-container
 RUN ?= $(RELEASE_TARGETS)
 release-check: $(READY) programs ## run or resume all that CI leaves out; RUN chooses targets, and AGAIN forgets their results
@@ -263,6 +270,17 @@ proto: $(READY) ## regenerate proto/gen and client/facades.py
 
 reference: $(READY) ## regenerate docs/reference
 	@$(BIN)/python -m docs.generate
+
+SITE_TOOLS := build/site-tools
+$(SITE_TOOLS)/.ready: docs/site/requirements.txt
+	@echo "setup: installing MkDocs into $(@D)"
+	@$(PYTHON) -m venv --clear $(@D)
+	@$(@D)/bin/pip --disable-pip-version-check install --quiet --no-compile -r $<
+	@touch $@
+
+site: $(SITE_TOOLS)/.ready ## build the manual as a searchable site in build/site; a broken link is an error
+	@NO_MKDOCS_2_WARNING=1 $(SITE_TOOLS)/bin/mkdocs build --config-file docs/site/mkdocs.yml
+	@echo "site: read it with $(PYTHON) -m http.server --bind 127.0.0.1 --directory build/site"
 
 golden: $(READY) ## rewrite the Raft transcripts; review the diff before you commit it
 	@GOLDEN=rewrite $(BIN)/pytest tests/cluster/raft -k golden

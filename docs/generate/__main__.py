@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.generate import causes, chaos_test, cli, errors, excuses, faults, index, limits, operations
+from docs.generate import causes, chaos_test, cli, errors, excuses, faults, index, limits, operations, python_api
 
 DOCS = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -23,9 +23,10 @@ def pages() -> dict[str, str]:
         "limits.md": limits,
         "operations.md": operations,
     }
+    blocks_by_page = {name: module.blocks() for name, module in modules.items()} | python_api.pages()
     texts = {
-        f"reference/{name}": "\n\n".join([NOTICE, *filter(None, module.blocks())]) + "\n"
-        for name, module in modules.items()
+        f"reference/{name}": "\n\n".join([NOTICE, *filter(None, blocks)]) + "\n"
+        for name, blocks in blocks_by_page.items()
     }
     texts["README.md"] = index.update((DOCS / "README.md").read_text(encoding="utf-8"))
     return texts

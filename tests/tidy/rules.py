@@ -103,6 +103,7 @@ FILE_OPENERS = (
     "node/fork_server.py",
     "proto/generate.py",
     "docs/generate/__main__.py",
+    "docs/site/hooks.py",
     "examples/",
     "tests/",
 )

@@ -114,8 +114,11 @@ def test_a_quotation_must_match_in_order(output, expected):
 
 
 def test_the_index_links_to_every_page():
+    """The internals and the Python API have indexes of their own."""
     linked = {f"docs/{target}" for target in re.findall(r"\]\(([^)#]+)", tree.read("docs/README.md"))}
-    pages = {name for name in tree.markdown_files() if re.fullmatch(r"docs/(?!internals/).+", name)}
+    pages = {
+        name for name in tree.markdown_files() if re.fullmatch(r"docs/(?!internals/|reference/python-(?!api)).+", name)
+    }
     assert pages - linked == {"docs/README.md"}
 
 

@@ -14,7 +14,7 @@ PATH_OF_A_PAGE = re.compile(r"\bdocs/[\w/-]+\.md")
 
 
 def is_product(name):
-    return not name.startswith(("tests/", "docs/generate/"))
+    return not name.startswith(("tests/", "docs/generate/", "docs/site/"))
 
 
 def visible_strings(module):

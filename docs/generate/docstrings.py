@@ -1,0 +1,133 @@
+"""Describes a class or a function in Markdown, from its source code and its docstrings.
+
+Signatures come from the source and not from `inspect.signature`, whose text differs between versions of Python.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import textwrap
+from collections.abc import Callable, Collection, Iterator
+from functools import cached_property
+from itertools import pairwise
+from typing import Any
+
+SIGNATURE_COLUMNS_MAX = 100
+
+
+def public_members(owner: type) -> dict[str, Any]:
+    """Return the methods and properties of a class in the order of its source, without the aliases for old names."""
+    members: dict[str, Any] = {}
+    for base in _own_classes(owner):
+        for name, member in vars(base).items():
+            function = _function_of(member)
+            if not name.startswith("_") and inspect.isfunction(function) and function.__name__ == name:
+                members.setdefault(name, member)
+    return members
+
+
+def describe_class(owner: type, names: Collection[str], *, has_constructor: bool) -> Iterator[str]:
+    """Yield the blocks for a class, its fields, and its members with these `names`."""
+    definition = _parse(owner)
+    yield f"## {owner.__name__}"
+    yield f"Defined in `{owner.__module__}`."
+    if has_constructor:
+        constructor = vars(owner).get("__init__") or owner.__new__
+        yield _code(_signature(constructor, owner.__name__))
+    yield ast.get_docstring(definition) or ""
+    fields = [line for base in reversed(_own_classes(owner)) for line in _fields(base)]
+    if fields:
+        yield "Attributes:"
+        yield "\n".join(fields)
+    for name, member in public_members(owner).items():
+        if name not in names:
+            continue
+        function = _function_of(member)
+        yield f"### {owner.__name__}.{name}"
+        if isinstance(member, property | cached_property):
+            yield _code(f"{name}: {function.__annotations__['return']}")
+        elif isinstance(member, classmethod):
+            yield _code(f"@classmethod\n{_signature(function)}")
+        else:
+            yield _code(_signature(function))
+        yield inspect.getdoc(function) or ""
+
+
+def describe_function(function: Callable[..., object]) -> Iterator[str]:
+    yield f"## {function.__name__}"
+    yield f"Defined in `{function.__module__}`."
+    yield _code(_signature(function))
+    yield inspect.getdoc(function) or ""
+
+
+def _own_classes(owner: type) -> list[type]:
+    """Return a class and those of its bases that are in the same top-level package."""
+    package = owner.__module__.partition(".")[0]
+    return [base for base in owner.__mro__ if base.__module__.partition(".")[0] == package]
+
+
+def _function_of(member: Any) -> Any:
+    if isinstance(member, property):
+        return member.fget
+    if isinstance(member, cached_property):
+        return member.func
+    return inspect.unwrap(member)
+
+
+def _parse(definition: Any) -> Any:
+    return ast.parse(textwrap.dedent(inspect.getsource(definition))).body[0]
+
+
+def _fields(owner: type) -> Iterator[str]:
+    """Yield a list item for each public field, and each constant such as an enum's, with the docstring below it."""
+    for statement, following in pairwise([*_parse(owner).body, None]):
+        match statement:
+            case ast.AnnAssign(target=ast.Name(name)) if not name.startswith("_"):
+                item = f"* `{ast.unparse(statement)}`"
+            case ast.Assign(targets=[ast.Name(name)]) if name.isupper():
+                item = f"* `{name}`"
+            case _:
+                continue
+        match following:
+            case ast.Expr(value=ast.Constant(str(docstring))):
+                item += ". " + " ".join(docstring.split())
+        yield item
+
+
+def _signature(function: Callable[..., object], class_name: str = "") -> str:
+    """Return a function's signature without `self`. With `class_name`, write it as a call of that class."""
+    definition = _parse(function)
+    keyword = "async def" if isinstance(definition, ast.AsyncFunctionDef) else "def"
+    start, end = f"{keyword} {definition.name}(", f") -> {ast.unparse(definition.returns)}"
+    if class_name:
+        start, end = f"{class_name}(", ")"
+    parameters = [parameter for parameter in _parameters(definition.args) if parameter not in ("self", "cls")]
+    one_line = start + ", ".join(parameters) + end
+    if len(one_line) <= SIGNATURE_COLUMNS_MAX:
+        return one_line
+    return "\n".join([start, *(f"    {parameter}," for parameter in parameters), end])
+
+
+def _parameters(arguments: ast.arguments) -> Iterator[str]:
+    positional = [*arguments.posonlyargs, *arguments.args]
+    required_count = len(positional) - len(arguments.defaults)
+    for argument, default in zip(positional, [None] * required_count + arguments.defaults, strict=True):
+        yield _parameter(argument, default)
+        if argument in arguments.posonlyargs[-1:]:
+            yield "/"
+    if arguments.vararg:
+        yield f"*{ast.unparse(arguments.vararg)}"
+    elif arguments.kwonlyargs:
+        yield "*"
+    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    if arguments.kwarg:
+        yield f"**{ast.unparse(arguments.kwarg)}"
+
+
+def _parameter(argument: ast.arg, default: ast.expr | None) -> str:
+    return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+
+
+def _code(text: str) -> str:
+    return f"```python\n{text}\n```"

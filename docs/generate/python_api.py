@@ -1,0 +1,206 @@
+"""The reference of the Python API: an index, and a page for each topic.
+
+A class that is listed here is covered by the promise of compatibility. The classes of the services also have methods
+for Tenfold's own protocols. The methods for users are those that the class's blocking version offers too.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any, NamedTuple
+
+from docs.generate.docstrings import describe_class, describe_function, public_members
+from docs.generate.markdown import code_list, paragraph, table
+
+
+class Topic(NamedTuple):
+    title: str
+    introduction: str
+    """The path of the page that explains the topic with examples."""
+    names_by_module: dict[str, str]
+    """The modules below `tenfold`, each with names that are separated by spaces."""
+
+
+TOPICS = {
+    "clients": Topic(
+        "Clients",
+        "services/python-client",
+        {"client.client": "Client", "client.sync": "SyncClient", "cluster.errors": "TenfoldError"},
+    ),
+    "clusters": Topic(
+        "Local clusters",
+        "guides/pytest",
+        {
+            "cluster.local.local_cluster": "LocalCluster",
+            "client.sync_cluster": "SyncLocalCluster",
+            "client.testing.cluster": "ClusterFixture",
+        },
+    ),
+    "faults": Topic(
+        "Faults",
+        "guides/faults",
+        {"cluster.local.local_faults": "LocalFaults", "cluster.faults.handles": "Injection Handle RuleHandle"},
+    ),
+    "keys": Topic(
+        "Keys",
+        "services/keys",
+        {
+            "client.kv": "Kv",
+            "client.kv.results": "KvValue KvItem Page Get Put Delete Increment CompareAndSet CompareAndDelete "
+            "Compare Condition BatchResult TransactionResult OpResult",
+            "client.kv.scan": "Scan",
+            "client.kv.watch": "Watch WatchEvent Change",
+        },
+    ),
+    "locks": Topic(
+        "Locks",
+        "services/locks",
+        {
+            "client.lock": "Lock",
+            "client.lock.arguments": "LockOptions",
+            "client.lock.held": "Hold Held",
+            "client.lock.session": "LockSession",
+            "client.lock.inspection": "LockInfo Holder Waiter LockWatch LockChange",
+        },
+    ),
+    "queues": Topic(
+        "Queues",
+        "services/queues",
+        {
+            "client.queue": "Queue",
+            "client.queue.operations": "Message",
+            "client.queue.consumer": "Consumer",
+            "client.queue.state": "State",
+            "client.queue.peek": "PeekedPage PeekedMessage",
+        },
+    ),
+    "streams": Topic(
+        "Streams",
+        "services/streams",
+        {
+            "client.stream": "Stream",
+            "cluster.formats.record_batches": "Record",
+            "client.stream.metadata": "RecordPosition",
+            "client.stream.group": "Consumer",
+            "client.stream.topics": "Topic Partition GroupOffsets",
+            "client.stream.windows": "tumbling hopping sliding session count total mean least greatest distinct top "
+            "quantile combine",
+            "client.stream.windowed": "Windowed Window",
+            "client.stream.count_windowed": "CountWindowed CountWindow",
+        },
+    ),
+    "blobs": Topic(
+        "Blobs",
+        "services/blobs",
+        {
+            "client.blob": "Blob",
+            "client.blob.state": "Bucket Object Settings",
+            "client.blob.file_objects": "Reader Writer",
+            "client.blob.locations": "StoredFile",
+        },
+    ),
+    "items": Topic(
+        "Items and transactions",
+        "services/items",
+        {
+            "client.items": "Items",
+            "client.items.table": "Table ItemPage",
+            "client.items.schema": "Description",
+            "client.transaction": "Transaction",
+        },
+    ),
+    "cache": Topic(
+        "Cache", "services/redis", {"client.cache": "Cache", "client.cache.settings": "Settings Stats Command"}
+    ),
+    "search": Topic("Search", "services/search", {"client.search": "Search SearchResult Hit Index Postings"}),
+    "edge": Topic(
+        "Edge",
+        "services/edge",
+        {
+            "client.edge": "Edge Route Changes ConsumerCredential",
+            "client.edge.bans": "Ban",
+            "client.edge.certificates": "CertificateInfo",
+        },
+    ),
+    "access": Topic("Access control", "guides/access", {"client.access": "Access IssuedCredential CredentialInfo"}),
+}
+
+CONSTRUCTED_BY_USERS = frozenset({"Client", "SyncClient", "LocalCluster", "Put", "Increment", "CompareAndSet"})
+
+ASYNCIO_ONLY = {
+    "Lock": ("session", "watch", "campaign", "resign", "observe", "run_once_every"),
+    "Stream": ("windows", "count_windows"),
+}
+"""Methods for users that have no blocking version."""
+
+CHOSEN_MEMBERS = {
+    "ClusterFixture": ("client", "async_client", "faults"),
+    "CountWindowed": ("results", "forget"),
+    "Hit": (),
+    "Injection": (),
+    "SyncClient": ("from_directory", "start", "close", "transaction"),
+    "SyncLocalCluster": (),
+    "Windowed": ("results", "late", "forget"),
+}
+"""The other members of these classes are internal, or are described with the asynchronous class."""
+
+
+def pages() -> dict[str, Iterator[str]]:
+    """Return the blocks of each page by its file name."""
+    return {"python-api.md": _index()} | {f"python-{name}.md": _page(topic) for name, topic in TOPICS.items()}
+
+
+def definitions(topic: Topic) -> Iterator[Any]:
+    for module, names in topic.names_by_module.items():
+        for name in names.split():
+            yield getattr(import_module(f"tenfold.{module}"), name)
+
+
+def _index() -> Iterator[str]:
+    yield "# Python API"
+    yield paragraph(
+        """These pages come from the docstrings. [The Python client](../services/python-client.md) is the introduction,
+        and [Error codes](errors.md) lists the exceptions. Import the clients, the local clusters, `Record` and the
+        exceptions from `tenfold` itself."""
+    )
+    yield paragraph(
+        """The signatures are those for asyncio. With `SyncClient` and `SyncLocalCluster`, leave out `await`, and write
+        `with` and `for` instead of `async with` and `async for`."""
+    )
+    asyncio_only = code_list(f"{owner}.{name}" for owner, names in ASYNCIO_ONLY.items() for name in names)
+    yield paragraph(f"These methods exist only for asyncio: {asyncio_only}.")
+    rows = []
+    for name, topic in TOPICS.items():
+        links = [f"[{item.__name__}](python-{name}.md#{item.__name__.lower()})" for item in definitions(topic)]
+        rows.append((f"[{topic.title}](python-{name}.md)", ", ".join(links)))
+    yield table(("page", "classes and functions"), rows)
+
+
+def _page(topic: Topic) -> Iterator[str]:
+    yield f"# {topic.title} in Python"
+    yield f"See the [index of the API](python-api.md), and the [introduction with examples](../{topic.introduction}.md)."
+    for definition in definitions(topic):
+        if inspect.isclass(definition):
+            has_constructor = definition.__name__ in CONSTRUCTED_BY_USERS
+            yield from describe_class(definition, _members_for_users(definition), has_constructor=has_constructor)
+        else:
+            yield from describe_function(definition)
+
+
+def _members_for_users(owner: type) -> list[str]:
+    if owner.__name__ in CHOSEN_MEMBERS:
+        return list(CHOSEN_MEMBERS[owner.__name__])
+    offered = {*dir(_blocking_version(owner) or owner), *ASYNCIO_ONLY.get(owner.__name__, ())}
+    return [name for name in public_members(owner) if name in offered]
+
+
+def _blocking_version(owner: type) -> type | None:
+    """Return the class `SyncX` for a class `X`. It is in the same module, or in one for blocking classes."""
+    blocking_modules = (f"tenfold.client.{name}" for name in ("sync", "sync_cluster", "sync_faults", "lock.sync"))
+    for module in (owner.__module__, *blocking_modules):
+        blocking_class: type | None = getattr(import_module(module), f"Sync{owner.__name__}", None)
+        if blocking_class:
+            return blocking_class
+    return None
