@@ -103,6 +103,8 @@ def _signature(function: Callable[..., object], class_name: str = "") -> str:
     if class_name:
         start, end = f"{class_name}(", ")"
     parameters = [parameter for parameter in _parameters(definition.args) if parameter not in ("self", "cls")]
+    if parameters[:1] == ["/"]:  # Only `self` was positional-only.
+        del parameters[0]
     one_line = start + ", ".join(parameters) + end
     if len(one_line) <= SIGNATURE_COLUMNS_MAX:
         return one_line

@@ -180,7 +180,7 @@ def _index() -> Iterator[str]:
 
 def _page(topic: Topic) -> Iterator[str]:
     yield f"# {topic.title} in Python"
-    yield f"See the [index of the API](python-api.md), and the [introduction with examples](../{topic.introduction}.md)."
+    yield f"See the [index of the API](python-api.md), and the [examples](../{topic.introduction}.md)."
     for definition in definitions(topic):
         if inspect.isclass(definition):
             has_constructor = definition.__name__ in CONSTRUCTED_BY_USERS

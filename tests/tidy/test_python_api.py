@@ -11,8 +11,6 @@ from docs.generate import python_api
 from tenfold.client.facades import SyncFacades
 from tests.tidy import tree
 
-pytestmark = pytest.mark.long
-
 
 def test_every_exported_class_and_every_service_is_in_the_reference():
     listed = {item.__name__ for topic in python_api.TOPICS.values() for item in python_api.definitions(topic)}
