@@ -95,14 +95,15 @@ test-newest-python: ## run the quick tests on the newest supported Python
 	@$(NEWEST)/bin/python -m pytest -n 3 $(QUICK)
 
 COMPATIBILITY := build/compatibility
-TERRAFORM := $(CURDIR)/build/ci/terraform
-$(TERRAFORM)/bin/tofu:
-	@echo "setup: OpenTofu and its AWS provider"
-	@micromamba create --quiet --yes --prefix $(TERRAFORM) --channel conda-forge opentofu terraform-provider-aws
+CONDA_TOOLS := $(CURDIR)/$(COMPATIBILITY)/tools
+$(CONDA_TOOLS)/.ready:
+	@echo "setup: MinIO, OpenTofu and its AWS provider"
+	@micromamba create --quiet --yes --prefix $(@D) --channel conda-forge minio-server opentofu terraform-provider-aws
+	@touch $@
 
-test-compatibility: export PATH := $(PATH):$(TERRAFORM)/bin
-test-compatibility: export TERRAFORM_PROVIDER_MIRROR ?= $(TERRAFORM)/plugins
-test-compatibility: node-tools $(TERRAFORM)/bin/tofu ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
+test-compatibility: export PATH := $(PATH):$(CONDA_TOOLS)/bin
+test-compatibility: export TERRAFORM_PROVIDER_MIRROR ?= $(CONDA_TOOLS)/plugins
+test-compatibility: node-tools $(CONDA_TOOLS)/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
 	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"

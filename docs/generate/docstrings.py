@@ -102,7 +102,9 @@ def _signature(function: Callable[..., object], class_name: str = "") -> str:
     start, end = f"{keyword} {definition.name}(", f") -> {ast.unparse(definition.returns)}"
     if class_name:
         start, end = f"{class_name}(", ")"
-    parameters = [parameter for parameter in _parameters(definition.args) if parameter not in ("self", "cls")]
+    parameters = list(_parameters(definition.args))
+    if parameters and parameters[0].partition(":")[0] in ("self", "cls"):
+        del parameters[0]
     if parameters[:1] == ["/"]:  # Only `self` was positional-only.
         del parameters[0]
     one_line = start + ", ".join(parameters) + end
