@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.retry import backoff_s
 from tenfold.client.core.router import Router
-from tenfold.client.core.session import RequestGroup, Session, ShardQueue
+from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -116,7 +116,7 @@ class Batcher:
         self.principal = principal
         self._pending_ops = 0
         self._pending_bytes = 0
-        self._queues: dict[tuple[int, bool], ShardQueue] = {}  # by shard and whether it is for stale reads
+        self._queues: dict[tuple[int, bool, bool], ShardQueue] = {}  # by shard, and whether stale or for hedges
         self._senders: dict[str, NodeSender] = {}
         self._sweep_at = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
@@ -144,10 +144,14 @@ class Batcher:
         self._pending_bytes = pending_bytes
 
         stale = request.kind.consistency == node_pb2.STALE
-        queue = self._queues.get((shard, stale))
+        is_hedge = request.kind.is_hedge
+        queue = self._queues.get((shard, stale, is_hedge))
         if queue is None:
-            queue = ShardQueue(shard, self._router, self._finish, self._clock, stale=stale)
-            self._queues[shard, stale] = queue
+            if is_hedge:
+                queue = HedgeQueue(self._queues[shard, stale, False])
+            else:
+                queue = ShardQueue(shard, self._router, self._finish, self._clock, stale=stale)
+            self._queues[shard, stale, is_hedge] = queue
         if request.kind.mode == node_pb2.COMMAND:
             queue.commands.append(request)
         else:
@@ -203,6 +207,7 @@ class Batcher:
                 del sender.ready[queue]
                 self._make_ready(queue)
             elif budget.sub_requests_left > 0:
+                queue.called_node = sender.node
                 groups = self._take_groups(queue, budget)
                 if groups or not queue.has_unsent:  # A queue of which nothing fitted stays ready for the next call.
                     del sender.ready[queue]

@@ -39,6 +39,8 @@ class RequestKind:
 
     item_bytes = 0
     """The estimated reply size of one operation. It is used for requests that do not set `reply_bytes`."""
+    is_hedge = False
+    """Whether the requests repeat ones that the presumed leader has not answered, and so go to the other replicas."""
 
     def __init__(
         self,

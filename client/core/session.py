@@ -154,6 +154,7 @@ class ShardQueue:
         self.resend: deque[RequestGroup] = deque()
         self.in_flight: dict[RequestGroup, None] = {}  # an ordered set
         self.in_call = False
+        self.called_node = ""  # where the latest call went
         self.backoff_timer: asyncio.TimerHandle | None = None
         self.needs_new_map = False  # whether the last rejection blamed the shard map
         self.failures = 0  # consecutive backoffs
@@ -359,3 +360,30 @@ class ShardQueue:
         for group in (*self.in_flight, *self.resend):
             for request in group.requests:
                 self._finish(request, sent_error)
+
+
+class HedgeQueue(ShardQueue):
+    """The hedged requests for one shard (Dean and Barroso, "The tail at scale", 2013).
+
+    A client cannot tell a slow leader from one that hangs and has been replaced. The shard's `usual` queue keeps
+    waiting for the node that it has called, while this one tries the other replicas in turn.
+    """
+
+    def __init__(self, usual: ShardQueue) -> None:
+        super().__init__(usual.shard, usual._router, usual._finish, usual._clock, stale=False)
+        self._usual = usual
+        self._rejections = 0
+
+    @property
+    def target(self) -> str:
+        silent = self._usual.called_node
+        others = [node for node in self._router.placement.candidates[self.shard] if node != silent]
+        return others[self._rejections % len(others)] if others else silent
+
+    def _choose_next_node(self, code: Code, node: str, leader_hint: str) -> bool:
+        """Turn to the next replica, without a backoff if that is the leader that `node` has named."""
+        self._rejections += 1
+        if leader_hint == self.target and self.redirects < REDIRECTS_MAX:
+            self.redirects += 1
+            return True
+        return False

@@ -98,16 +98,20 @@ class LockCalls:
         self._lock_requests = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
         # Renewals are batched separately, so that a lease does not depend on what happens to an acquire.
         self._renewals = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
+        self._hedges = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
+        self._hedges.is_hedge = True
 
     def send(self, shard: int, kind: str, fields: Fields, deadline_s: float | None = None) -> Request:
         """Queue an "acquire", "release" or "renew" request. Its future resolves to a Reply or a TenfoldError.
 
         `kind` is one of these three words, and `fields` are those of the message `LockAcquire`, `LockRelease` or
-        `LockRenew`. Requests for the same shard are sent in batches.
+        `LockRenew`. Requests for the same shard are sent in batches. The kind "hedge" is a renewal that goes to the
+        replicas other than the presumed leader.
         """
         deadline = self.context.deadline(deadline_s)
-        if kind == "renew":
-            return self.context.send(shard, self._renewals, (kind, fields), REQUEST_OVERHEAD_BYTES, deadline)
+        if kind in ("renew", "hedge"):
+            batch = self._renewals if kind == "renew" else self._hedges
+            return self.context.send(shard, batch, ("renew", fields), REQUEST_OVERHEAD_BYTES, deadline)
         # A log entry changes a lock only once. Passing the name as a key keeps two requests for it in separate batches.
         key = fields["name"].encode()
         strings = (key, fields.get("owner", ""), fields.get("actor", ""), fields.get("metadata", b""))

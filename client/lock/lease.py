@@ -30,7 +30,7 @@ from tenfold.client.core.request import raise_if_error
 from tenfold.client.core.retry import backoff_s
 from tenfold.client.core.tasks import call_guarded
 from tenfold.client.lock.attempt import NEVER, Attempt
-from tenfold.client.lock.calls import LockCalls
+from tenfold.client.lock.calls import LockCalls, Reply
 from tenfold.client.lock.deadlock import probe_while_waiting
 from tenfold.client.lock.listener import AttemptListener
 from tenfold.client.lock.owner import Owner
@@ -265,10 +265,10 @@ class Lease:
         sent_at = self.now()
         # Take the list before sending, because only a later renewal shows that the lease has outlived the loss.
         revoked = [attempt for attempt in shard_lease.attempts if attempt.token and attempt.error]
-        deadline_s = min(max(RENEWAL_DEADLINE_MIN_S, self._renewal_interval_s), context.deadline_s)
+        left_s = shard_lease.renewed_at + self._trusted_s - sent_at  # Until then, a reply still saves the lease.
+        deadline_s = min(max(RENEWAL_DEADLINE_MIN_S, self._renewal_interval_s, left_s), context.deadline_s)
         try:
-            fields = {"lease": self.id, "ttl_ms": self.ttl_ms}
-            raise_if_error(await self.calls.send(shard_lease.shard, "renew", fields, deadline_s).future)
+            await self._send_renewal(shard_lease.shard, deadline_s)
         except TenfoldError as error:
             if error.code is Code.UNKNOWN_LEASE:
                 self.handle_unknown_lease(shard_lease, error)
@@ -280,6 +280,34 @@ class Lease:
             self._record_renewal(shard_lease, sent_at)
             for attempt in revoked:  # the lease is alive, so an operator took only these locks
                 self.detach(attempt)
+
+    async def _send_renewal(self, shard: int, deadline_s: float) -> None:
+        """Return when the shard has renewed the lease, or raise the error of the request.
+
+        If the leader is silent for half of the time, the other replicas are asked too, in case one has replaced it.
+        """
+        fields = {"lease": self.id, "ttl_ms": self.ttl_ms}
+        first = self.calls.send(shard, "renew", fields, deadline_s).future
+        requests = [first]
+        outcome: asyncio.Future[Reply | TenfoldError] = self.context.future()
+
+        def on_done(request: asyncio.Future[Reply | TenfoldError]) -> None:
+            if not outcome.done() and (request is first or not isinstance(request.result(), TenfoldError)):
+                outcome.set_result(request.result())
+
+        def hedge() -> None:
+            with suppress(TenfoldError):  # The client is overloaded or closed, and the first request decides.
+                requests.append(self.calls.send(shard, "hedge", fields, deadline_s / 2).future)
+                requests[-1].add_done_callback(on_done)
+
+        first.add_done_callback(on_done)
+        timer = asyncio.get_running_loop().call_later(deadline_s / 2, hedge)
+        try:
+            raise_if_error(await outcome)
+        finally:
+            timer.cancel()
+            for request in requests:
+                request.cancel()
 
     def _record_renewal(self, shard_lease: ShardLease, sent_at: float) -> None:
         """Extend the lease in a shard, and set the timer that starts the listener or else the next renewal."""

@@ -10,7 +10,7 @@ from tenfold.client.lock.arguments import LockOptions
 from tenfold.cluster.errors import Code, LeaseLost, TenfoldError
 from tenfold.proto.gen import node_pb2
 from tests.client.core.test_outcomes import outcome_code
-from tests.client.fake_cluster import RTT_S
+from tests.client.fake_cluster import RTT_S, Fault
 from tests.client.lock.cluster import now, with_cluster
 from tests.client.virtual_time import advance_time, block_loop
 from tests.cluster.wire.test_engine import error_in_forked_child
@@ -77,6 +77,24 @@ async def test_a_renewal_counts_from_when_it_was_sent(cluster, client):
         left_s = held.remaining_s
         await advance_time(0.01)
     assert held.remaining_s == pytest.approx(3.0 * 0.9 - 0.8, abs=0.05)
+
+
+@with_cluster(shards=1)
+async def test_a_renewal_that_takes_over_a_third_of_the_ttl_keeps_the_lock(cluster, client):
+    held = await client.lock.acquire("jobs", 2100)
+    cluster.delay_s = {1: 0.78}
+    await advance_time(6.0)
+    assert not held.lost and cluster.tokens("jobs") == [held.token]
+
+
+@with_cluster(shards=1)
+async def test_a_renewal_reaches_the_successor_of_a_leader_that_hangs(cluster, client):
+    held = await client.lock.acquire("jobs", 2100)
+    hanging = cluster.leaders[1]
+    cluster.faults = lambda node, request: Fault.HANG if node == hanging else Fault.NONE
+    cluster.move_leader(1, next(node for node in ("n1", "n2") if node != hanging))
+    await advance_time(6.0)
+    assert not held.lost and cluster.tokens("jobs") == [held.token]
 
 
 @with_cluster(shards=1)

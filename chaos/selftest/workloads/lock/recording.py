@@ -116,7 +116,8 @@ class RecordingLockCalls(LockCalls):
             return self._send_acquire(shard, fields, deadline_s)
         ids = self._to_history_ids(fields["lease"], fields.get("attempt", WHOLE_LEASE))
         key = fields.get("name", f"lease/{ids.lease:x}")
-        complete = self._record_invocation(kind, key, shard, ids.to_arguments(fields.get("ttl_ms", 0)))
+        operation = "renew" if kind == "hedge" else kind
+        complete = self._record_invocation(operation, key, shard, ids.to_arguments(fields.get("ttl_ms", 0)))
         try:
             request = super().send(shard, kind, fields, deadline_s)
         except TenfoldError as error:
