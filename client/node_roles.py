@@ -3,6 +3,7 @@
     primary       runs the Postgres primary
     leader        leads the most shards
     key:NAME      leads the shard of this key of the key-value store
+    lock:NAME     leads the shard of this lock, whether or not it is held
     redis:0       leads the shard of this durable Redis database
     queue:NAME    leads the most partitions of this queue
     topic:NAME    leads the most partitions of this topic
@@ -132,6 +133,7 @@ async def _shards_of_table(client: Client, table: str) -> list[int]:
 
 SHARD_FINDERS: dict[str, Callable[[Client, str], Awaitable[list[int]]]] = {
     "key": _shards_of_key,
+    "lock": _shards_of_key,  # Locks are sharded by name, like keys.
     "redis": _shards_of_redis_database,
     "queue": _shards_of_queue,
     "topic": _shards_of_topic,

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 from tenfold.client.core.cursor import FeedPosition
@@ -66,10 +66,17 @@ class LockInfo:
 
 @dataclass(frozen=True, slots=True)
 class LockChange:
-    """A change of a lock's holder. `holder` is one of the current holders, or None if there is none."""
+    """A change of a lock's holder. `holder` is one of the current holders, or None if there is none.
+
+    `cause` says why the previous holder left: "released", "expired", "revoked" (by `force_release` or `release_token`)
+    or "reset". It is empty if there was no such holder, or if the watch missed the change and read the lock again.
+    `time_ms` is the Unix time at which the client learned of the change.
+    """
 
     name: str
     holder: Holder | None
+    cause: str = field(default="", compare=False)
+    time_ms: int = field(default=0, compare=False)
 
 
 def to_lock_info(state: LockState) -> LockInfo:
@@ -195,7 +202,7 @@ class LockWatch(AsyncIterator[LockChange]):
         try:
             async with aclosing(events):
                 async for event in events:
-                    await self._publish(event.holder if event.HasField("holder") else None)
+                    await self._publish(event.holder if event.HasField("holder") else None, event.cause)
         except TenfoldError as error:
             await self._changes.put(error)
 
@@ -216,12 +223,14 @@ class LockWatch(AsyncIterator[LockChange]):
         await self._publish(state.holders[0] if state.holders else None)
         return FeedPosition(after=index, skip=0)
 
-    async def _publish(self, holder: LockHolder | None) -> None:
+    async def _publish(self, holder: LockHolder | None, cause: str = "") -> None:
         """Queue a change, unless the holder is the same as in the previous one."""
         token = holder.token if holder is not None else 0
         if token != self._queued_token:
             public_holder = None if holder is None else _to_holder(holder)
-            await self._changes.put(LockChange(self._name, public_holder))
+            had_holder = bool(self._queued_token)
+            time_ms = self._calls.context.clock.wall_ms()
+            await self._changes.put(LockChange(self._name, public_holder, cause if had_holder else "", time_ms))
             self._queued_token = token
 
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple, TypeVar, cast
 
@@ -18,6 +19,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.cluster.telemetry.events import Event
 
 T = TypeVar("T")
 
@@ -37,6 +39,9 @@ class _CacheEntry(NamedTuple):
     value: object
 
 
+LOCK_LOSSES_MAX = 200
+
+
 class Connection:
     """The dashboard's access to one cluster.
 
@@ -47,6 +52,8 @@ class Connection:
         self.cluster = cluster
         self.running: dict[str, str] = {}
         """The address of each node that was running, and not paused, at the monitor's last sample."""
+        self.lock_losses = deque[Event](maxlen=LOCK_LOSSES_MAX)
+        """The latest events about an expired or revoked lock, which the monitor adds."""
         # Only the running nodes are contacted, because a paused node would delay every call.
         self.faults = Faults(lambda: self.running, cluster.dial)
         self._directory_option = directory_option

@@ -27,7 +27,7 @@ from tenfold.client.ui.state import (
 )
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
-from tenfold.cluster.telemetry.events import MOVE_STARTED, Event
+from tenfold.cluster.telemetry.events import LOCK_EXPIRED, LOCK_REVOKED, MOVE_STARTED, Event
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import Sample
 
@@ -148,6 +148,7 @@ class Monitor:
             self._mark_active()
         self.sample = sample
         self.moves.extend(event for event in sample.events if event.name == MOVE_STARTED)
+        connection.lock_losses.extend(event for event in sample.events if event.name in (LOCK_EXPIRED, LOCK_REVOKED))
         self._recent_samples.append(sample)
         self._snapshot = Snapshot(
             is_local=connection.cluster.is_local,

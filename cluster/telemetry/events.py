@@ -18,9 +18,13 @@ class Category(StrEnum):
     STORAGE = "storage"
     FAULT = "fault"
     NODE = "node"
+    LOCK = "lock"
 
 
 LEADER_ELECTED = "leader elected"
+LOCK_EXPIRED = "lock expired"
+LOCK_REVOKED = "lock revoked"
+LOCKS_OMITTED = "more locks lost"
 MEMBER_ADDED = "member added"
 MEMBER_REMOVED = "member removed"
 MOVE_STARTED = "move started"
@@ -49,6 +53,9 @@ SENTENCES = {
     "the disk has free space again": "The disk of {node} has free space again",
     "fault added": "{node} applies the fault {fault}",
     "fault ended": "The fault {fault} has ended on {node}",
+    LOCK_EXPIRED: "The holder of token {fencing_token} lost the lock {lock}, because its lease expired",
+    LOCK_REVOKED: "The lock {lock} with token {fencing_token} was released by force or by its token",
+    LOCKS_OMITTED: "Further locks that expired or were revoked on {node} in the last {seconds} s: {count}",
     NODE_DOWN: "{node} is down",
     NODE_UNRESPONSIVE: "{node} does not respond",
     NODE_BACK: "{node} responds again",

@@ -9,7 +9,7 @@ and never reaches a log. The module `registry` finds the services.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable, Iterator, Set
 from typing import Protocol, TypeVar, runtime_checkable
 
 from google.protobuf.message import DecodeError, Message
@@ -17,6 +17,7 @@ from google.protobuf.message import DecodeError, Message
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.feed import Event, Feed
 from tenfold.node.replication.state_machine.interface import Command, Query, StateMachine
 from tenfold.proto.gen.entry_pb2 import Request
 
@@ -48,11 +49,8 @@ class ShardService(Protocol):
 class WatchableService(Protocol):
     """A service whose state machine reports its changes to the feed, the shard's history that watches read."""
 
-    def event(self, index: int, key: bytes, event: bytes) -> Message:
-        """Convert a change from the feed into the message that a watch returns.
-
-        `index` is the log index of the change, and `event` is the change as the state machine encoded it.
-        """
+    def events(self, changes: Iterable[Event], feed: Feed) -> Iterator[Message]:
+        """Convert changes that were read from `feed` into the messages that a watch returns."""
 
 
 @runtime_checkable

@@ -11,7 +11,7 @@ that the request was sent to, and `shards` is the number of data shards.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence, Set
+from collections.abc import Iterable, Iterator, Sequence, Set
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.kv_puts import BULK_DECODE_OPS_MIN, decode_puts
@@ -19,8 +19,9 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.ring.ring import shard_of, shards_of
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.engines.kv.machine import KvMachine, PlainPuts, event_message
+from tenfold.node.replication.state_machine.feed import Event, Feed
 from tenfold.node.services.base import check_key_shard, parse_for_data_shard
-from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvQuery, KvTransaction
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvEvent, KvOp, KvQuery, KvTransaction
 
 _PUT = KvOp.PUT  # Looking up a protobuf enum for every operation is slow.
 _OP_KINDS = frozenset(KvOp.Kind.values())
@@ -42,10 +43,12 @@ class Service:
 
     name = "kv"
     client_commands = True
-    event = staticmethod(event_message)
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
+
+    def events(self, changes: Iterable[Event], feed: Feed) -> Iterator[KvEvent]:
+        return (event_message(index, key, event) for index, _, key, event in changes)
 
     def machine(self) -> KvMachine:
         return KvMachine(self._limits)

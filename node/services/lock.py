@@ -13,7 +13,8 @@ request raises TenfoldError with INVALID_ARGUMENT, WRONG_SHARD or CROSS_SHARD.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Set
+from collections.abc import Callable, Iterable, Iterator, Set
+from functools import cache
 from typing import NamedTuple
 
 from google.protobuf.message import Message
@@ -24,10 +25,13 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.validation import require_in_range, require_visible
 from tenfold.node.engines.features import FEATURE_EARLY_EXPIRY
 from tenfold.node.engines.lock.events import event_message
+from tenfold.node.engines.lock.losses import RELEASED, LossLog, find_losses
 from tenfold.node.engines.lock.machine import LockMachine
+from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.state_machine.feed import Changes, Event, Feed
 from tenfold.node.services.base import check_key_shard, parse_for_data_shard
 from tenfold.proto.gen.entry_pb2 import Request
-from tenfold.proto.gen.lock_pb2 import SEMAPHORE, LockAcquire, LockCommand, LockMode, LockQuery
+from tenfold.proto.gen.lock_pb2 import SEMAPHORE, LockAcquire, LockCommand, LockEvent, LockMode, LockQuery
 
 _MODES = frozenset(LockMode.values())
 _REASON_BYTES_MAX = 4096
@@ -50,15 +54,38 @@ class Service:
 
     name = "lock"
     client_commands = True
-    event = staticmethod(event_message)  # Converts a change of a lock into the message that a watch returns.
 
     def __init__(self, limits: Limits) -> None:
         self._limits = limits
         self._field_limits = _field_limits_by_request(limits)
+        self._loss_log = LossLog()
         self.all_support: Callable[[str], bool] = lambda feature: True
 
     def machine(self) -> LockMachine:
         return LockMachine(self._limits)
+
+    def events(self, changes: Iterable[Event], feed: Feed) -> Iterator[LockEvent]:
+        """Convert changes into the messages that a watch returns, and give each change of holder its cause."""
+
+        @cache
+        def causes_at(index: int) -> dict[str, str]:
+            return {loss.name: loss.cause for loss in find_losses(feed.changes_at(index, self.name))}
+
+        for index, _, key, event in changes:
+            message = event_message(index, key, event)
+            if message.kind == LockEvent.CHANGED:
+                message.cause = causes_at(index).get(message.name, RELEASED)
+            yield message
+
+    def log_losses_of(self, replica: Replica) -> None:
+        """Log the locks that expire or are revoked in the entries that this replica commits as the leader."""
+
+        def on_changes(index: int, groups: list[tuple[str, Changes]]) -> None:
+            for service, changes in groups:
+                if service == self.name and replica.clock.running:
+                    self._loss_log.add(replica.applier.shard, changes)
+
+        replica.applier.feed.listeners.append(on_changes)
 
     def command(self, body: bytes, shard: int, shards: int) -> tuple[LockCommand, Set[bytes] | None]:
         """Parse and validate a command. Return it with the conflict keys of the locks that it may change.

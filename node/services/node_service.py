@@ -396,8 +396,8 @@ class NodeService:
         changes, resume_index = replica.applier.feed.read(
             after_index, request.start, request.end, self._limits.watch_batch_bytes_max, request.capability
         )
-        to_message = self._watchable[request.capability].event
-        events = [to_message(index, key, event).SerializeToString() for index, _, key, event in changes]
+        messages = self._watchable[request.capability].events(changes, replica.applier.feed)
+        events = [message.SerializeToString() for message in messages]
         return node_pb2.WatchReply(index=resume_index, events=events)
 
     # -- this node -----------------------------------------------------------------------------------------------------

@@ -678,10 +678,13 @@ class LockAnswer(_message.Message):
     NEXT_FIELD_NUMBER: _builtins.int
     ATTEMPT_FIELD_NUMBER: _builtins.int
     EDGES_FIELD_NUMBER: _builtins.int
+    TIME_MS_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
     """whether locks or edges were left out"""
     next: _builtins.str
     """for `list`: the start of the next page"""
+    time_ms: _builtins.int
+    """for `list`: the shard time of the answer; 0 from nodes of 0.6.0 and earlier"""
     @_builtins.property
     def locks(self) -> _containers.RepeatedCompositeFieldContainer[Global___LockState]: ...
     @_builtins.property
@@ -698,10 +701,11 @@ class LockAnswer(_message.Message):
         next: _builtins.str = ...,
         attempt: Global___LockResult | None = ...,
         edges: _abc.Iterable[Global___LockEdge] | None = ...,
+        time_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "edges", b"edges", "locks", b"locks", "more", b"more", "next", b"next"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "edges", b"edges", "locks", b"locks", "more", b"more", "next", b"next", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -754,6 +758,7 @@ class LockEvent(_message.Message):
     REASON_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     HOLDER_FIELD_NUMBER: _builtins.int
+    CAUSE_FIELD_NUMBER: _builtins.int
     kind: Global___LockEvent.Kind.ValueType
     name: _builtins.str
     lease: _builtins.int
@@ -761,6 +766,10 @@ class LockEvent(_message.Message):
     token: _builtins.int
     reason: _builtins.str
     index: _builtins.int
+    cause: _builtins.str
+    """With CHANGED: why a holder left, if one did. It is `expired`, `revoked`, `reset` or else `released`. The node adds
+    it for a watch, and it is never stored. It is empty from nodes of 0.6.0 and earlier.
+    """
     @_builtins.property
     def holder(self) -> Global___LockHolder: ...
     def __init__(
@@ -774,10 +783,11 @@ class LockEvent(_message.Message):
         reason: _builtins.str = ...,
         index: _builtins.int = ...,
         holder: Global___LockHolder | None = ...,
+        cause: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["holder", b"holder"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "holder", b"holder", "index", b"index", "kind", b"kind", "lease", b"lease", "name", b"name", "reason", b"reason", "token", b"token"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["attempt", b"attempt", "cause", b"cause", "holder", b"holder", "index", b"index", "kind", b"kind", "lease", b"lease", "name", b"name", "reason", b"reason", "token", b"token"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -309,10 +309,10 @@ class FakeCluster:
                 changes, read_up_to = world.applier.feed.read(
                     after, request.start, request.end, self.limits.watch_batch_bytes_max, capability
                 )
-                encode_event = self._services[capability].event
+                events = self._services[capability].events(changes, world.applier.feed)
                 yield node_pb2.WatchReply(
                     index=max(read_up_to, after),
-                    events=[encode_event(index, key, event).SerializeToString() for index, _, key, event in changes],
+                    events=[event.SerializeToString() for event in events],
                 )
                 after = max(read_up_to, after)
                 if not changes:

@@ -63,6 +63,7 @@ async def test_a_role_names_the_leader_of_its_data(cluster):
 
             writes = {
                 "key:cart": lambda: client.kv.put("cart", "x"),
+                "lock:seat": lambda: client.lock.force_release("seat"),
                 "queue:jobs": lambda: client.queue.send("jobs", "x"),
                 "table:users": lambda: client.items.table("users").put({"id": "ann"}),
                 "redis:0": lambda: client.cache.run("INCR", "visits"),

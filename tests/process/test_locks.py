@@ -2,6 +2,7 @@
 
 import os
 import pty
+import re
 import select
 import signal
 import subprocess
@@ -49,6 +50,14 @@ def test_two_processes_and_one_lock(cluster_dir):
     assert (
         int(third) > token and run_text(cluster_dir, "lock", "watch", "deploy", "--events", 1).split("\t")[0] == third
     )
+
+
+def test_watch_prints_when_and_why_a_lock_became_free(cluster_dir):
+    with start_command("lock", "watch", "watched", "--dir", cluster_dir) as watch:
+        assert read_line(watch).startswith("free\t")
+        token = run_text(cluster_dir, "lock", "acquire", "watched", "--ttl", 2)
+        assert read_line(watch).startswith(f"{token}\t")
+        assert re.match(r"free\t\t[\d:.]{12}\tthe previous holder's lease expired", read_line(watch))
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,8 @@ if TYPE_CHECKING:
 
 NODES_HELP = (
     "Nodes as `tenfold status` names them; zone:NAME; primary for that of the Postgres primary; leader for the one "
-    "that leads the most shards; or key:NAME, queue:NAME, topic:NAME, table:NAME or redis:DB for that data's leader."
+    "that leads the most shards; or key:NAME, lock:NAME, queue:NAME, topic:NAME, table:NAME or redis:DB for that "
+    "data's leader."
 )
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from datetime import datetime
+
 from tenfold.client.lock.inspection import LockInfo
 from tenfold.client.ui.connection import Connection
 from tenfold.client.ui.services.formatting import (
@@ -13,6 +16,9 @@ from tenfold.client.ui.services.formatting import (
     printable,
 )
 from tenfold.client.ui.services.page import PAGE_ROWS, Cell, Hint, Page, Query, Table, number
+from tenfold.cluster.telemetry.events import LOCK_EXPIRED, Event
+
+LOSSES_SHOWN = 20
 
 
 async def browse(connection: Connection, query: Query) -> Page:
@@ -23,16 +29,31 @@ async def browse(connection: Connection, query: Query) -> Page:
     # The one extra lock is where the next page starts.
     locks = await client.lock.list(query.prefix, start=query.cursor, limit=PAGE_ROWS + 1)
     columns = "Lock", "Mode", "Held by", "Fencing token", "Lease left", "Waiters"
+    losses = (event for event in connection.lock_losses if event.fields["lock"].startswith(query.prefix))
     return Page(
         command=connection.command_line("lock", "list"),
         filter="Name prefix",
-        tables=[Table(columns, [_lock_row(lock) for lock in locks[:PAGE_ROWS]])],
+        tables=[Table(columns, [_lock_row(lock) for lock in locks[:PAGE_ROWS]]), _loss_table(losses)],
         empty=Hint(
             "No lock is held. A lock is listed while it has a holder or a waiter.",
             f"{connection.command_line('lock', 'run', 'backup')} -- sleep 60",
         ),
         cursor=locks[PAGE_ROWS].name if len(locks) > PAGE_ROWS else None,
     )
+
+
+def _loss_table(events: Iterable[Event]) -> Table:
+    """Return when and why holders lost their locks, newest first."""
+    rows = [
+        [
+            entry_link(event.fields["lock"]),
+            number(int(event.fields["fencing_token"])),
+            Cell(f"{datetime.fromtimestamp(event.time_s).astimezone():%Y-%m-%d %H:%M:%S %Z}"),
+            Cell("The lease expired." if event.name == LOCK_EXPIRED else "It was released by force or by its token."),
+        ]
+        for event in sorted(events, key=lambda event: -event.time_s)[:LOSSES_SHOWN]
+    ]
+    return Table(("Lock", "Fencing token", "Lost at", "Cause"), rows, "Recently lost")
 
 
 def _lock_row(lock: LockInfo) -> list[Cell]:
@@ -74,6 +95,7 @@ def _show_lock(connection: Connection, lock: LockInfo) -> Page:
         tables=[
             Table(("Owner", "Fencing token", "Permits", "Lease left"), holders, "Holders"),
             Table(("Owner", "Mode", "Permits", "Waited"), waiters, "Waiters, in the order of service"),
+            _loss_table(event for event in connection.lock_losses if event.fields["lock"] == lock.name),
         ],
         empty=Hint("This lock is free."),
     )

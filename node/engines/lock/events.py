@@ -21,7 +21,7 @@ _REMAINING_MS_BYTES = 8
 _BLANK_KEY_SUFFIX = b"\0" + CLAIM_KEY.pack(0, 0)
 """Completes a holder's key for decoding. Events about a lock do not reveal the lease ID and the attempt."""
 
-_ATTEMPT_PREFIX = b"a"
+ATTEMPT_PREFIX = b"a"
 _NAME_PREFIX = b"n"
 
 
@@ -29,7 +29,7 @@ def emit_attempt_event(claim: Claim, kind: LockEvent.Kind.ValueType, stamp: Stam
     """Report the outcome of an attempt to the client that made it. `reason` explains a lost lock or a deadlock."""
     lease, attempt = claim.key
     event = LockEvent(kind=kind, name=claim.lock.name, lease=lease, attempt=attempt, token=claim.token, reason=reason)
-    stamp.changes.append((_ATTEMPT_PREFIX + CLAIM_KEY.pack(lease, attempt), event.SerializeToString()))
+    stamp.changes.append((ATTEMPT_PREFIX + CLAIM_KEY.pack(lease, attempt), event.SerializeToString()))
 
 
 def emit_holder_changed(lock: Lock, stamp: Stamp) -> None:

@@ -90,7 +90,7 @@ def _list_locks(request: LockList, table: LockTable, now_ms: int) -> LockAnswer:
         for name, lock in table.locks.items()
         if name >= request.start and name.startswith(request.prefix) and not lock.is_free()
     )
-    page = LockAnswer()
+    page = LockAnswer(time_ms=now_ms)
     for name in nsmallest(page_size + 1, names):  # the extra name shows whether there is a next page
         is_page_full = len(page.locks) == page_size or (budget.bytes_left < 0 and len(page.locks) > 0)
         if is_page_full:

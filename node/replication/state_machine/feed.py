@@ -168,6 +168,12 @@ class Feed:
                 break
         return events, resume_index
 
+    def changes_at(self, index: int, service: str) -> Changes:
+        """Return all changes of a service in the entry at `index`, or none if the feed has no such record."""
+        assert self._view is not None, "the feed is loaded"
+        record = self._view.get(_INDEX.pack(index)) or b""
+        return [(key, event) for event_service, key, event in _decode_record(record) if event_service == service]
+
     def _records_after(self, after_index: int) -> Iterable[tuple[int, bytes]]:
         """Return (index, record) pairs in log order, from the cache if it reaches back far enough."""
         if after_index >= self.last_index:

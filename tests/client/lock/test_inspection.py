@@ -60,3 +60,13 @@ async def test_a_change_that_did_not_fit_into_the_queue_is_reported_after_a_rest
         async with watch:
             holder = await anext(change.holder async for change in watch if change.holder)
         assert holder.token == held.token
+
+
+async def test_a_watch_says_why_each_holder_left(client):
+    async with asyncio.timeout(10), client.lock.watch("jobs") as watch:
+        await (await client.lock.acquire("jobs")).release()
+        (await client.lock.acquire("jobs", ttl=1)).abandon()
+        await client.lock.acquire("jobs", wait=5)
+        await client.lock.force_release("jobs")
+        changes = [await anext(watch) for _ in range(6)]
+    assert [change.cause for change in changes] == ["", "", "released", "", "expired", "revoked"]

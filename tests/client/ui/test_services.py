@@ -117,6 +117,13 @@ def test_locks_are_paged_and_show_holders_and_waiters(dashboard, client):
     waiter.join()
 
 
+def test_a_free_lock_shows_that_its_lease_expired(dashboard):
+    with SyncClient.from_directory(dashboard.directory) as client:  # Closing it stops the renewals.
+        held = client.lock.acquire("abandoned", ttl=1)
+    (row,) = rows(dashboard.browse("locks", lambda page: rows(page, 2), name="abandoned"), 2)
+    assert (row[1], row[3]) == (f"{held.token:,}", "The lease expired.")
+
+
 def test_a_queue_is_peeked_at_without_a_change(dashboard, client):
     for body in TWO_PAGES:
         client.queue.send("peeked", body)

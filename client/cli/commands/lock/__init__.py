@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+from datetime import datetime
 from itertools import count
 from json import dumps
 from typing import TYPE_CHECKING, Annotated, Any
@@ -30,6 +31,12 @@ if TYPE_CHECKING:
 
 HOST_NAME_CHARS_MAX = 64  # Keeps the default owner within the limit for an owner's name.
 COLUMNS = ("name", "mode", "holder", "token", "remaining s", "waiting", "delay s")
+CAUSES = {
+    "released": "the previous holder released it",
+    "expired": "the previous holder's lease expired",
+    "revoked": "it was released by force or by its token",
+    "reset": "the cluster was reset",
+}
 
 app = typer.Typer()
 
@@ -146,7 +153,8 @@ async def watch(
 ) -> None:
     """Print a lock's holder now and whenever it changes.
 
-    Each line has the fencing token and the owner, or the word `free`.
+    Each line has the fencing token and the owner, or the word `free`. The time follows, and why the previous holder
+    left. Tabs separate the fields.
     """
     async with client.lock.watch(name) as changes:
         note("watching")
@@ -155,10 +163,12 @@ async def watch(
 
 
 def _format_change(change: LockChange, json: bool) -> str:
-    """Format a change of holder as JSON, or as the token and the owner, or as "free" if there is no holder."""
+    """Format a change of holder as JSON, or as a line with the holder or "free", the local time and the cause."""
     if json:
         return dumps(to_document(change), ensure_ascii=False)
-    return f"{change.holder.token}\t{change.holder.owner}" if change.holder is not None else "free"
+    holder = f"{change.holder.token}\t{change.holder.owner}" if change.holder is not None else "free\t"
+    time = datetime.fromtimestamp(change.time_ms / 1000).astimezone().time().isoformat("milliseconds")
+    return f"{holder}\t{time}\t{CAUSES.get(change.cause, change.cause)}".rstrip()
 
 
 @command(app, context_settings={"ignore_unknown_options": True})

@@ -28,6 +28,7 @@ const CATEGORIES = [
   ["election", "Elections"],
   ["node", "Nodes"],
   ["fault", "Faults"],
+  ["lock", "Locks"],
   ["membership", "Membership"],
 ];
 const TRACING = [
