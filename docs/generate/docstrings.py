@@ -9,6 +9,7 @@ import ast
 import inspect
 import textwrap
 from collections.abc import Callable, Collection, Iterator
+from enum import Enum
 from functools import cached_property
 from itertools import pairwise
 from typing import Any
@@ -36,11 +37,13 @@ def describe_class(owner: type, names: Collection[str], *, has_constructor: bool
         constructor = vars(owner).get("__init__") or owner.__new__
         yield _code(_signature(constructor, owner.__name__))
     yield ast.get_docstring(definition) or ""
-    fields = [line for base in reversed(_own_classes(owner)) for line in _fields(base)]
+    members = public_members(owner)
+    bases = reversed(_own_classes(owner))
+    fields = [item for base in bases for name, item in _fields(base) if name not in members]
     if fields:
         yield "Attributes:"
         yield "\n".join(fields)
-    for name, member in public_members(owner).items():
+    for name, member in members.items():
         if name not in names:
             continue
         function = _function_of(member)
@@ -79,8 +82,8 @@ def _parse(definition: Any) -> Any:
     return ast.parse(textwrap.dedent(inspect.getsource(definition))).body[0]
 
 
-def _fields(owner: type) -> Iterator[str]:
-    """Yield a list item for each public field, and each constant such as an enum's, with the docstring below it."""
+def _fields(owner: type) -> Iterator[tuple[str, str]]:
+    """Yield the name of each public field or constant, and a list item that has the docstring below it."""
     for statement, following in pairwise([*_parse(owner).body, None]):
         match statement:
             case ast.AnnAssign(target=ast.Name(name)) if not name.startswith("_"):
@@ -92,17 +95,20 @@ def _fields(owner: type) -> Iterator[str]:
         match following:
             case ast.Expr(value=ast.Constant(str(docstring))):
                 item += ". " + " ".join(docstring.split())
-        yield item
+        yield name, item
 
 
 def _signature(function: Callable[..., object], class_name: str = "") -> str:
     """Return a function's signature without `self`. With `class_name`, write it as a call of that class."""
     definition = _parse(function)
     keyword = "async def" if isinstance(definition, ast.AsyncFunctionDef) else "def"
-    start, end = f"{keyword} {definition.name}(", f") -> {ast.unparse(definition.returns)}"
+    start, end = f"{keyword} {function.__name__}(", f") -> {ast.unparse(definition.returns)}"
     if class_name:
         start, end = f"{class_name}(", ")"
-    parameters = list(_parameters(definition.args))
+    arguments = definition.args
+    if hasattr(function, "__signature__"):  # The function was built at run time, so its source lacks the parameters.
+        arguments = _declared_arguments(function)
+    parameters = list(_parameters(arguments))
     if parameters and parameters[0].partition(":")[0] in ("self", "cls"):
         del parameters[0]
     if parameters[:1] == ["/"]:  # Only `self` was positional-only.
@@ -111,6 +117,17 @@ def _signature(function: Callable[..., object], class_name: str = "") -> str:
     if len(one_line) <= SIGNATURE_COLUMNS_MAX:
         return one_line
     return "\n".join([start, *(f"    {parameter}," for parameter in parameters), end])
+
+
+def _declared_arguments(function: Callable[..., object]) -> Any:
+    """Return the names and defaults of the parameters in a function's `__signature__`, as a syntax tree."""
+    parameters = []
+    for parameter in inspect.signature(function).parameters.values():
+        default = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
+        parameters.append(parameter.replace(annotation=parameter.empty, default=default))
+    signature = inspect.Signature(parameters)
+    definition: Any = ast.parse(f"def function{signature}: ...").body[0]
+    return definition.args
 
 
 def _parameters(arguments: ast.arguments) -> Iterator[str]:
@@ -130,7 +147,10 @@ def _parameters(arguments: ast.arguments) -> Iterator[str]:
 
 
 def _parameter(argument: ast.arg, default: ast.expr | None) -> str:
-    return ast.unparse(argument) + (f" = {ast.unparse(default)}" if default else "")
+    if default is None:
+        return ast.unparse(argument)
+    equals = " = " if argument.annotation else "="
+    return ast.unparse(argument) + equals + ast.unparse(default)
 
 
 def _code(text: str) -> str:
