@@ -133,7 +133,8 @@ def _declared_arguments(function: Callable[..., object]) -> Any:
 def _parameters(arguments: ast.arguments) -> Iterator[str]:
     positional = [*arguments.posonlyargs, *arguments.args]
     required_count = len(positional) - len(arguments.defaults)
-    for argument, default in zip(positional, [None] * required_count + arguments.defaults, strict=True):
+    defaults = [*[None] * required_count, *arguments.defaults]
+    for argument, default in zip(positional, defaults, strict=True):
         yield _parameter(argument, default)
         if argument in arguments.posonlyargs[-1:]:
             yield "/"
