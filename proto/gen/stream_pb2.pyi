@@ -148,6 +148,7 @@ class StreamOp(_message.Message):
     LEADER_EPOCH_FIELD_NUMBER: _builtins.int
     RECORDS_OUTCOME_FIELD_NUMBER: _builtins.int
     ALWAYS_MARKED_FIELD_NUMBER: _builtins.int
+    STARTS_AT_ZERO_FIELD_NUMBER: _builtins.int
     kind: Global___StreamOp.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -175,6 +176,10 @@ class StreamOp(_message.Message):
     """
     always_marked: _builtins.bool
     """JOIN and MARK: the partition gets the control batch even if the transaction has no records there."""
+    starts_at_zero: _builtins.bool
+    """APPEND: fail with UNKNOWN_SEQUENCE if the partition has no sequence number of the producer, and the batch's is
+    not 0. It is set only once every node knows it.
+    """
     def __init__(
         self,
         *,
@@ -192,10 +197,11 @@ class StreamOp(_message.Message):
         leader_epoch: _builtins.int | None = ...,
         records_outcome: _builtins.bool = ...,
         always_marked: _builtins.bool = ...,
+        starts_at_zero: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015

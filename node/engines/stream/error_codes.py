@@ -33,3 +33,5 @@ SEQUENCE_GAP = 1001
 """An earlier batch of the same producer is missing. It may still be on its way."""
 SETTINGS_CHANGED = 1002
 """The settings of a topic do not have the version that a change expects."""
+UNKNOWN_SEQUENCE = 1003
+"""The partition knows no batch of the producer, and this one is not its first."""

@@ -133,7 +133,7 @@ class Partition(PartitionLog):
         producer_state = b""
         if is_idempotent:
             producer_state = view.get(self._key(keys.PRODUCER_STATE, header.producer_id)) or b""
-            if (result := _check_sequence(header, producer_state)) is not None:
+            if (result := _check_sequence(header, producer_state, starts_at_zero=op.starts_at_zero)) is not None:
                 return result
             if op.number and self.last_decision_number(header.producer_id, view) >= op.number:
                 return StreamOpResult(error=error_codes.CONCURRENT_TRANSACTIONS)
@@ -346,13 +346,15 @@ def _last_sequence(header: BatchHeader) -> int:
     return (header.base_sequence + header.last_offset_delta) & SEQUENCE_MASK
 
 
-def _check_sequence(header: BatchHeader, producer_state: bytes) -> StreamOpResult | None:
+def _check_sequence(header: BatchHeader, producer_state: bytes, *, starts_at_zero: bool) -> StreamOpResult | None:
     """Return None if a batch is its producer's next one. Otherwise return an error, or the offset of a duplicate.
 
-    A producer without a state may start with any sequence number. A new epoch must start with 0.
+    A producer without a state may start with any sequence number, unless `starts_at_zero`. A new epoch must start
+    with 0.
     """
+    may_be_first = header.base_sequence == 0 or not starts_at_zero
     if not producer_state:
-        return None
+        return None if may_be_first else StreamOpResult(error=error_codes.UNKNOWN_SEQUENCE)
     epoch, _first_sequence, last_sequence, _base_offset = _RECENT_BATCH.unpack_from(producer_state)  # the newest batch
     if header.producer_epoch < epoch:
         return StreamOpResult(error=error_codes.INVALID_PRODUCER_EPOCH)
@@ -364,7 +366,9 @@ def _check_sequence(header: BatchHeader, producer_state: bytes) -> StreamOpResul
                 return StreamOpResult(offset=base_offset)  # a duplicate
     # Sequence numbers wrap around, so a gap in the upper half of their range means that the batch is behind.
     gap = (header.base_sequence - last_sequence - 1) & SEQUENCE_MASK
-    if last_sequence == ANY_SEQUENCE or gap == 0:
+    if last_sequence == ANY_SEQUENCE:
+        return None if may_be_first else StreamOpResult(error=error_codes.UNKNOWN_SEQUENCE)
+    if gap == 0:
         return None
     is_ahead = gap <= SEQUENCE_MASK // 2
     return StreamOpResult(error=error_codes.SEQUENCE_GAP if is_ahead else error_codes.OUT_OF_ORDER_SEQUENCE_NUMBER)

@@ -26,8 +26,13 @@ from tenfold.cluster.formats.record_batches import (
     read_header,
     with_append_time,
 )
-from tenfold.node.engines.features import FEATURE_TRANSACTION_CHECKS
-from tenfold.node.engines.stream.error_codes import CONCURRENT_TRANSACTIONS, NOT_LEADER_OR_FOLLOWER, SEQUENCE_GAP
+from tenfold.node.engines.features import FEATURE_FIRST_SEQUENCE, FEATURE_TRANSACTION_CHECKS
+from tenfold.node.engines.stream.error_codes import (
+    CONCURRENT_TRANSACTIONS,
+    NOT_LEADER_OR_FOLLOWER,
+    SEQUENCE_GAP,
+    UNKNOWN_SEQUENCE,
+)
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.faults.ticket import choose_fault, current_ticket
 from tenfold.node.protocols.kafka.api import Caller
@@ -35,6 +40,7 @@ from tenfold.node.protocols.kafka.batches import check_batch, repair_max_time
 from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.configs import uses_append_time
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
+from tenfold.node.protocols.kafka.first_batches import FirstBatches
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
 from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
 from tenfold.node.replication.replica import Replica
@@ -67,6 +73,7 @@ class ProduceHandler:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        self._first_batches = FirstBatches()
 
     async def produce(self, request: ProduceRequest, caller: Caller) -> ProduceResponse | None:
         """Append batches. Those of one connection are proposed in the order of their arrival.
@@ -97,6 +104,9 @@ class ProduceHandler:
         for replica, op_results in results_by_replica.items():
             for position, op_result in zip(positions[replica], op_results, strict=True):
                 results[position] = _outcome(accepted[position], op_result)
+                if op_result.error in (0, UNKNOWN_SEQUENCE):
+                    op = accepted[position].op
+                    self._first_batches.note(op, replica.clock.time_ms, is_stored=not op_result.error)
         expects_response = request.acks != 0
         if expects_response:
             return build_produce_response(request, (results[position] for position in range(len(batches))))
@@ -124,6 +134,8 @@ class ProduceHandler:
         else:
             batch = repair_max_time(batch)
         op = StreamOp(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
+        if self._first_batches.must_start_at_zero(op, replica.clock.time_ms):
+            op.starts_at_zero = self._broker.node.peers.all_support(FEATURE_FIRST_SEQUENCE)
         append = Append(replica, op, partition.row.start)
         header = read_header(batch)
         is_in_transaction = header.producer_id in partition.open_transactions
@@ -143,8 +155,8 @@ class ProduceHandler:
     ) -> dict[int, KafkaError]:
         """Ask the coordinator about the batches that open a transaction in their partition, and return their errors.
 
-        Raises Disconnect if it does not answer, and also for the requests behind this one. A partition accepts any
-        sequence number from a new producer, so their batches would otherwise be stored before the retry of these.
+        Raises Disconnect if it does not answer, and also for the requests behind this one. A partition may accept
+        any sequence number from a producer, so their batches could otherwise be stored before the retry of these.
         """
         if caller.has_unverified_batch:
             raise Disconnect
@@ -209,6 +221,8 @@ def _outcome(append: Append, result: StreamOpResult) -> Appended | KafkaError:
         return Appended(result.offset, _append_time(append.op, result.offset, replica), append.log_start_offset)
     if result.error == CONCURRENT_TRANSACTIONS:  # Kafka reports it like this too, because every producer retries that.
         return KafkaError(ErrorCode.not_enough_replicas, "the transaction has ended meanwhile")
+    if result.error == UNKNOWN_SEQUENCE:
+        return KafkaError(ErrorCode.not_enough_replicas, "the producer's first batch has not arrived")
     if result.error != SEQUENCE_GAP:
         return KafkaError(result.error)
     # The shard's clock records in `since_ms` when this replica began to lead.

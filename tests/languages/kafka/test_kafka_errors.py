@@ -214,25 +214,17 @@ def test_kafka_returns_the_errors_that_tenfold_injects(tmp_path):
     assert sorted(injected_errors() - observed - not_provoked) == []
 
 
-async def run_with_errors(errors, *programs, late_errors=()):
-    """Run Java programs on a cluster that injects each error once. Their results must be exact.
+async def run_with_errors(errors, *programs):
+    """Run Java programs on a cluster that injects each error once. Their results must be exact."""
 
-    `late_errors` begin when the first program is ready for a kill.
-    """
-    faults, waiting = [], list(late_errors)
-
-    async def inject(rows):
-        while rows:
-            error = rows.pop(0)
-            faults.append((error, await stack.enter_async_context(cluster.faults.error("kafka", first=1, **error))))
+    async def kill_nothing(_):
+        pass
 
     async with LocalCluster(nodes=3, shards=1, protocols=["kafka"]) as cluster, AsyncExitStack() as stack:
-        await inject(list(errors))
+        faults = [await stack.enter_async_context(cluster.faults.error("kafka", first=1, **error)) for error in errors]
         for program in programs:
-            command = java("kafka", *program.split(), options=WARNINGS_ONLY)
-            await run_across_kill(cluster, command, kill=lambda _: inject(waiting))
-        assert len(faults) == len(errors) + len(late_errors)
-        assert [error for error, fault in faults if not await fault.hits()] == []
+            await run_across_kill(cluster, java("kafka", *program.split(), options=WARNINGS_ONLY), kill=kill_nothing)
+        assert [error for error, fault in zip(errors, faults, strict=True) if not await fault.hits()] == []
 
 
 async def test_the_java_client_recovers_from_each_declared_error_that_is_retriable(capfd):
@@ -241,10 +233,7 @@ async def test_the_java_client_recovers_from_each_declared_error_that_is_retriab
     for row in declared.behaviour:
         errors += [{"op": name, "code": row.code, "applied": row.applied} for name in row.operations if row.code]
     retriable = [error for error in errors if ErrorCode[error["code"].lower()].retriable]
-    # A partition must know the producer first. Otherwise the second batch can overtake a refused first (KAFKA-15591).
-    of_producer = [error for error in retriable if error["op"] == "Produce"]
-    others = [error for error in retriable if error not in of_producer]
-    await run_with_errors(others, "ProducerAndConsumers classic", "Transactions", late_errors=of_producer)
+    await run_with_errors(retriable, "ProducerAndConsumers classic", "Transactions")
     assert not re.findall(SURPRISE, capfd.readouterr().err)
 
 

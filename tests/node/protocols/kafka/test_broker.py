@@ -1,5 +1,6 @@
 """What a broker reports about the cluster, and how a deposed leader behaves before it learns of its successor."""
 
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from unittest.mock import Mock
@@ -96,8 +97,8 @@ async def test_a_paused_leader_does_not_report_its_successors_offsets_as_out_of_
         assert await fetch_errors() == {ErrorCode.not_leader_or_follower}
 
 
-async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
-    """After OUT_OF_ORDER_SEQUENCE_NUMBER, clients resend stored batches as new ones."""
+@asynccontextmanager
+async def idempotent_producers():
     request = replace(sample_request(load_request_schema(ApiKey.PRODUCE, 8)), timeout=timedelta(seconds=9))
     request = replace(request, transactional_id=None)
     topic = request.topic_data[0]
@@ -105,15 +106,42 @@ async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
         await client.stream.create("7", partitions=8)
         handler = ProduceHandler(Broker(Mock(node=await world.wait_for_leader()), client.stream))
 
-        async def produce(sequence):
+        async def produce(sequence, producer=1):
             """Return the error code and the base offset."""
-            batch = pack([(0, None, b"x", ())], producer=(1, 0, sequence))
+            batch = pack([(0, None, b"x", ())], producer=(producer, 0, sequence))
             partition = replace(topic.partition_data[0], records=batch)
             topic_data = (replace(topic, partition_data=(partition,)),)
             response = await handler.produce(replace(request, topic_data=topic_data), None)
             (result,) = response.responses[0].partition_responses
             return result.error_code, result.base_offset
 
+        yield world, client, produce
+
+
+NOT_FIRST = (ErrorCode.not_enough_replicas, -1)
+
+
+async def test_a_batch_cannot_overtake_the_first_one_of_its_producer():
+    async with idempotent_producers() as (_, _, produce):
+        assert [await produce(sequence) for sequence in (1, 0, 1)] == [NOT_FIRST, (0, 0), (0, 1)]
+        assert [await produce(sequence, producer=2) for sequence in (1, 0, 1)] == [NOT_FIRST, (0, 2), (0, 3)]
+
+
+async def test_a_producer_continues_in_a_partition_that_has_lost_its_state():
+    async with idempotent_producers() as (world, client, produce):
+        await produce(0)
+        await client.stream.drop("7")
+        await client.stream.create("7", partitions=8)
+        assert await produce(1) == (0, 0)
+        # This one has sent its earlier batches to another leader.
+        assert {await produce(sequence, producer=2) for sequence in (8, 7, 8, 7, 7, 7)} == {NOT_FIRST}
+        await world.advance_time(4)
+        assert [await produce(sequence, producer=2) for sequence in (8, 7, 8)] == [NOT_FIRST, (0, 1), (0, 2)]
+
+
+async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
+    """After OUT_OF_ORDER_SEQUENCE_NUMBER, clients resend stored batches as new ones."""
+    async with idempotent_producers() as (world, _, produce):
         assert await produce(0) == (0, 0)
         assert await produce(2) == (ErrorCode.not_leader_or_follower, -1)
         assert [await produce(sequence) for sequence in (1, 2)] == [(0, 1), (0, 2)]
