@@ -7,6 +7,7 @@ existed, so every committed change alters the mark. Inserting a row and deleting
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from types import MappingProxyType
 
 import psycopg
 from psycopg import sql
@@ -24,6 +25,9 @@ RELATIONS_DIGEST = """
         relrowsecurity, relforcerowsecurity, relispopulated, relreplident, relispartition)::text, '' order by oid))
     from pg_class where relkind <> 't')"""
 """Stands in for the mark of `pg_class`, which TRUNCATE alters without changing the schema."""
+SEQUENCES_DIGEST = "(select md5(coalesce(string_agg(s::text, '' order by seqrelid), '')) from pg_sequence s)"
+"""Stands in for the mark of `pg_sequence`, which the restart of a sequence alters."""
+DIGESTS = MappingProxyType({"pg_class": RELATIONS_DIGEST, "pg_sequence": SEQUENCES_DIGEST})
 LIST_CATALOGS = """
     select relname from pg_class where relkind = 'r' and relnamespace = 'pg_catalog'::regnamespace and relisshared = %s
         and relname not in ('pg_statistic', 'pg_statistic_ext_data', 'pg_shdepend')"""
@@ -37,7 +41,7 @@ async def list_catalogs(connection: Connection, *, are_shared: bool) -> list[str
 
 async def read_marks(connection: Connection, tables: Collection[str]) -> Marks:
     """Return the marks of tables, whose names must be quoted where necessary."""
-    queries = ", ".join(RELATIONS_DIGEST if table == "pg_class" else MARK.format(table) for table in tables)
+    queries = ", ".join(DIGESTS.get(table) or MARK.format(table) for table in tables)
     [(marks,)] = await fetch(connection, sql.SQL(f"select array[{queries}]::text[]"))
     return dict(zip(tables, marks, strict=True))
 

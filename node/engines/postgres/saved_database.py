@@ -30,7 +30,11 @@ SESSION_SETTINGS = {
 }
 
 LIST_RELATIONS = """
-    select relkind, format('%I.%I', nspname, relname) from pg_class c join pg_namespace n on n.oid = relnamespace
+    select relkind, format('%I.%I', nspname, relname),
+        (select '(' || string_agg(quote_ident(attname), ', ' order by attnum) || ')' from pg_attribute
+            where attrelid = c.oid and attnum > 0 and not attisdropped and attgenerated = ''),
+        (select seqcache > 1 from pg_sequence where seqrelid = c.oid)
+    from pg_class c join pg_namespace n on n.oid = relnamespace
     where relkind in ('r', 'S') and nspname !~ '^pg_(temp|toast|catalog$)|^information_schema$' order by c.oid"""
 FIND_OBSTACLES = """
     select 'the materialized view ' || relname from pg_class where relkind = 'm' and relispopulated
@@ -49,18 +53,23 @@ class SavedDatabase:
     schema: SavedSchema
     marks: Marks = field(default_factory=dict)
     rows: dict[str, bytes] = field(default_factory=dict)
-    set_sequences: list[sql.Composed] = field(default_factory=list)
+    columns: dict[str, str] = field(default_factory=dict)
+    """Each table's list for COPY. pg_dump may create the columns of an inheriting table in another order."""
+    set_sequences: list[sql.Composable] = field(default_factory=list)
 
     async def save_rows(self, connection: Connection) -> None:
         """Raises NotRestorable or psycopg.Error."""
         for (obstacle,) in await fetch(connection, FIND_OBSTACLES):
             raise NotRestorable(f"Postgres has {obstacle}")
         bytes_left = ROW_BYTES_MAX
-        for kind, name in await fetch(connection, LIST_RELATIONS):
+        for kind, name, columns, is_cached in await fetch(connection, LIST_RELATIONS):
             if kind == "S":
                 [state] = await fetch(connection, sql.SQL(f"select last_value, is_called from {name}"))
+                if is_cached:  # Unlike setval, this discards the numbers that other sessions have cached.
+                    self.set_sequences.append(sql.SQL(f"alter sequence {name} restart"))
                 self.set_sequences.append(sql.SQL("select setval({}, {}, {})").format(name, *state))
             else:
+                self.columns[name] = columns or ""
                 self.rows[name] = await _copy_out(connection, name, bytes_left)
                 bytes_left -= len(self.rows[name])
         self.marks = await read_marks(connection, self.rows.keys())
@@ -81,7 +90,9 @@ class SavedDatabase:
                 filled = {table: mark for table, mark in marks.items() if self.rows[table]}
                 emptied = await find_changed(connection, filled)
                 for table in emptied:
-                    async with connection.cursor().copy(sql.SQL(f"copy {table} from stdin")) as copy:
+                    async with connection.cursor().copy(
+                        sql.SQL(f"copy {table} {self.columns[table]} from stdin")
+                    ) as copy:
                         await copy.write(self.rows[table])
                 marks = marks | await read_marks(connection, {*changed, *emptied})
             if self.set_sequences:

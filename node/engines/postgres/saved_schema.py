@@ -19,6 +19,7 @@ from typing import NamedTuple
 from psycopg import sql
 
 from tenfold.node.engines.postgres.marks import Connection, Marks, fetch, find_changed
+from tenfold.node.engines.postgres.privileges import ALL_PRIVILEGES
 
 REBUILT_CATALOGS = frozenset(
     f"pg_{name}"
@@ -53,9 +54,12 @@ LIST_OBJECTS = f"""
         union select tableoid, oid from {CLIENTS_SCHEMAS}) o, pg_identify_object(o.classid, o.objid, 0)"""
 """Every object of a client but a schema depends on another. The OIDs below 16384 are those of initdb."""
 LIST_VERSIONS = f"""
-    select tableoid::int8, oid::int8, xmin::text from {CLIENTS_SCHEMAS}
-    union all select tableoid::int8, oid::int8, xmin::text from pg_extension
+    select tableoid::int8, oid::int8, concat_ws(' ', xmin, obj_description(oid, 'pg_namespace')) from {CLIENTS_SCHEMAS}
     union all select tableoid::int8, oid::int8, concat_ws(' ', xmin,
+        (select sum(p.xmin::text::int8) from pg_depend join pg_proc p on (p.tableoid, p.oid) = (classid, objid)
+            where (refclassid, refobjid, deptype) = (e.tableoid, e.oid, 'e')))
+    from pg_extension e
+    union all select tableoid::int8, oid::int8, concat_ws(' ', xmin, obj_description(oid, 'pg_type'),
         (select array_agg(xmin::text order by oid) from pg_enum where enumtypid = t.oid),
         (select array_agg(xmin::text order by oid) from pg_constraint where contypid = t.oid),
         (select array_agg(xmin::text order by attnum) from pg_attribute where attrelid = t.typrelid))
@@ -84,6 +88,7 @@ class SavedSchema:
     versions: dict[ObjectId, str]
     marks: Marks
     objects: dict[ObjectId, DatabaseObject]
+    privileges: str
 
     async def drop_new_objects(self, connection: Connection) -> list[str]:
         """Take the first step, and return the catalogs that still differ."""
@@ -117,6 +122,11 @@ def list_missing_entries(entries: bytes, objects: dict[ObjectId, DatabaseObject]
 
 async def list_objects(connection: Connection) -> dict[ObjectId, DatabaseObject]:
     return {(catalog, oid): DatabaseObject(*fields) for catalog, oid, *fields in await fetch(connection, LIST_OBJECTS)}
+
+
+async def read_privileges(connection: Connection) -> str:
+    [(digest,)] = await fetch(connection, sql.SQL(ALL_PRIVILEGES))
+    return str(digest)
 
 
 async def read_versions(connection: Connection) -> dict[ObjectId, str]:

@@ -150,7 +150,8 @@ class SavedServer(SavedState):
             else:
                 archive = await self._run_program("pg_dump", "--format=custom", "--schema-only", database=name)
                 versions = await saved_schema.read_versions(connection)
-                schema = SavedSchema(archive, versions, marks, await saved_schema.list_objects(connection))
+                objects = await saved_schema.list_objects(connection)
+                schema = SavedSchema(archive, versions, marks, objects, await saved_schema.read_privileges(connection))
             saved = SavedDatabase(schema)
             await saved.save_rows(connection)
         return saved
@@ -227,6 +228,8 @@ class SavedServer(SavedState):
         marks = await read_marks(connection, schema.marks.keys())
         if not schema.has_same_sizes(marks):
             raise NotRestorable("an operator, a cast or a part of text search has changed")
+        if await saved_schema.read_privileges(connection) != schema.privileges:
+            raise NotRestorable("the rebuilt schema has other privileges")
         schema.marks, schema.objects = marks, await saved_schema.list_objects(connection)
 
     async def _start_over(self) -> None:

@@ -17,6 +17,7 @@ from tenfold.cluster.postgres_config import EXTENSIONS
 from tenfold.cluster.protocols import USER
 from tenfold.node.engines.postgres import roles
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.privileges import BUILT_IN_PRIVILEGES
 from tenfold.node.engines.postgres.server import EXTENSION_PATH_SINCE_MAJOR, Server
 from tenfold.node.engines.postgres.settings import SUPERUSER
 from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE, query
@@ -53,7 +54,7 @@ LIST_DATABASES_AND_ROLES = sql.SQL("""
            array(select rolname::text from pg_roles where rolname !~ '^pg_' and rolname <> {superuser})
 """).format(maintenance=MAINTENANCE_DATABASE, superuser=SUPERUSER)
 
-ENABLED_EXTENSIONS = "select extname from pg_extension where extname = any(%s)"
+READ_TEMPLATE = f"select array(select extname::text from pg_extension where extname = any(%s)), ({BUILT_IN_PRIVILEGES})"
 
 DROP_SCHEMAS = sql.SQL("""
     do $$ declare schema_name name; begin
@@ -64,9 +65,14 @@ DROP_SCHEMAS = sql.SQL("""
 """)
 CREATE_PUBLIC_SCHEMA = sql.SQL("""
     create schema public authorization pg_database_owner;
-    grant usage on schema public to public
+    grant usage on schema public to public;
+    comment on schema public is 'standard public schema'
 """)
-CREATE_OPEN_PUBLIC_SCHEMA = sql.SQL("create schema public; grant all on schema public to public")
+CREATE_OPEN_PUBLIC_SCHEMA = sql.SQL("""
+    create schema public;
+    grant all on schema public to public;
+    comment on schema public is 'standard public schema'
+""")
 
 RESTORE_DEFAULT_DATABASE = sql.SQL("""
     alter database {role} owner to {role};
@@ -109,7 +115,9 @@ class ServerWiper:
         if USER not in role_names:
             await _run(path, roles.CREATE_DEFAULT_ROLE)
         other_roles = [sql.Identifier(name) for name in role_names if name != USER]
-        drop_owned = sql.SQL("drop owned by {} cascade").format(sql.SQL(", ").join([roles.DEFAULT_ROLE, *other_roles]))
+        # One statement for several roles fails if the default privileges of one name another.
+        owners = [roles.DEFAULT_ROLE, *other_roles]
+        drop_owned = _join(*(sql.SQL("drop owned by {} cascade").format(role) for role in owners))
         if USER in databases:
             await self._empty_default_database(path, drop_owned)
         else:
@@ -138,25 +146,27 @@ class ServerWiper:
     async def _empty_default_database(self, path: str, drop_owned: sql.Composed) -> None:
         """Drop everything in the default database in one transaction, and install its initial extensions again.
 
-        If it has too many tables for the server's lock table, the database is dropped and created again instead.
+        If it has too many tables for the server's lock table, or the privileges of a built-in object have changed, the
+        database is dropped and created again instead.
         """
         await _run(path, RESTORE_DEFAULT_DATABASE)
         statements = [DROP_SCHEMAS, drop_owned, compose_public_schema(self._server.major)]
         # A new database is a copy of template1, so the extensions there are the ones to install again.
-        enabled = await _run(path, ENABLED_EXTENSIONS, [list(EXTENSIONS)], database="template1")
-        extensions = [name for (name,) in enabled]
+        [(extensions, initial_privileges)] = await _run(path, READ_TEMPLATE, [list(EXTENSIONS)], database="template1")
         if self._server.major < EXTENSION_PATH_SINCE_MAJOR:  # In these versions, clients cannot create them.
             extensions += roles.EXTRA_TRUSTED_EXTENSIONS
         if extensions:
             install = roles.compose_install_extensions(extensions, is_superuser=self._server.has_superuser_clients)
             statements += [sql.SQL("set local search_path = public"), install]
         try:
-            await _run(path, _join(*statements), database=USER)
+            [(privileges,)] = await _run(path, _join(*statements, sql.SQL(BUILT_IN_PRIVILEGES)), database=USER)
+            if privileges == initial_privileges:
+                return
         except ServerError as error:
             if error.code != OUT_OF_LOCKS:
                 raise
-            await _drop_database(path, USER)
-            await _run(path, roles.CREATE_DEFAULT_DATABASE)
+        await _drop_database(path, USER)
+        await _run(path, roles.CREATE_DEFAULT_DATABASE)
 
 
 def compose_public_schema(major: int) -> sql.SQL:
