@@ -144,10 +144,14 @@ def _is_new_index(specification: Document, indexes: tuple[Index, ...]) -> bool:
     Specifications are compared by their `sort_key`, because comparing dicts would ignore the order of their fields.
     """
     for index in indexes:
-        if sort_key(index.specification) == sort_key(specification):
+        if _identity_key(index.specification) == _identity_key(specification):
             return False
         _check_for_conflict(specification, index)
     return True
+
+
+def _identity_key(specification: Document) -> bytes:
+    return sort_key({option: value for option, value in specification.items() if option != "background"})
 
 
 def _check_for_conflict(specification: Document, index: Index) -> None:

@@ -54,7 +54,7 @@ OPTIONS = (
     *("key", "name", "v", "unique", "sparse", "partialFilterExpression", "expireAfterSeconds", "collation", "hidden"),
     "background",
 )
-"""The fields of an index in `createIndexes`. `background` is ignored, as it has been since MongoDB 4.2."""
+"""The fields of an index in `createIndexes`. `background` is only listed, as it has been since MongoDB 4.2."""
 FLAT_DEFAULTS: Document = {"bits": 26, "min": -180, "max": 180}
 """The options of a 2d index, with the only values that cells.py supports."""
 ONLY_DEFAULTS: Document = {
@@ -252,7 +252,7 @@ def parse_specification(request: Value, default_collation: Collation = SIMPLE) -
     if "text" in kinds:
         specification |= _parse_text_fields(specification)
     if request["key"] != ID_INDEX.specification["key"]:
-        return specification
+        return specification | ({"background": request["background"]} if "background" in request else {})
     if specification.keys() - {*ID_INDEX.specification, "collation"}:
         raise MongoError(ErrorCode.INVALID_INDEX_SPECIFICATION_OPTION, "the index on _id takes no options")
     if collation.specification != default_collation.specification:

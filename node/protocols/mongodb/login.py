@@ -55,6 +55,19 @@ class Login:
         """Whether the connection may run commands: it has logged in, or the cluster has no secret."""
         return self._has_proved or not self._settings.secret
 
+    def describe(self, command: Command) -> Document:
+        """Answer `connectionStatus`. The owner has the role `root`. A credential's grants are not MongoDB's roles."""
+        is_owner = self._has_proved and self.credential is None
+        user = USER if self.credential is None else self.credential.name
+        status: Document = {
+            "authenticatedUsers": [{"user": user, "db": "admin"}] if self._has_proved else [],
+            "authenticatedUserRoles": [{"role": "root", "db": "admin"}] if is_owner else [],
+        }
+        if command.document.get("showPrivileges"):
+            everything = {"resource": {"anyResource": True}, "actions": ["anyAction"]}
+            status["authenticatedUserPrivileges"] = [everything] if is_owner else []
+        return {"authInfo": status}
+
     async def respond(self, command: Command) -> Document:
         """Answer one step. Raises MongoError, or Unavailable if the credentials cannot be read."""
         payload = command.document.get("payload")

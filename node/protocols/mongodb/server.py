@@ -227,6 +227,8 @@ class Connection(StreamConnection):
             return hello(command, self._number)
         if command.name in HANDSHAKE_COMMANDS:
             return HANDSHAKE_COMMANDS[command.name](command)
+        if command.name == "connectionStatus":
+            return self._login.describe(command)
         if command.name in LOGIN_COMMANDS:
             return await self._continue_login(command)
         if not self._login.is_complete:

@@ -240,3 +240,16 @@ def test_change_events(both):
 
     for our_event, real_event in zip(events(both.ours), events(both.real), strict=True):
         assert our_event == real_event
+
+
+def test_background_is_listed_but_does_not_distinguish_indexes(both):
+    for name, options in (("a", {"background": True}), ("a", {}), ("b", {}), ("b", {"background": True})):
+        for database in (both.ours, both.real):
+            database.command(index({name: 1}, name, **options))
+            database.command(index({"c": 1}, "c", background=False))
+    assert both.ours.c.index_information() == both.real.c.index_information()
+
+
+def test_connection_status_without_a_login(both):
+    for command in ({"connectionStatus": 1}, {"connectionStatus": 1, "showPrivileges": True}):
+        assert both.ours.command(command)["authInfo"] == both.real.command(command)["authInfo"]

@@ -452,6 +452,9 @@ def test_a_client_must_log_in_with_the_current_secret():
     with MongoWorld(secret="right") as world:
         assert send(world, "n1", {"find": "things"})["codeName"] == "Unauthorized"
         assert world.connect(username="tenfold", password="right").test.things.find_one() is None
+        status = world.connect(username="tenfold", password="right").test.command("connectionStatus")
+        assert status["authInfo"]["authenticatedUsers"] == [{"user": "tenfold", "db": "admin"}]
+        assert send(world, "n1", {"connectionStatus": 1})["authInfo"]["authenticatedUsers"] == []
         world.settings.secret = "rotated"
         for user, password in (("tenfold", "right"), ("nobody", "rotated")):
             with pytest.raises(OperationFailure, match="Authentication failed"):
