@@ -16,13 +16,14 @@ import ctypes
 import fcntl
 import json
 import os
+import select
 import signal
 import socket
 import struct
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,13 +31,15 @@ NAMESPACE_VARIABLE = "TENFOLD_NAMESPACE"
 RELAY_SCRIPT = Path(__file__).with_name("relay.py")
 EXIT_REFUSED = 64  # Tenfold's exit code for a usage error
 
-# From <sched.h>, <sys/mount.h>, <linux/sockios.h>, <net/if.h> and <asm/socket.h>.
+# From <sched.h>, <sys/mount.h>, <sys/inotify.h>, <linux/sockios.h>, <net/if.h> and <asm/socket.h>.
 CLONE_NEWNS = 0x0002_0000
 CLONE_NEWUSER = 0x1000_0000
 CLONE_NEWNET = 0x4000_0000
 MS_BIND = 0x1000
 MS_REC = 0x4000
 MS_SLAVE = 0x8_0000
+IN_MOVED_TO = 0x80
+IN_CREATE = 0x100
 SIOCSIFFLAGS = 0x8914
 IFF_UP = 1
 INTERFACE_REQUEST = struct.Struct("16sh22x")  # name, flags
@@ -66,10 +69,12 @@ def _step(name: str) -> Iterator[None]:
         raise StepFailed(f"{name}: {error.strerror}") from None
 
 
-def _call_libc(function: str, *arguments: object) -> None:
+def _call_libc(function: str, *arguments: object) -> int:
     """Raises OSError. Python has `os.unshare` only from version 3.12 on, and no `mount`."""
-    if getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments) != 0:
+    result: int = getattr(ctypes.CDLL(None, use_errno=True), function)(*arguments)
+    if result < 0:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    return result
 
 
 def _unshare(flags: int) -> None:
@@ -89,11 +94,63 @@ def _start_loopback() -> None:
         fcntl.ioctl(any_socket, SIOCSIFFLAGS, INTERFACE_REQUEST.pack(b"lo", IFF_UP))
 
 
+class _Covers:
+    """Hides sockets behind /dev/null, which refuses connections, and folders behind empty ones.
+
+    When the host deletes a path, the kernel removes what is mounted on it here; see mount_namespaces(7). A server does
+    that when it restarts. So the folders above each path are watched, and a new path is covered at once.
+    """
+
+    def __init__(self, paths: list[str]) -> None:
+        self._paths = [Path(path) for path in paths]
+        self._cover_devices: dict[Path, int] = {}
+        self._events = _call_libc("inotify_init1", os.O_CLOEXEC)
+
+    def apply(self) -> None:
+        for path in self._paths:
+            with suppress(FileNotFoundError):
+                for folder in reversed(path.parents):
+                    if folder == path.parent or os.access(folder, os.R_OK):
+                        _call_libc("inotify_add_watch", self._events, bytes(folder), IN_CREATE | IN_MOVED_TO)
+                if path.is_socket():
+                    _call_libc("mount", os.fsencode(os.devnull), bytes(path), None, ctypes.c_ulong(MS_BIND), None)
+                elif path.is_dir() and path.stat().st_dev != self._cover_devices.get(path):
+                    _call_libc("mount", b"tmpfs", bytes(path), b"tmpfs", ctypes.c_ulong(0), None)
+                    self._cover_devices[path] = path.stat().st_dev
+
+    def keep_applied(self, lifeline: socket.socket, command_pid: int) -> None:
+        """Run until the other end of `lifeline` is closed. If a path cannot be covered, stop the command."""
+        try:
+            while lifeline.fileno() not in select.select([lifeline.fileno(), self._events], [], [])[0]:
+                os.read(self._events, 1 << 16)
+                self.apply()
+        except OSError as error:
+            os.kill(command_pid, signal.SIGTERM)
+            print(f"error: cannot hide a restarted server of this host: {error.strerror}", file=sys.stderr, flush=True)
+
+
 def _cover_sockets(paths: list[str]) -> None:
-    """Mount /dev/null over each path, so that connections are refused. The host's own mounts stay as they are."""
+    """Cover the paths until the command ends. The host's own mounts stay as they are."""
     _call_libc("mount", None, b"/", None, ctypes.c_ulong(MS_REC | MS_SLAVE), None)
-    for path in filter(os.path.exists, paths):
-        _call_libc("mount", os.fsencode(os.devnull), os.fsencode(path), None, ctypes.c_ulong(MS_BIND), None)
+    covers = _Covers(paths)
+    covers.apply()
+    command_pid = os.getpid()
+    own_end, lifeline = socket.socketpair()
+    # Only a fork keeps the right to mount. The second fork spares the command a child that it does not know.
+    if (child := os.fork()) == 0:
+        exit_code = 1
+        try:
+            own_end.close()
+            os.setsid()
+            if os.fork() == 0:
+                covers.keep_applied(lifeline, command_pid)
+            exit_code = 0
+        finally:
+            os._exit(exit_code)
+    lifeline.close()
+    if os.waitpid(child, 0)[1]:
+        raise StepFailed("cannot start the process that keeps Unix sockets covered")
+    _bequeath(own_end)
 
 
 def _start_relay() -> socket.socket:

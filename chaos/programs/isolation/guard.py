@@ -19,7 +19,7 @@ import sys
 from collections.abc import Collection, Iterable
 from typing import NoReturn
 
-from tenfold.chaos.programs.isolation.host_servers import find_default_sockets, find_listening_ports
+from tenfold.chaos.programs.isolation.host_servers import find_default_sockets, find_listening_ports, path_to_cover
 from tenfold.chaos.programs.isolation.namespace import Address, Namespace, Route, route_to
 from tenfold.chaos.programs.isolation.options import ALLOW_VARIABLE, Isolation
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -54,7 +54,7 @@ def plan_namespace(
     namespace = Namespace(
         host_servers=host_servers,
         serves_standard_ports=serves_standard_ports and not needs_standard_port,
-        hidden_sockets=sockets,
+        hidden_sockets=sorted(set(map(path_to_cover, sockets))),
         routes=routes,
         records_refused_ports=records_refused_ports,
     )

@@ -26,6 +26,7 @@ OTHER_SOCKET_PATTERNS = (
     "/tmp/mongodb-27017.sock",
 )
 """The paths in the configuration files that these servers are shipped with."""
+SERVER_FOLDER_PATTERNS = ("/run/postgresql", "/run/redis*", "/run/valkey*", "/run/memcached", "/run/mongodb")
 
 
 def find_listening_ports(ports: Collection[int]) -> set[int]:
@@ -76,6 +77,12 @@ def find_default_sockets(postgres_ports: Collection[int]) -> list[str]:
     for pattern in OTHER_SOCKET_PATTERNS:
         candidates.update(glob.glob(pattern))
     return sorted({os.path.realpath(path) for path in candidates if _is_socket_file(path)})
+
+
+def path_to_cover(socket_path: str) -> str:
+    """Return the socket's folder if only its server uses that. A new socket there is not visible even for a moment."""
+    folder = Path(socket_path).parent
+    return str(folder) if any(map(folder.match, SERVER_FOLDER_PATTERNS)) else socket_path
 
 
 def list_unix_sockets() -> Iterator[str]:

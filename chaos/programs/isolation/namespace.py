@@ -37,7 +37,7 @@ class Namespace(msgspec.Struct, frozen=True):
     """Those that made the namespace necessary, as they are shown to the user."""
     serves_standard_ports: bool = True
     hidden_sockets: list[str] = []
-    """The paths of Unix sockets to cover. They are files, which a network namespace does not hide."""
+    """The Unix sockets to cover, or their folders. They are files, which a network namespace does not hide."""
     routes: list[Route] = []
     records_refused_ports: bool = False
     inode: int = 0
