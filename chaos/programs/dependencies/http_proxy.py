@@ -15,6 +15,7 @@ from aiohttp import web
 from tenfold.chaos.programs.dependencies.gated_server import GatedServer
 from tenfold.chaos.programs.dependencies.http_messages import Call, Reply
 from tenfold.chaos.programs.dependencies.proxy import Proxy
+from tenfold.chaos.programs.dependencies.raw_headers import HEADERS_MAX, LINE_BYTES_MAX, keep_header_bytes
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.node.faults.broken_connections import break_off
@@ -34,9 +35,17 @@ class HttpServer(GatedServer):
 
     @asynccontextmanager
     async def serving(self, listener: socket.socket) -> AsyncIterator[None]:
+        keep_header_bytes()
         application = web.Application(client_max_size=BODY_BYTES_MAX)
         application.router.add_route("*", "/{path:(?s:.*)}", self._handle)
-        runner = web.AppRunner(application, access_log=None, auto_decompress=False)
+        runner = web.AppRunner(
+            application,
+            access_log=None,
+            auto_decompress=False,
+            max_line_size=LINE_BYTES_MAX,
+            max_field_size=LINE_BYTES_MAX,
+            max_headers=HEADERS_MAX,
+        )
         await runner.setup()
         assert runner.server is not None
         try:

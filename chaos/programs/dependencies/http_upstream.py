@@ -11,6 +11,7 @@ from yarl import URL
 
 from tenfold.chaos.programs.dependencies.http_messages import Call, Reply
 from tenfold.chaos.programs.dependencies.http_proxy import BODY_BYTES_MAX, HttpProxy, error_reply
+from tenfold.chaos.programs.dependencies.raw_headers import HEADERS_MAX, LINE_BYTES_MAX
 from tenfold.chaos.programs.isolation.namespace import address_of, route_to
 
 HOP_BY_HOP = ("connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade", "expect", "host")
@@ -28,6 +29,9 @@ async def forward(call: Call, origin: str, *, keeps_host: bool = False) -> Reply
     url = URL(origin + call.path + (f"?{call.query}" if call.query else ""), encoded=True)
     session = aiohttp.ClientSession(
         auto_decompress=False,
+        max_line_size=LINE_BYTES_MAX,
+        max_field_size=LINE_BYTES_MAX,
+        max_headers=HEADERS_MAX,
         skip_auto_headers=AUTOMATIC_HEADERS,
         timeout=aiohttp.ClientTimeout(),
         middlewares=[_without_retry],

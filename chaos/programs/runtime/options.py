@@ -41,6 +41,8 @@ DEFAULT_FAULTS = (Fault(KILL), Fault(Kind.PARTITION.value), Fault(Kind.LOSE_REPL
 NO_FAULTS = "none"
 SERVER_NAME = "web"
 SERVER_VARIABLE = "APP_URL"
+SERVER_REFERENCE = re.compile(rf"\$(?:{SERVER_VARIABLE}\b|\{{{SERVER_VARIABLE}\}})")
+SHELLS = ("sh", "bash", "dash", "zsh")
 SERVER_REPLICAS = 2
 """With two, a server that has only one worker can overlap requests too."""
 SEEDS = 1_000_000
@@ -215,10 +217,17 @@ def _with_server(experiment: Experiment, command: str) -> Experiment:
         raise invalid("serve", f"the file already has `{SERVER_NAME}`; give that process `serves: {SERVER_VARIABLE}`")
     server = Process(command, replicas=SERVER_REPLICAS, serves=SERVER_VARIABLE)
     client = experiment.command
-    if isinstance(client, tuple) and "-c" not in client and any(f"${SERVER_VARIABLE}" in word for word in client):
-        # The user's shell cannot know the URL, so `curl '$APP_URL/path'` gets a shell that expands just this variable.
-        client = shlex.join(client).replace(f"${SERVER_VARIABLE}", f"'\"${SERVER_VARIABLE}\"'")
+    if isinstance(client, tuple):
+        client = _expanding_url(client)
     return replace(experiment, command=client, processes={SERVER_NAME: server, **experiment.processes})
+
+
+def _expanding_url(words: tuple[str, ...]) -> tuple[str, ...] | str:
+    """The user's shell cannot know the URL, so `curl '$APP_URL/path'` gets a shell that expands just this variable."""
+    is_shell_script = len(words) == 3 and Path(words[0]).name in SHELLS and words[1] == "-c"
+    if is_shell_script or not any(map(SERVER_REFERENCE.search, words)):
+        return words
+    return SERVER_REFERENCE.sub(f"'\"${SERVER_VARIABLE}\"'", shlex.join(words))
 
 
 def _with_faults(experiment: Experiment, text: str, nodes: list[str]) -> Experiment:

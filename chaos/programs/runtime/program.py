@@ -23,6 +23,7 @@ from tenfold.chaos.programs.runtime.ports import ExperimentPorts
 from tenfold.chaos.programs.runtime.preloading import Preloader, Shortcuts
 from tenfold.chaos.programs.runtime.process_run import Failure, describe_ending
 from tenfold.chaos.programs.runtime.processes import Replica, wait_until_started
+from tenfold.chaos.programs.serving.wrong_port import WrongPortWatch
 from tenfold.client.testing.environment import program_environment
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
@@ -205,15 +206,22 @@ class Program:
     async def wait_until_answering(self, replica: Replica, deadline_s: float) -> bool:
         """Wait until a replica answers. At the monotonic time `deadline_s`, or if it ends, record a failure."""
         backend = self.backend_of(replica)
+        watch = WrongPortWatch(backend.port)
+        # Such a server may only be waiting for something, so it gets the whole timeout.
+        knows_port = backend.was_ready or "PORT" in str(replica.process.command)
         while not backend.is_ready:
             if replica.has_ended:
                 self.fail(replica.current, f"{describe_ending(replica.current.record())} before it answered on $PORT")
                 return False
-            if time.monotonic() >= deadline_s:
+            ignores_port = watch.is_due and watch.rests_elsewhere(replica.current.processes()) and not knows_port
+            if ignores_port or time.monotonic() >= deadline_s:
                 replica.stop_restarting()
                 await replica.current.kill("timed out")
-                limit = f"within {self._experiment.timeout_s:g} s"
-                self.fail(replica.current, f"did not answer HTTP on its $PORT ({backend.port}) of loopback {limit}")
+                problem = f"did not answer HTTP on its $PORT ({backend.port}) of loopback"
+                problem += "" if ignores_port else f" within {self._experiment.timeout_s:g} s"
+                problem += f"; it listens on {', '.join(watch.addresses)}" if watch.addresses else ""
+                problem += "" if knows_port else "; pass it the port in its command, as in `--port $PORT`"
+                self.fail(replica.current, problem)
                 return False
             await asyncio.sleep(SERVER_POLL_S)
         return True

@@ -39,6 +39,10 @@ class Backend:
     def is_ready(self) -> bool:
         return self.origin is not None
 
+    @property
+    def was_ready(self) -> bool:
+        return self._listener is not None
+
     async def watch(self) -> None:
         """Probe the replica whenever it is not ready, until cancelled."""
         while True:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from tenfold.cluster.local.cluster_file import HOST
 
 SOCKET_TABLES = ("/proc/self/net/tcp", "/proc/self/net/tcp6")
+IPV6_ADDRESSES = "/proc/self/net/if_inet6"
 LISTEN_STATE = "0A"
 
 
@@ -72,10 +73,18 @@ def _loopback_host(hexadecimal: str) -> str | None:
     if isinstance(address, IPv6Address) and address.ipv4_mapped:  # Java binds IPv4 addresses in this form.
         address = address.ipv4_mapped
     if address.is_unspecified:
-        return HOST
+        # A socket on [::] may refuse IPv4, and another program may then have the same port there.
+        return "[::1]" if isinstance(address, IPv6Address) and _has_ipv6_loopback() else HOST
     if not address.is_loopback:
         return None
     return f"[{address}]" if isinstance(address, IPv6Address) else str(address)
+
+
+def _has_ipv6_loopback() -> bool:
+    """Many containers have IPv6 sockets, but no address ::1."""
+    with suppress(FileNotFoundError), open(IPV6_ADDRESSES, encoding="ascii") as table:
+        return any(IPv6Address(int(row.split()[0], 16)).is_loopback for row in table)
+    return False
 
 
 def _target_of(descriptor: str) -> str:

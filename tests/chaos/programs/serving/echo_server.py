@@ -21,6 +21,8 @@ class Handler(BaseHTTPRequestHandler):
             "replica": os.environ["TENFOLD_REPLICA"],
         }
         self.send_response(int(argument) if action == "status" else 200)
+        if "X-Set-Cookie" in self.headers:
+            self.send_header("Set-Cookie", self.headers["X-Set-Cookie"])
         self.end_headers()
         self.wfile.write(json.dumps(description).encode())
 

@@ -4,6 +4,8 @@ import asyncio
 import json
 import os
 import socket
+import subprocess
+import sys
 from contextlib import closing
 from http.client import HTTPConnection
 
@@ -13,6 +15,7 @@ from tenfold.chaos.programs.dependencies.http_messages import Call
 from tenfold.chaos.programs.gating.routes import route_of
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
+from tenfold.chaos.programs.serving import wrong_port
 from tenfold.chaos.programs.serving.exchange import NoReply
 from tenfold.chaos.programs.serving.listener import find_listener
 from tenfold.cluster.errors import TenfoldError
@@ -120,3 +123,42 @@ def test_serves_is_written_back(tmp_path):
 def test_a_variable_of_a_server_is_valid_and_set_once(tmp_path, text, message):
     with pytest.raises(TenfoldError, match=message):
         read(tmp_path, text)
+
+
+async def test_long_headers_and_bytes_outside_utf_8_pass_in_both_directions(tmp_path):
+    def echo(address, value):
+        with closing(HTTPConnection(address, timeout=60)) as connection:
+            connection.request("GET", f"/?q={'x' * 9000}", headers={"X-Set-Cookie": value})
+            with connection.getresponse() as response:
+                return response.getheader("Set-Cookie")
+
+    async with running(tmp_path) as program:
+        for value in ("a=" + "x" * 40_000, "a=caf\xe9", "a=caf\xc3\xa9"):
+            assert await asyncio.to_thread(echo, program.front_proxies["web"].address, value) == value
+
+
+@pytest.mark.long
+def test_a_listener_on_only_ipv6_is_reached_there():
+    with socket.create_server(("::", 0), family=socket.AF_INET6) as server:
+        port = server.getsockname()[1]
+        assert find_listener(port, lambda: [os.getpid()]).origin == f"http://[::1]:{port}"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("argument", "timeout_s", "reason"), [("", 60, "loopback; it listens on 127."), ("$PORT", 2, "within 2 s")]
+)
+async def test_a_server_that_rests_on_another_port_fails_early_unless_it_was_told_its_port(
+    tmp_path, monkeypatch, argument, timeout_s, reason
+):
+    monkeypatch.setattr(wrong_port, "REST_S", 0.2)
+    code = "import socket; socket.create_server(('127.0.0.1', 0)).accept()"
+    async with running(tmp_path, (sys.executable, "-c", code, argument), timeout_s) as program:
+        assert reason in program.failures[0].reason
+
+
+def test_only_the_url_is_expanded_in_the_arguments_of_a_client():
+    words = ["echo", "-c", "$APP_URL/a", "it's ${APP_URL}b", "$APP_URL_2 $HOME"]
+    command = build_experiment(Options(words, seed=1, serve="serve"), None).command
+    output = subprocess.check_output(command, shell=True, env={"APP_URL": "url"}, text=True)
+    assert output == "-c url/a it's urlb $APP_URL_2 $HOME\n"
