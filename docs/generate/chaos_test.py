@@ -26,7 +26,8 @@ DOUBTS = f"""\
   recovery before the requests ended, or too many requests timed out to know a percentile. A percentile or a time to
   recover that is over its limit only because requests were sent late is not measured either.
 - With `expect`, no server got a request during one of the faults that you asked for.
-- With `load` or `expect`, a server answered every request with a 4xx.
+- The login of the `load` failed, or one of its routes never succeeded or never got its expected `status`.
+- With `expect`, a server answered every request with an unexpected 4xx.
 - With `load` but without `expect`, a server was not seen to recover."""
 QUESTIONS = (
     ("Is a retried write applied twice?", "`lose-reply`"),
@@ -49,7 +50,7 @@ EVIDENCE = f"""\
 - Failing all these, an outage of a server began during the fault. This is listed as `HTTP requests`."""
 FIGURES = (
     ("error", "A request with a status from 500 on, or without a reply. A 4xx is a valid answer."),
-    ("`p50`, `p99`", "Percentiles, by nearest rank, of the latency of all requests, including the errors."),
+    ("`p50`, `p99.9` and so on", "Percentiles, by nearest rank, of the latency of all requests, including the errors."),
     (
         "stalled request",
         f"""One that succeeded, but took over {measurement.STALL_S:g} s and over {measurement.STALL_FACTOR} times the
@@ -69,7 +70,7 @@ FIGURES = (
         `positions`, which random faults of a service use, each hit counts as a fault.""",
     ),
     ("route", "An entry of the `load`. For other clients, the method and the path, with `{id}` for parts with digits."),
-    ("acknowledged write", "A request other than GET, HEAD and OPTIONS that got a status below 400."),
+    ("acknowledged write", "A request other than GET, HEAD and OPTIONS that got a 2xx, a 302 or a 303."),
 )
 FIELDS = (
     ("`verdict`, `reason`, `notes`", "The verdict and its explanation."),

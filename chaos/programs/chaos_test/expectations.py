@@ -40,9 +40,8 @@ def compare(
 ) -> list[Comparison]:
     """Return a comparison for each limit. `fault_periods` has the Unix times at which each fault began and ended."""
     comparisons = [*_compare_errors(expected, measured)]
-    for name, share, limit_s in (("p50", 0.5, expected.p50_s), ("p99", 0.99, expected.p99_s)):
-        if limit_s is not None:
-            comparisons.append(_compare_latency(name, share, limit_s, measured))
+    for percent, limit_s in sorted(expected.latencies_s.items()):
+        comparisons.append(_compare_latency(f"p{percent:g}", round(percent / 100, 6), limit_s, measured))
     if expected.recovery_s is not None:
         recovery = _compare_recovery(expected.recovery_s, measured)
         comparisons.append(recovery if fault_periods else _unless_broken(recovery, "there was no fault"))

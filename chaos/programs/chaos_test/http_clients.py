@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.load_generator import LoadGenerator
+from tenfold.chaos.programs.chaos_test.load_routes import expected_statuses
+from tenfold.chaos.programs.chaos_test.load_session import SessionError
 from tenfold.chaos.programs.chaos_test.request_log import RequestLog
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.load import DEFAULT_REQUEST_TIMEOUT_S
@@ -19,18 +21,29 @@ if TYPE_CHECKING:
 
 
 class HttpClients:
-    """Call `start_recording`, `start_load` and `finish` in this order. Without a server, they do nothing."""
+    """Call `log_in`, `start_recording`, `start_load` and `finish` in this order. Without a server, they do nothing."""
 
     def __init__(self, experiment: Experiment, proxies: Mapping[str, FrontProxy], scratch: Path) -> None:
         self.log = RequestLog(scratch)
         self.has_check_read_acknowledged = False
+        self.login_error = ""
         self._experiment = experiment
         self._proxies = proxies
         load = experiment.load
         self._generators = (
-            [LoadGenerator(load, proxies[name], experiment.duration_s) for name in load.servers] if load else []
+            [LoadGenerator(load, proxies[name], experiment.duration_s, experiment.env) for name in load.servers]
+            if load
+            else []
         )
         self._tasks: list[asyncio.Task[None]] = []
+
+    async def log_in(self) -> None:
+        """Open the load's sessions, or set `login_error`."""
+        try:
+            for generator in self._generators:
+                await generator.session.open()
+        except SessionError as error:
+            self.login_error = str(error)
 
     def start_recording(self) -> None:
         for proxy in self._proxies.values():
@@ -58,11 +71,13 @@ class HttpClients:
         if not self._proxies:
             return None
         shortfalls = (generator.offer.shortfall for generator in self._generators)
+        expected = expected_statuses(self._experiment.load)
         return HttpResult(
             self._experiment,
-            self.log.records,
+            [row._replace(error="") if (row.route, row.status) in expected else row for row in self.log.records],
             fault_periods,
             shortfall=next(filter(None, shortfalls), None),
+            login_error=self.login_error,
             acknowledged_count=self.log.acknowledged_count,
             has_check_read_acknowledged=self.has_check_read_acknowledged,
         )

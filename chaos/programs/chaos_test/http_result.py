@@ -10,6 +10,7 @@ from functools import cached_property
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.programs.chaos_test.expectations import Comparison, Result, compare
+from tenfold.chaos.programs.chaos_test.load_routes import describe_unproven_routes, expected_statuses
 from tenfold.chaos.programs.chaos_test.measurement import Measurement
 from tenfold.chaos.programs.chaos_test.request_log import HttpRecord
 from tenfold.chaos.programs.runtime.experiment import Experiment
@@ -30,6 +31,7 @@ class HttpResult:
     """Why the rate of the load was not offered."""
     acknowledged_count: int = 0
     has_check_read_acknowledged: bool = False
+    login_error: str = ""
 
     @cached_property
     def measurements(self) -> list[Measurement]:
@@ -71,12 +73,26 @@ class HttpResult:
         if not self.records:
             return ["the expectations could not be measured, because no HTTP request was sent"]
         doubts = [comparison.describe() for comparison in self.comparisons if comparison.result is Result.NOT_MEASURED]
+        if self._unproven_routes:
+            return [*self._unproven_routes, *doubts]
         for measured in self.measurements:
-            if all(record.is_refused for record in measured.records):
+            if all(map(self._is_unexpected_refusal, measured.records)):
                 doubts.append(f"{measured.server} refused every request, the first with {measured.records[0].status}")
             elif not measured.has_recovered and self.experiment.expectations is None:
                 doubts.append(f"{measured.server} was not seen to recover before the load ended")
         return doubts
+
+    @cached_property
+    def _unproven_routes(self) -> list[str]:
+        load = self.experiment.load
+        return list(dict.fromkeys(describe_unproven_routes(load, self.records, self.experiment.env))) if load else []
+
+    @cached_property
+    def _expected_statuses(self) -> set[tuple[str, int]]:
+        return expected_statuses(self.experiment.load)
+
+    def _is_unexpected_refusal(self, record: HttpRecord) -> bool:
+        return record.is_refused and (record.route, record.status) not in self._expected_statuses
 
     def has_outage_between(self, start_s: float, end_s: float) -> bool:
         """Return whether an outage began in a period. One that was already going on has another cause."""
@@ -106,7 +122,7 @@ class HttpResult:
             if self.fault_periods and measured.was_falling_behind:
                 yield f"{measured.server} got slower and slower before the first fault; it may be overloaded"
             for route, records in busiest_routes(measured):
-                refusals = Counter(record.status for record in records if record.is_refused)
+                refusals = Counter(record.status for record in records if self._is_unexpected_refusal(record))
                 if 2 * refusals.total() > len(records):
                     share = f"{refusals.total():,} of {len(records):,}"
                     status, _ = refusals.most_common(1)[0]

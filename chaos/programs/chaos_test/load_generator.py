@@ -9,16 +9,15 @@ from __future__ import annotations
 import asyncio
 import resource
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from math import ceil
 from typing import TYPE_CHECKING
-from urllib.parse import quote
 
 from tenfold.chaos.base.open_loop import run_open_loop
-from tenfold.chaos.programs.dependencies.http_messages import Call
-from tenfold.chaos.programs.runtime.load import ROUND_PLACEHOLDER, Load, RequestTemplate
+from tenfold.chaos.programs.chaos_test.load_session import LoadSession
+from tenfold.chaos.programs.runtime.load import Load
 
 if TYPE_CHECKING:
     from tenfold.chaos.programs.serving.front_proxy import FrontProxy
@@ -31,7 +30,6 @@ ABANDONED_S = 2.0
 """A request that is this late is not sent. Otherwise a load that is too high for the host would never end."""
 SPARE_DESCRIPTORS = 256
 """What the rest of this process needs. If requests used them up, its own errors would look like the server's."""
-URL_PUNCTUATION = "!$%&'()*+,/:;=?@[]~"
 
 
 @dataclass
@@ -58,7 +56,8 @@ class Offer:
 
 
 class LoadGenerator:
-    def __init__(self, load: Load, proxy: FrontProxy, duration_s: float) -> None:
+    def __init__(self, load: Load, proxy: FrontProxy, duration_s: float, variables: Mapping[str, str]) -> None:
+        self.session = LoadSession(load, proxy, variables)
         self.offer = Offer(load.rate)
         self._load = load
         self._proxy = proxy
@@ -95,7 +94,7 @@ class LoadGenerator:
         if lateness_s > LATE_S:
             self.offer.late += 1
         template = self._load.requests[position]
-        call = _fill_in(template, earlier_rounds + 1, self._proxy.address)
+        call = self.session.fill_in(template, earlier_rounds + 1)
         self._in_flight += 1
         try:
             with suppress(TimeoutError):  # The proxy's observers have seen it end without a reply.
@@ -103,12 +102,3 @@ class LoadGenerator:
                     await self._proxy.send(call, route=template.route, due_s=time.time() - lateness_s)
         finally:
             self._in_flight -= 1
-
-
-def _fill_in(template: RequestTemplate, round_number: int, host: str) -> Call:
-    def numbered(text: str) -> str:
-        return text.replace(ROUND_PLACEHOLDER, str(round_number))
-
-    path, _, query = quote(numbered(template.target), safe=URL_PUNCTUATION).partition("?")
-    headers = {"host": host} | {name: numbered(text) for name, text in template.headers.items()}
-    return Call(template.method, path, query, headers, numbered(template.body).encode())

@@ -62,6 +62,8 @@ class Outcome:
     """What the clients of the user's servers saw, or None if there is no server."""
     primaries: Sequence[PrimaryTerm] = ()
     """The nodes that were the Postgres primary, in order. It is empty if Postgres did not run."""
+    has_started: bool = True
+    """False if the run ended before the program was ready for faults."""
 
     @property
     def primary_changes(self) -> int:
@@ -91,6 +93,8 @@ class Outcome:
     @property
     def _doubts(self) -> list[str]:
         """Why a run without a violation is still not `ok`."""
+        if self.http is not None and self.http.login_error:
+            return [self.http.login_error]
         doubts = [self._explain_miss(request) for request in self.missed]
         # The default faults promise nothing to a program that only reads; see `missed`.
         is_excused = self.experiment.faults_are_optional and self._only_reads
@@ -187,7 +191,7 @@ class Outcome:
         if self.recovery_error:
             return f"the cluster did not recover: {self.recovery_error}"
         failures = ", and ".join(self._violations)
-        if self._failed_untouched:
+        if self._failed_untouched and self.has_started:
             cause = "it failed by itself" if self.request_count else "it sent no request to the cluster"
             return f"{failures}, but no fault had hit the program: {cause}"
         if failures:

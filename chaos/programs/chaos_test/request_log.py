@@ -1,7 +1,8 @@
 """Record the HTTP requests that pass the front proxies while the program runs, for the report and for the check.
 
-A write is acknowledged if its method is not GET, HEAD or OPTIONS and the server has answered with a status below 400.
-The check finds those in `acknowledged.jsonl` of its scratch directory, and can look for each in the data.
+A write is acknowledged if its method is not GET, HEAD or OPTIONS and the server has answered with a 2xx, or with the
+302 or 303 that follows a form. Other redirects say that the request must be sent elsewhere, so it was not carried out.
+The check finds acknowledged writes in `acknowledged.jsonl` of its scratch directory, to look for in the data.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.serving.exchange import Exchange, NoReply
 
 ACKNOWLEDGED_FILE = "acknowledged.jsonl"
+ACKNOWLEDGING_STATUSES = frozenset((*range(200, 300), HTTPStatus.FOUND, HTTPStatus.SEE_OTHER))
 ERROR_BODY_BYTES_MAX = 4096
 MESSAGE_KEYS = ("message", "detail", "error")
 MESSAGE_CHARACTERS_MAX = 100
@@ -91,7 +93,7 @@ class RequestLog:
             exchange.process, exchange.route, exchange.start_s, exchange.end_s, exchange.status, error, lateness_s
         )
         self.records.append(record)
-        if reply is not None and reply.status < HTTPStatus.BAD_REQUEST and exchange.call.method not in SAFE_METHODS:
+        if reply is not None and reply.status in ACKNOWLEDGING_STATUSES and exchange.call.method not in SAFE_METHODS:
             self._write_acknowledged(exchange, reply)
 
     def _write_acknowledged(self, exchange: Exchange, reply: Reply) -> None:

@@ -86,6 +86,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         injected=faults,
         http=clients.result([period for fault in faults for period in fault.active_periods]),
         primaries=primaries,
+        has_started=run.has_started,
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,
         traffic=run.traffic,
@@ -140,6 +141,7 @@ class _Run:
         progress: Progress,
     ) -> None:
         self.recovery_error = ""
+        self.has_started = False
         self.traffic = Traffic()
         self.heals_s: list[float] = []
         """The Unix times at which all faults were ended."""
@@ -161,7 +163,8 @@ class _Run:
         """
         if not await self._program.run_step("setup", self._experiment.setup):
             return
-        if not await self._program.start(self._arm):
+        self.has_started = await self._program.start(self._arm)
+        if not self.has_started or self._clients.login_error:
             return
         await self._program.wait_until_started()
         self.injector.start()
@@ -193,7 +196,10 @@ class _Run:
     # -- under faults --------------------------------------------------------------------------------------------------
 
     async def _arm(self) -> None:
-        """Put the faults in place that hit client requests."""
+        """Log the load in, and then put the faults in place that hit client requests."""
+        await self._clients.log_in()
+        if self._clients.login_error:
+            return
         await self._sample_log.take()
         self._first_sample = len(self._sample_log.samples)
         for proxy in self._proxies:

@@ -10,10 +10,13 @@ from tenfold.chaos.programs.runtime.experiment import Experiment, StopCondition,
 from tenfold.chaos.programs.runtime.load import (
     DEFAULT_REQUEST_TIMEOUT_S,
     ROUND_PLACEHOLDER,
+    VARIABLE,
     Expectations,
     Load,
     RequestTemplate,
+    variables_in,
 )
+from tenfold.chaos.programs.runtime.load_body import read_body
 from tenfold.chaos.programs.runtime.yaml_fields import Value
 from tenfold.cluster.faults.durations import format_seconds
 
@@ -22,12 +25,13 @@ REQUESTS_MAX = 1_000_000
 """The run keeps a record of every request in memory."""
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 REQUEST_LINE = re.compile(r"(?P<method>[A-Za-z]+) +(?P<target>/[^\s#]*)")
-PLACEHOLDER = re.compile(r"\{[A-Za-z_]\w*\}")
+PLACEHOLDER = re.compile(r"(?<!\$)\{[A-Za-z_]\w*\}")
 HEADER_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]*")
 FRAMING_HEADERS = ("content-length", "transfer-encoding", "connection", "upgrade", "expect")
 PERCENTAGE = re.compile(r"([0-9]+(?:\.[0-9]+)?) ?%")
 COUNT = re.compile(r"[0-9]{1,9}")
-LIMIT_KEYS = ("p50", "p99", "recovery")
+PERCENTILE = re.compile(r"p(100|[1-9][0-9]?(\.[0-9]{0,3}[1-9])?)")
+REQUEST_KEYS = ("request", "body", "headers", "status")
 
 
 def read_load_and_expectations(fields: Mapping[str, Value], experiment: Experiment) -> Experiment:
@@ -43,7 +47,7 @@ def read_load_and_expectations(fields: Mapping[str, Value], experiment: Experime
 
 
 def _read_load(value: Value, experiment: Experiment) -> Load:
-    fields = value.fields("the load", ("rate", "requests", "headers", "to", "timeout"))
+    fields = value.fields("the load", ("rate", "requests", "headers", "login", "to", "timeout"))
     if "rate" not in fields or "requests" not in fields:
         raise value.error('needs `rate` and `requests`, as in {rate: 50, requests: ["GET /"]}')
     if experiment.until is StopCondition.COMMAND and experiment.command is None:
@@ -58,7 +62,31 @@ def _read_load(value: Value, experiment: Experiment) -> Load:
     requests = tuple(_read_request(entry, headers) for entry in fields["requests"].items())
     if not requests:
         raise fields["requests"].error('the list is empty; add a request such as "GET /"')
-    return Load(rate, requests, servers, _read_limit(fields.get("timeout")) or DEFAULT_REQUEST_TIMEOUT_S)
+    login = _read_login(fields["login"], headers) if "login" in fields else ()
+    return Load(rate, requests, servers, _read_limit(fields.get("timeout")) or DEFAULT_REQUEST_TIMEOUT_S, login)
+
+
+def _read_login(value: Value, common_headers: Mapping[str, str]) -> tuple[RequestTemplate, ...]:
+    """Read one request or a list. Each gets the common headers, except those that need what is still to be kept."""
+    entries = value.items() if value.is_list else [value]
+    if not entries:
+        raise value.error("the list is empty")
+    kept = [_read_kept(entry.entries().get("keep") if entry.is_mapping else None) for entry in entries]
+    missing = {name for variables in kept for name in variables}
+    requests = []
+    for entry, variables in zip(entries, kept, strict=True):
+        headers = {name: text for name, text in common_headers.items() if missing.isdisjoint(variables_in(text))}
+        requests.append(replace(_read_request(entry, headers, (*REQUEST_KEYS, "keep")), kept=variables))
+        missing -= variables.keys()
+    return tuple(requests)
+
+
+def _read_kept(value: Value | None) -> dict[str, str]:
+    if value is None:
+        return {}
+    if not value.is_mapping or not all(VARIABLE.fullmatch(f"${{{name}}}") for name in value.entries()):
+        raise value.error("must map the names of variables to fields of the reply, as in {TOKEN: access_token}")
+    return {name: field.text() for name, field in value.fields("keep", value.entries()).items()}
 
 
 def _read_servers(load: Value, to: Value | None, servers: list[str]) -> tuple[str, ...]:
@@ -71,9 +99,11 @@ def _read_servers(load: Value, to: Value | None, servers: list[str]) -> tuple[st
     return tuple(dict.fromkeys(name.choice("a process with `serves`", servers) for name in to.words()))
 
 
-def _read_request(value: Value, common_headers: Mapping[str, str]) -> RequestTemplate:
+def _read_request(
+    value: Value, common_headers: Mapping[str, str], keys: tuple[str, ...] = REQUEST_KEYS
+) -> RequestTemplate:
     """Read `METHOD /path`, or a mapping that has this under `request`."""
-    fields = value.fields("a request", ("request", "body", "headers")) if value.is_mapping else {"request": value}
+    fields = value.fields("a request", keys) if value.is_mapping else {"request": value}
     if "request" not in fields:
         raise value.error('the entry needs the key `request`, as in {request: "POST /orders", body: ...}')
     line = fields["request"]
@@ -85,11 +115,12 @@ def _read_request(value: Value, common_headers: Mapping[str, str]) -> RequestTem
         raise line.error(f"{match['method']!r} is not a method; choose from {', '.join(METHODS)}")
     if unknown := set(PLACEHOLDER.findall(match["target"])) - {ROUND_PLACEHOLDER}:
         raise line.error(f"{min(unknown)} is not a placeholder; the only one is {ROUND_PLACEHOLDER}")
-    body = fields["body"].text() if "body" in fields else ""
     headers = {**common_headers, **_read_headers(fields.get("headers"))}
+    body = read_body(fields["body"], headers.get("content-type", "")) if "body" in fields else ""
     if body.lstrip().startswith(("{", "[")):
         headers.setdefault("content-type", "application/json")
-    return RequestTemplate(match["method"].upper(), match["target"], body, headers)
+    statuses = tuple(status.integer(200, 599) for status in fields["status"].words()) if "status" in fields else ()
+    return RequestTemplate(match["method"].upper(), match["target"], body, headers, statuses)
 
 
 def _read_headers(value: Value | None) -> dict[str, str]:
@@ -105,11 +136,13 @@ def _read_headers(value: Value | None) -> dict[str, str]:
 
 
 def _read_expectations(value: Value) -> Expectations:
-    fields = value.fields("the expectations", ("errors", *LIMIT_KEYS))
+    percentiles = [key for key in value.entries() if PERCENTILE.fullmatch(key)]
+    keys = dict.fromkeys(("errors", "p50", "p95", "p99", "p99.9", *percentiles, "recovery"))
+    fields = value.fields("the expectations", keys)
     if not fields:
         raise value.error("is empty; add a limit, as in {errors: 5%, p99: 3s, recovery: 10s}")
-    p50_s, p99_s, recovery_s = (_read_limit(fields.get(key)) for key in LIMIT_KEYS)
-    expectations = Expectations(p50_s=p50_s, p99_s=p99_s, recovery_s=recovery_s)
+    latencies_s = {float(key[1:]): limit_s for key in percentiles if (limit_s := _read_limit(fields[key]))}
+    expectations = Expectations(latencies_s=latencies_s, recovery_s=_read_limit(fields.get("recovery")))
     if "errors" not in fields:
         return expectations
     text = fields["errors"].text().strip()
@@ -140,24 +173,31 @@ def load_document(load: Load | None) -> dict[str, object] | None:
         "rate": load.rate,
         "to": list(load.servers),
         "timeout": format_seconds(load.timeout_s),
+        **({"login": [_request_document(request) for request in load.login]} if load.login else {}),
         "requests": requests,
     }
 
 
 def _request_document(request: RequestTemplate) -> object:
     line = f"{request.method} {request.target}"
-    if not request.body and not request.headers:
-        return line
-    return {"request": line, "body": request.body, "headers": dict(request.headers)}
+    fields = {
+        "body": request.body,
+        "headers": dict(request.headers),
+        "status": list(request.statuses),
+        "keep": dict(request.kept),
+    }
+    used = {key: value for key, value in fields.items() if value}
+    return {"request": line, **used} if used else line
 
 
 def expectations_document(expectations: Expectations | None) -> dict[str, object] | None:
     if expectations is None:
         return None
-    limits_s = (expectations.p50_s, expectations.p99_s, expectations.recovery_s)
     document: dict[str, object] = {
-        key: format_seconds(limit_s) for key, limit_s in zip(LIMIT_KEYS, limits_s, strict=True) if limit_s is not None
+        f"p{percent:g}": format_seconds(limit_s) for percent, limit_s in expectations.latencies_s.items()
     }
+    if expectations.recovery_s is not None:
+        document["recovery"] = format_seconds(expectations.recovery_s)
     if expectations.error_count is not None:
         document["errors"] = expectations.error_count
     if expectations.error_percent is not None:

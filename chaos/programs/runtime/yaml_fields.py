@@ -73,6 +73,10 @@ class Value:
     def is_null(self) -> bool:
         return self.node.tag == NULL_TAG
 
+    @property
+    def is_unquoted(self) -> bool:
+        return isinstance(self.node, yaml.ScalarNode) and not self.node.style
+
     def text(self) -> str:
         """Return a single value exactly as it was written."""
         if not isinstance(self.node, yaml.ScalarNode):

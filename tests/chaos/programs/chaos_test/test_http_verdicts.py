@@ -17,7 +17,7 @@ from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.request_log import HttpRecord
 from tenfold.chaos.programs.chaos_test.sampling import Traffic
 from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Process
-from tenfold.chaos.programs.runtime.load import Expectations, Load
+from tenfold.chaos.programs.runtime.load import Expectations, Load, RequestTemplate
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.chaos.programs.serving.exchange import NoReply
 from tenfold.cluster.faults.hits import Hit
@@ -26,7 +26,7 @@ from tenfold.cluster.telemetry import samples
 from tests.chaos.base.report.reports import ReportReader
 
 KILL = Fault("kill", "primary", at_s=5, for_s=5)
-EXPECTED = Expectations(error_percent=5, p99_s=3, recovery_s=10)
+EXPECTED = Expectations(error_percent=5, latencies_s={99: 3}, recovery_s=10)
 FAILOVER = (PrimaryTerm("n1", 0), PrimaryTerm("n2", 6.5))
 
 
@@ -260,3 +260,20 @@ def test_killing_a_standby_is_ok_with_a_note_unless_a_server_shows_that_nothing_
     summary = Report(without_server, tmp_path, "repeat").summary()
     assert "note: no fault was seen to disturb" in summary and "use `target: primary`" in summary
     assert outcome(requests(), services=["postgres"], **NO_FAILOVER).exit_code == 2
+
+
+@pytest.mark.parametrize(
+    ("status", "expected", "verdict", "reason"),
+    [
+        (201, (), "ok", ""),
+        (401, (), "unknown", "POST /notes to web never succeeded: 200 of 200 requests got 401"),
+        (302, (), "unknown", "give it `status: 302`"),
+        (401, (401,), "ok", ""),
+        (200, (302,), "unknown", "never got 302"),
+    ],
+)
+def test_every_route_of_a_load_must_succeed_or_get_its_expected_status(status, expected, verdict, reason):
+    run = outcome(requests() + requests(status=status, route="POST /notes"))
+    load = Load(10, (RequestTemplate("GET", "/"), RequestTemplate("POST", "/notes", statuses=expected)), ("web",))
+    run = replace(run, http=replace(run.http, experiment=replace(run.experiment, load=load)))
+    assert run.verdict == verdict and reason in run.reason

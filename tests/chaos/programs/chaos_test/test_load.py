@@ -13,6 +13,7 @@ import pytest
 
 from tenfold.chaos.programs.chaos_test import load_generator
 from tenfold.chaos.programs.chaos_test.load_generator import LoadGenerator
+from tenfold.chaos.programs.chaos_test.load_session import SessionError
 from tenfold.chaos.programs.chaos_test.request_log import RequestLog
 from tenfold.chaos.programs.runtime.load import Load, RequestTemplate
 from tests.chaos.programs.serving.servers import running
@@ -27,7 +28,9 @@ async def recorded(directory, **settings):
 
 
 def generator(proxy, rate, duration_s, *requests, **settings):
-    return LoadGenerator(Load(rate, requests, ("web",), **settings), proxy, duration_s)
+    return LoadGenerator(
+        Load(rate, requests, ("web",), **settings), proxy, duration_s, {"TEXT": 'a"&b', "LINES": "a\nb"}
+    )
 
 
 def get(target):
@@ -111,3 +114,28 @@ async def test_the_counts_agree_with_those_of_wrk(tmp_path, status):
     # wrk leaves out the request that each connection has in flight when the time is up.
     assert 0 < completed <= len(log.records) <= completed + connections, output
     assert errors <= sum(bool(record.error) for record in log.records) <= errors + connections * (errors > 0), output
+
+
+async def test_a_load_sends_its_variables_and_what_its_login_has_kept(tmp_path):
+    login = RequestTemplate("GET", "/ann", "", {"x-set-cookie": "id=7; Secure"}, kept={"HOME": "path", "ID": "id"})
+    headers = {"content-type": "application/json", "cookie": "home=$HOME"}
+    order = RequestTemplate("POST", "/?q=$TEXT", '{"$set": "${TEXT}{n}", "id": $ID}', headers)
+    async with recorded(tmp_path) as (_, proxy, _):
+        load = generator(proxy, 100, 0.02, order, RequestTemplate("POST", "/status/307"), login=(login,))
+        await load.session.open()
+        await load.run()
+    [line] = map(json.loads, (tmp_path / "acknowledged.jsonl").read_text().splitlines())
+    assert (line["query"], line["body"]) == ({"q": 'a"&b'}, {"$set": 'a"&b1', "id": 7})
+    assert json.loads(line["reply"])["cookie"] == "id=7; home=/ann"
+
+
+async def test_a_failed_login_says_why(tmp_path):
+    async with recorded(tmp_path) as (_, proxy, _):
+        for login, message in (
+            (get("/status/401"), "failed at GET /status/401: it got status 401"),
+            (get("/hang-up"), "the connection broke"),
+            (RequestTemplate("GET", "/", kept={"TOKEN": "path.token"}), "nor a cookie 'path.token'"),
+            (RequestTemplate("GET", "/", "", {"x-a": "$LINES"}), "header x-a is not one line"),
+        ):
+            with pytest.raises(SessionError, match=message):
+                await generator(proxy, 1, 1, get("/"), login=(login,)).session.open()

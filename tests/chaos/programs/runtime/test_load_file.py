@@ -19,7 +19,7 @@ WHOLE = f"""{WEB}load:
   requests:
     - get /a/{{n}}?b=1
     - {{request: POST /a, body: '{{"id": {{n}}}}', headers: {{authorization: c}}}}
-expect: {{errors: 0.5%, p50: 20ms, p99: 3s, recovery: 10s}}
+expect: {{errors: 0.5%, p50: 20ms, p99.9: 3s, recovery: 10s}}
 """
 
 
@@ -33,12 +33,12 @@ def test_a_load_and_its_expectations_are_read_and_written_back(tmp_path):
     get = RequestTemplate("GET", "/a/{n}?b=1", "", {"authorization": "a", "x-team": "b"})
     headers = {"authorization": "c", "x-team": "b", "content-type": "application/json"}
     assert experiment.load == Load(0.5, (get, RequestTemplate("POST", "/a", '{"id": {n}}', headers)), ("web",), 2)
-    assert experiment.expectations == Expectations(None, 0.5, 0.02, 3, 10)
+    assert experiment.expectations == Expectations(None, 0.5, {50: 0.02, 99.9: 3}, 10)
     assert read(tmp_path, format_experiment(experiment, tmp_path)) == experiment
 
 
 def test_a_run_without_faults_expects_no_recovery(tmp_path):
-    assert read(tmp_path, WHOLE, faults="none").expectations == Expectations(None, 0.5, 0.02, 3, None)
+    assert read(tmp_path, WHOLE, faults="none").expectations == Expectations(None, 0.5, {50: 0.02, 99.9: 3}, None)
     assert read(tmp_path, WEB + "expect: {recovery: 1s}", faults="none").expectations is None
 
 
@@ -54,14 +54,16 @@ def test_a_run_without_faults_expects_no_recovery(tmp_path):
         (WEB + "load: {rate: 1, requests: ['GET http://localhost/']}", "a path without a host"),
         (WEB + "load: {rate: 1, requests: [FETCH /]}", "'FETCH' is not a method"),
         (WEB + "load: {rate: 1, requests: ['GET /{id}']}", "{id} is not a placeholder"),
-        (WEB + "load: {rate: 1, requests: [{request: PUT /, body: {a: 1}}]}", "body: must be a single value"),
+        (WEB + "load: {rate: 1, requests: [{request: PUT /, body: &a [*a]}]}", "nested more than 32 levels"),
+        (WEB + "load: {rate: 1, requests: [{request: PUT /, status: 4xx}]}", "from 200 to 599"),
+        (WEB + "load: {rate: 1, requests: [GET /], login: {request: GET /, keep: token}}", "keep: must map"),
         (WEB + 'load: {rate: 1, requests: [GET /], headers: {A: "b\\nC: d"}}', "one line of text"),
         (WEB + "load: {rate: 1, requests: [GET /], headers: {Content-Length: 1}}", "sets this header itself"),
         (WEB + "load: {rate: 1, requests: [GET /], to: api}", "'api' is not a process with `serves`"),
         (WEB + "  api: {command: x, serves: B}\nload: {rate: 1, requests: [GET /]}", "needs `to`"),
         (WEB + "until: command\nload: {rate: 1, requests: [GET /]}", "would end at once"),
         (WEB + "expect: {}", "expect: is empty"),
-        (WEB + "expect: {p95: 1s}", "'p95' is not a key of the expectations"),
+        (WEB + "expect: {p999: 1s}", "'p999' is not a key of the expectations"),
         (WEB + "expect: {errors: 0.05}", "must be a percentage up to 100%"),
         (WEB + "expect: {errors: 101%}", "must be a percentage up to 100%"),
         (WEB + "expect: {p99: 500}", "p99: '500' needs a unit"),
@@ -89,3 +91,23 @@ def test_the_services_of_a_server_are_guessed_from_the_files_around_it(tmp_path)
     assert possible_protocols(read(tmp_path, WEB)) == {"postgres", "redis"}
     assert possible_protocols(read(tmp_path, "command: work")) == set()
     assert possible_protocols(read(tmp_path, "command: psql -c 'select 1'")) == {"postgres"}
+
+
+def test_a_login_and_bodies_that_are_mappings_are_read_and_written_back(tmp_path):
+    load = """load:
+      rate: 1
+      headers: {Authorization: Bearer $TOKEN}
+      login:
+        request: POST /login
+        headers: {Content-Type: application/x-www-form-urlencoded}
+        body: {user: a&b, password: $PASSWORD}
+        keep: {TOKEN: data.token}
+      requests:
+        - {request: 'POST /${TOKEN}', status: [201, 409], body: {n: {n}, a: [1.5, '2', no, 010, true, null, 'u{n}']}}
+    """
+    experiment = read(tmp_path, WEB + load)
+    [login], [request] = experiment.load.login, experiment.load.requests
+    assert (login.body, list(login.headers)) == ("user=a%26b&password=$PASSWORD", ["content-type"])
+    assert request.body == '{"n": {n}, "a": [1.5, "2", "no", "010", true, null, "u{n}"]}'
+    assert (login.kept, request.statuses) == ({"TOKEN": "data.token"}, (201, 409))
+    assert read(tmp_path, format_experiment(experiment, tmp_path)) == experiment
