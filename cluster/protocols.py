@@ -24,6 +24,9 @@ from tenfold.cluster.errors import invalid
 
 USER = "tenfold"
 """The user name with which clients of all protocols log in."""
+ROW_SECURITY_MARKER = "enabled-row-security"
+OTHER_ROLE_MARKER = "used-other-role"
+"""Empty files in a node's directory, which say what the SQL clients of a cluster with a superuser have done."""
 USED_PROTOCOLS_DIRECTORY = "opened"
 """The folder in a node's directory that holds an empty file for each protocol that has had a client."""
 INTERNAL_PRINCIPAL_PREFIX = "tenfold-"

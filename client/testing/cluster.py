@@ -21,6 +21,7 @@ from tenfold.cluster.local.launcher import KILL_GRACE_S, poll_until
 from tenfold.cluster.local.local_cluster import READY_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.process import descendants, is_alive
+from tenfold.cluster.local.sql_superuser import warn_about_bypassed_policies
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -151,6 +152,7 @@ class ClusterFixture(SyncLocalCluster):
             if self._janitor is not None:
                 steps.callback(self._janitor.close)
             steps.callback(shutil.rmtree, self.layout.root, ignore_errors=True)
+            steps.callback(warn_about_bypassed_policies, self.layout.root)
             steps.callback(self.close)
             steps.callback(self._kill_all)
             self.close_client()

@@ -32,7 +32,7 @@ from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.rolling import Report, Restarted, RollingRestart
 from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_snapshot, take_snapshot
-from tenfold.cluster.local.sql_superuser import choose_sql_superuser
+from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.cluster.wire import channel
@@ -162,7 +162,10 @@ class LocalCluster(MemberOperations, ClusterHandle):
         finally:
             await self.close()
             if self._temporary:
-                shutil.rmtree(self.layout.root, ignore_errors=True)
+                try:
+                    warn_about_bypassed_policies(self.layout.root)  # A filter may turn it into an exception.
+                finally:
+                    shutil.rmtree(self.layout.root, ignore_errors=True)
 
     async def snapshot(self, folder: Path | None = None) -> Snapshot:
         """Save the data of every service, and the files in `folder`. Clients must not write meanwhile.

@@ -10,11 +10,13 @@ roles and functions behind, and other users may have left triggers that a superu
 from __future__ import annotations
 
 import os
+import warnings
+from pathlib import Path
 
 import msgspec
 
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.protocols import OTHER_ROLE_MARKER, ROW_SECURITY_MARKER, USER, ProtocolSettings
 
 VARIABLE = "TENFOLD_SQL_SUPERUSER"
 """Replaces the default for new clusters, including those that pytest and experiments start."""
@@ -35,6 +37,22 @@ def choose_sql_superuser(
             "is fixed when a cluster is created; move the data to a new one with `tenfold sql dump` and `load`",
         )
     return stored.sql_superuser
+
+
+def describe_bypassed_policies(root: Path) -> str | None:
+    """Return a warning if the clients of the cluster in `root` enabled row-level security, but were all superusers."""
+    if not any(root.glob(f"*/{ROW_SECURITY_MARKER}")) or any(root.glob(f"*/{OTHER_ROLE_MARKER}")):
+        return None
+    return (
+        f"row-level security was enabled, but no policy applied: every query ran as the superuser `{USER}`. "
+        f"Use a role of your own, or set {VARIABLE}=0 and FORCE ROW LEVEL SECURITY"
+    )
+
+
+def warn_about_bypassed_policies(root: Path) -> None:
+    """Warn before a temporary cluster is deleted."""
+    if text := describe_bypassed_policies(root):
+        warnings.warn_explicit(text, UserWarning, "Tenfold", 0)  # No line of the user's code is to blame.
 
 
 def _read_default(is_temporary: bool) -> bool:

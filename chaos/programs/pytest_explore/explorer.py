@@ -22,6 +22,8 @@ import msgspec
 
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Case,
+    CaseResult,
+    CaseStatus,
     CheckFaults,
     Cluster,
     Done,
@@ -47,6 +49,7 @@ from tenfold.client.testing.environment import program_environment
 from tenfold.cluster.errors import InvalidArgument, TenfoldError
 from tenfold.cluster.local.aws_fallback import empty_fallback
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.sql_superuser import describe_bypassed_policies
 from tenfold.cluster.protocols import PROTOCOLS, STANDARD_PORTS, USER
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.wire.core_settings import add_core_settings, without_core_settings
@@ -106,6 +109,12 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
     )
 
 
+def _note_bypassed_policies(result: CaseResult, cluster: LocalCluster) -> None:
+    """The cluster's own warning would go to this process's log, which nobody sees."""
+    if warning := describe_bypassed_policies(cluster.layout.root):
+        result.notes = [*result.notes, warning]
+
+
 async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> Done | Refused:
     match request:
         case CheckFaults():
@@ -119,12 +128,17 @@ async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> 
                 await start_postgres(resources.cluster)  # Without a primary, the first snapshot would be refused.
         case Case():
             result = await suite.run_once(request)
+            if result and result.status is CaseStatus.NOT_PASSED:
+                _note_bypassed_policies(result, resources.cluster)
             return Done(result and asdict(result))
         case Leave():
             await resources.fixtures.prepare(None, is_fresh=True)
             resources.fixtures.note_unwatched_run()
         case Explore():
-            return Done([asdict(result) for result in await suite.explore(has_time=request.has_time)])
+            results = await suite.explore(has_time=request.has_time)
+            if results:
+                _note_bypassed_policies(results[0], resources.cluster)
+            return Done([asdict(result) for result in results])
     return Done()
 
 

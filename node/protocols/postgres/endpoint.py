@@ -17,6 +17,7 @@ import contextlib
 import socket
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
+from pathlib import Path
 
 from tenfold.node.engines.postgres.configurator import Configurator
 from tenfold.node.engines.postgres.member import Member
@@ -33,6 +34,7 @@ from tenfold.node.protocols.postgres.errors import INVALID_AUTHORIZATION, Postgr
 from tenfold.node.protocols.postgres.handoff import HandoffListener
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy
 from tenfold.node.protocols.postgres.reset import PostgresReset
+from tenfold.node.protocols.postgres.row_security import RowSecurityWatch
 
 PLAINTEXT_REFUSAL = PostgresError(INVALID_AUTHORIZATION, REQUIRES_TLS.decode()).encode()
 LEAVE_TO_PEERS_S = 10.0
@@ -105,6 +107,8 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     node = endpoints.node
     proxy = Proxy(partial(_list_servers, endpoints, server), server.socket_path)
     proxy.has_superuser_clients = server.has_superuser_clients
+    if server.has_superuser_clients:
+        proxy.row_security = RowSecurityWatch(Path.cwd())  # A node runs in its own directory.
     proxy.confirms_commits = not server.is_disposable
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: endpoints.shared.isolated

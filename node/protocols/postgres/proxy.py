@@ -36,6 +36,7 @@ from tenfold.node.engines.postgres.superuser import ReadingSession, query
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.network import faultless_network
 from tenfold.node.protocols.postgres.handoff import RemoteSession
+from tenfold.node.protocols.postgres.row_security import RowSecurityWatch
 from tenfold.proto.gen.telemetry_pb2 import PostgresStatus
 
 StartupParameters = dict[bytes, bytes]
@@ -121,6 +122,8 @@ class Proxy:
         """Injects faults and counts requests. The endpoint replaces this default with the node's own hook."""
         self.has_superuser_clients = False
         """Whether the default role is a superuser."""
+        self.row_security: RowSecurityWatch | None = None
+        """Set only with `has_superuser_clients`."""
         self.server_connections = Counter[str]()
         """How many connections this node has to each server for clients, including those that are being opened."""
         self.confirms_commits = True

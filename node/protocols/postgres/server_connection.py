@@ -82,6 +82,8 @@ class ServerConnection(ForwardingConnection):
         self._saw_fatal_error = False
         self._is_counted = True
         proxy.server_connections[route.server] += 1
+        if proxy.row_security is not None:
+            proxy.row_security.note_login(route.parameters)
 
     @property
     def read_only(self) -> bool:
@@ -109,6 +111,8 @@ class ServerConnection(ForwardingConnection):
         self._last_request_at = time.monotonic()
         self.is_idle = False
         self._proxy.used_databases.add(self._database)
+        if self._proxy.row_security is not None:
+            self._proxy.row_security.note_request(data)
         self.transport.write(data)
 
     async def run_unseen(self, query: bytes) -> None:
