@@ -43,3 +43,11 @@ EXPECTED_COMMANDS: Mapping[str, str] = MappingProxyType(
     }
 )
 """Top-level commands that other tools have, and what does that job here. Similar spelling would suggest another one."""
+
+SYNONYMS = (
+    ("put", "send", "produce", "set", "write", "push", "publish", "enqueue", "upload"),
+    ("get", "receive", "consume", "read", "pop", "dequeue", "download", "cat"),
+    ("delete", "del", "rm", "remove"),
+    ("list", "scan", "ls", "keys"),
+)
+"""Verbs for the same job. A group that lacks one suggests the first that it has."""

@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 from typer.core import TyperCommand, TyperGroup
 
-from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS
+from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
 
@@ -40,7 +40,8 @@ class Group(TyperGroup):
 
     def advise(self, word: str) -> str:
         """Return what to run instead of `word`, which is not a command of this group, or "" if nothing is known."""
-        return ""
+        meant = [verb for verbs in SYNONYMS if word in verbs for verb in verbs if verb in self.commands]
+        return f"there is no command `{self.name} {word}`; use `{self.name} {meant[0]}`" if meant else ""
 
 
 class SectionedGroup(Group):

@@ -32,7 +32,7 @@ steps:
       from collections import Counter
 
       before, after = json.load(open("before.json")), json.load(open("after.json"))
-      moves = Counter((a["shard"], *a["replicas"], *b["replicas"]) for a, b in zip(before, after) if a != b)
+      moves = Counter((a["shard"], *a["replicas"], *b["replicas"]) for a, b in zip(before, after) if a["replicas"] != b["replicas"])
       for (shard, source, target), keys in sorted(moves.items()):
           print(f"shard {shard}: {keys} keys moved from {source} to {target}")
       hashes = [int(key["hash"], 16) for key in before]

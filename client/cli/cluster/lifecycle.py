@@ -37,7 +37,7 @@ STATUS_QUERY_TIMEOUT_S = 1.0
 """How long `status` waits for each optional part of its report, so that it also works on an unhealthy cluster."""
 VOLATILE_REDIS_WARNING = (
     "Redis database 0 (REDIS_URL) is volatile: it loses keys when a node dies. "
-    "`tenfold cache set 0 --write durable` makes it durable, and discards the keys that it holds now."
+    "`tenfold cache configure 0 --write durable` makes it durable, and discards the keys that it holds now."
 )
 RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
 
@@ -188,10 +188,13 @@ async def up(
         # `tenfold.main` has started this process early, so that nodes can be forked from it with their imports done.
         cluster.launcher.fork_server = context.obj
         try:
-            if cluster.layout.exists():
+            is_new = not cluster.layout.exists()
+            if not is_new:
                 requested = {"nodes": nodes, "replicas": replicas, "shards": shards, "repair_after": repair_after}
                 _check_settings_unchanged(cluster, requested, zone_names if zones is not None else None)
             started = await _start_nodes(cluster)
+            if is_new:
+                await _give_every_node_a_shard(cluster, timeout, foreground)
             # Only this last step stops nodes, so an option refused above leaves a running cluster alone. If the start
             # fails, the nodes that --foreground has started exit with this process.
             if foreground:
@@ -244,6 +247,21 @@ async def _start_nodes(cluster: LocalCluster) -> list[str]:
     total = len(cluster.nodes)
     note(f"{len(started)} of {total} nodes started, {total - len(started)} already running")
     return started
+
+
+async def _give_every_node_a_shard(cluster: LocalCluster, timeout_s: float, foreground: bool) -> None:
+    """Rebalance a new cluster if the ring, which bounds loads only from above, has needlessly left a node empty.
+
+    The first placement itself cannot change, because the nodes of existing clusters compute it again at each start.
+    """
+    from tenfold.cluster.ring.ring import Ring
+
+    settings = cluster.settings
+    ring = Ring(settings.zones, settings.shards)
+    holders = [node for nodes in ring.preference_lists(settings.replication_factor) for node in nodes]
+    if len(set(holders)) < len(cluster.nodes) <= len(holders):
+        await _wait_for_leaders(cluster, timeout_s, foreground)
+        await cluster.rebalance()
 
 
 def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output) -> None:

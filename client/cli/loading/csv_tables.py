@@ -76,7 +76,7 @@ class Table:
 
     `key` is a column that the table must have, or "" if none is required. `length_max` limits the length of a line and
     of a field. `notify` is called with a message when a title or a repeated header is skipped, and when an unnamed
-    column is given a name.
+    column is given a name. With `ignores_key_case`, the attribute `key` is the file's own spelling of that column.
     """
 
     def __init__(
@@ -85,12 +85,21 @@ class Table:
         key: str = "",
         length_max: int = LINE_LENGTH_MAX,
         notify: Callable[[str], None] = note,
+        *,
+        ignores_key_case: bool = False,
     ) -> None:
         """Detect the delimiter and the header from a sample of the file, and skip any title rows."""
         self._notify = notify
         sample, rest = _take_sample(read_text_lines(file, length_max))
         delimiters, sample = _candidate_delimiters(sample)
         layout = max((_try_delimiter(sample, delimiter, key) for delimiter in delimiters), key=_Layout.score)
+        if ignores_key_case and not layout.has_key:
+            for delimiter in delimiters:
+                spelling = _find_spelling(sample, delimiter, key)
+                candidate = _try_delimiter(sample, delimiter, spelling)
+                if candidate.score() > layout.score():
+                    layout, key = candidate, spelling
+        self.key = key
         self.delimiter = layout.delimiter
         self._rows = (row for row in _parse_rows(chain(sample, rest), self.delimiter, length_max) if any(row.fields))
         skipped = [next(self._rows) for _ in range(layout.title_rows)]
@@ -210,6 +219,15 @@ def _try_delimiter(sample: Lines, delimiter: str, key: str) -> _Layout:
         fitting_rows = len(list(takewhile(lambda row: _fits_header(row, header), rows[title_rows:])))
     has_key = bool(key) and key in header.fields
     return _Layout(delimiter, title_rows, has_key, fitting_rows, header.width)
+
+
+def _find_spelling(sample: Lines, delimiter: str, key: str) -> str:
+    """Return how the header spells `key` in another letter case, or `key` unless exactly one column does."""
+    with suppress(BadLine):
+        for row in _parse_rows(sample, delimiter, LINE_LENGTH_MAX):
+            if spellings := [name for name in row.fields if name.casefold() == key.casefold()]:
+                return spellings[0] if len(spellings) == 1 else key
+    return key
 
 
 def _fits_header(row: Row, header: Row) -> bool:

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from tenfold.client.cli.commands.kv.records import RecordFile
+from tenfold.client.cli.commands.kv.records import RecordFile, choose_format
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.values import bytes_field
 from tenfold.cluster.limits import DEFAULT
@@ -117,3 +117,20 @@ def test_every_encoding_and_line_ending_is_read(read, encoding, end):
 )
 def test_an_invalid_record_is_reported_with_its_line(read, file_format, key, content, message):
     assert re.match(message, read(content, file_format, key)[1])
+
+
+@pytest.mark.parametrize("content", [b"ID,Name\n7,ann\n", b"Users\nID;Name\n7;ann\n"])
+def test_the_key_column_may_have_another_letter_case(read, content):
+    [record], _ = read(content, "csv", "id")
+    assert (record.key, json.loads(record.value)) == (b"p/7", {"ID": "7", "Name": "ann"})
+
+
+def test_an_exact_key_column_wins_and_an_ambiguous_one_is_refused(read):
+    assert read(b"ID,id\n1,2\n", "csv", "id")[0][0].key == b"p/2"
+    assert "no column 'id'" in read(b"ID,Id\n1,2\n", "csv", "id")[1]
+
+
+def test_a_table_is_read_as_one_with_a_key_and_gets_a_hint_without(tmp_path, capsys):
+    assert choose_format(tmp_path / "Users.CSV.gz", "lines", "id") == "csv"
+    assert choose_format(tmp_path / "users.csv", "lines", None) == "lines"
+    assert capsys.readouterr().err.count("--key COLUMN") == 1

@@ -130,23 +130,30 @@ async def locate(
     output: Output,
     keys: Annotated[list[bytes], typer.Argument(metavar="KEY...", parser=parse_text, help="The keys.")],
 ) -> None:
-    """Show the hash, the shard and the replicas of keys.
+    """Show the hash, the shard, the replicas and the leader of keys.
 
     The keys need not exist. If a key has a hash tag, as in {user1}/cart, only the tag is hashed.
     """
+    from tenfold.cluster.local.node_client import current_leaders
     from tenfold.cluster.ring.ring import key_hash, shard_of
     from tenfold.cluster.ring.shard_map import data_shards, get_shard, voters
 
     shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
+    statuses = await cluster.status()
+    replies = {status.node: status.reply for status in statuses if status.reply is not None}
+    leaders = current_leaders(replies.values())
     documents = []
     rows = []
     for key in keys:
         hash_text = f"{key_hash(key):016x}"
         shard = shard_of(key, data_shards(shard_map))
         replicas = [replica.node for replica in voters(get_shard(shard_map, shard))]
-        documents.append({**bytes_field("key", key), "hash": hash_text, "shard": shard, "replicas": replicas})
-        rows.append((key.decode(errors="backslashreplace"), hash_text, shard, " ".join(replicas)))
-    output.table(documents, ("key", "hash", "shard", "replicas"), rows)
+        unreachable = [node for node in replicas if node not in replies]
+        place = {"hash": hash_text, "shard": shard, "replicas": replicas}
+        documents.append({**bytes_field("key", key), **place, "leader": leaders.get(shard), "unreachable": unreachable})
+        labels = " ".join(f"{node} (unreachable)" if node in unreachable else node for node in replicas)
+        rows.append((key.decode(errors="backslashreplace"), hash_text, shard, labels, leaders.get(shard, "none")))
+    output.table(documents, ("key", "hash", "shard", "replicas", "leader"), rows)
 
 
 @command(app)
@@ -324,7 +331,8 @@ async def load(
         ),
     ] = None,
     file_format: Annotated[
-        Literal["lines", "jsonl", "csv"], typer.Option("--format", help="Read the file in this format.")
+        Literal["lines", "jsonl", "csv"],
+        typer.Option("--format", help="Read the file in this format. With --key, the default follows its extension."),
     ] = "lines",
     key_field: Annotated[
         str | None, typer.Option("--key", metavar="COLUMN", help="Take the key from this CSV column or JSON field.")
@@ -343,9 +351,10 @@ async def load(
     one wins and a warning is printed. Loading stops at the first invalid record and keeps what was already stored.
     Existing keys that are not in the file are not deleted.
     """
-    from tenfold.client.cli.commands.kv.records import RecordFile, is_dump, put_all
+    from tenfold.client.cli.commands.kv.records import RecordFile, choose_format, is_dump, put_all
     from tenfold.client.cli.loading import loader
 
+    file_format = choose_format(file, file_format, key_field)
     if prefix is None:
         restores_dump = file_format == "jsonl" and key_field is None and is_dump(file)
         prefix = "" if restores_dump else file.name

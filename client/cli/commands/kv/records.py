@@ -15,7 +15,7 @@ from __future__ import annotations
 import base64
 import json
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from io import BufferedReader
@@ -44,6 +44,7 @@ DUMP_FIRST_LINE = '{"items": ['
 EMPTY_DUMP = '{"items": []}'
 
 FileFormat = Literal["lines", "jsonl", "csv"]
+FORMATS_BY_SUFFIX: Mapping[str, FileFormat] = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
 Entries = Iterator[tuple[int, bytes, bytes]]
 """The line number, the key without its prefix, and the value of each record."""
@@ -69,7 +70,7 @@ class RecordFile(NamedTuple):
     def validate(self) -> None:
         """Raise InvalidArgument if the options contradict each other or the file does not exist."""
         if self.file_format == "lines" and self.key_field is not None:
-            raise invalid("key", "a line file has no columns; its keys are line numbers")
+            raise invalid("key", "a line file has no columns; its keys are line numbers, unless you pass --format")
         if self.file_format == "csv" and self.key_field is None:
             raise invalid("key", "is required for CSV; name the column that holds the key")
         if not self.path.is_file():
@@ -97,6 +98,18 @@ class RecordFile(NamedTuple):
         if self.file_format == "jsonl":
             return _read_keyed_objects(file, limits, self.key_field)
         return _read_csv_rows(file, limits, self.key_field)
+
+
+def choose_format(path: Path, requested: FileFormat, key_field: str | None) -> FileFormat:
+    """Return the format to read. Lines have no columns, so with a key the file's extension decides instead."""
+    implied = FORMATS_BY_SUFFIX.get(Path(path.name.lower().removesuffix(".gz")).suffix)
+    if requested != "lines" or implied is None:
+        return requested
+    if key_field is not None:
+        return implied
+    lines = "each line, also the header," if implied == "csv" else "each line"
+    note(f"note: {lines} is stored as it is under its line number; pass --key COLUMN to store records by a field")
+    return requested
 
 
 async def put_all(kv: Kv, deadline_s: float, records: Sequence[Record]) -> Sequence[TenfoldError | None]:
@@ -183,7 +196,9 @@ def _strip_dump_framing(lines: Iterator[tuple[int, str]]) -> Iterator[tuple[int,
 
 def _read_csv_rows(file: BufferedReader, limits: Limits, key_field: str) -> Entries:
     """Read a CSV table with a header. Each value is the row as a JSON object."""
-    for line_number, row in Table(file, key_field, limits.value_bytes_max).rows():
+    table = Table(file, key_field, limits.value_bytes_max, ignores_key_case=True)
+    key_field = table.key
+    for line_number, row in table.rows():
         if not row[key_field]:
             raise BadLine(line_number, f"the key column {key_field!r} is empty")
         yield line_number, row[key_field].encode(), json.dumps(row, ensure_ascii=False).encode()
