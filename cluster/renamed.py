@@ -26,13 +26,14 @@ class Renamed(NamedTuple):
 COMMANDS = (
     Renamed("tenfold", "contract", "schema"),
     Renamed("tenfold cache", "drop", "invalidate"),
+    Renamed("tenfold cache", "set", "configure"),
     Renamed("tenfold queue", "done", "ack"),
 )
 OPTIONS = (
     Renamed("commands that connect to a cluster", "--deadline-s", "--deadline"),
     Renamed("tenfold up", "--doors", "--protocols"),
     Renamed("tenfold up", "--open", "--no-auth"),
-    Renamed("tenfold cache set", "--room", "--max-memory"),
+    Renamed("tenfold cache configure", "--room", "--max-memory"),
     Renamed("tenfold chaos run", "--load", "--workload"),
     Renamed("tenfold queue receive", "--done", "--ack"),
     Renamed("tenfold queue send", "--once", "--dedup-id"),
@@ -60,6 +61,7 @@ METHODS = (
     Renamed("LocalCluster", "make_room", "free_disk"),
     Renamed("LocalCluster", "told_map", "fetch_shard_map"),
     Renamed("Cache", "drop", "invalidate"),
+    Renamed("Cache", "set", "configure"),
     Renamed("Queue", "done", "ack"),
     Renamed("Queue", "all_done", "ack_all"),
     Renamed("Transaction", "done", "ack"),
@@ -68,7 +70,7 @@ ARGUMENTS = (
     Renamed("LocalCluster", "doors", "protocols"),
     Renamed("LocalCluster", "closed", "auth"),
     Renamed("LocalCluster.rolling_restart", "tell", "report"),
-    Renamed("Cache.set", "room", "max_memory"),
+    Renamed("Cache.configure", "room", "max_memory"),
     Renamed("Queue.send", "once", "dedup_id"),
     Renamed("Stream.create, Stream.change", "kept", "retention"),
     Renamed("Stream.create, Stream.change", "kept_bytes", "retention_bytes"),

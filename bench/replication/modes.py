@@ -105,7 +105,7 @@ async def measure_modes(rounds: int, seconds: float) -> list[ModeResult]:
 @asynccontextmanager
 async def _open_trial() -> AsyncIterator[_Trial]:
     async with BenchCluster(BASE_REPLICAS, BASE_REPLICAS, shards=1) as cluster:
-        await cluster.client.cache.set(WRITE_BACK_DATABASE, write="back", store="back/")
+        await cluster.client.cache.configure(WRITE_BACK_DATABASE, write="back", store="back/")
         await cluster.client.kv.put(COUNTER_KEY, b"0")
         with closing(_RedisClients(cluster)) as redis:
             yield _Trial(cluster, redis)

@@ -1,4 +1,4 @@
-"""Settings, statistics and read-through loading for the cache, available as `client.cache`.
+"""Values, settings, statistics and read-through loading for the cache, available as `client.cache`.
 
 Settings are stored in the key-value store, under keys that every node watches, so a change is one commit. All other
 requests use the Redis protocol, so Redis clients see the same values. CACHE STATS, CACHE DROP and COMMAND SUPPORT are
@@ -7,11 +7,13 @@ Tenfold's extensions to that protocol.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from functools import wraps
+from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
-from tenfold.client.cache.connection import Connection, ConnectionPool, RedisReply, pack
+from tenfold.client.cache.connection import Connection, ConnectionPool, RedisCommand, RedisReply, pack
 from tenfold.client.cache.read_through import Lifetime, Loader, LoadRequest, ReadThrough
 from tenfold.client.cache.settings import (
     CACHE_DATABASE,
@@ -74,12 +76,28 @@ class NodeStats(msgspec.Struct):
     databases: dict[int, dict[str, object]]
 
 
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _refusing_values(configure: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Coroutine[Any, Any, T]]:
+    """Explain `set(key, value)`. Users of Redis try that first, but `set` is the old name of `configure`."""
+
+    @wraps(configure)
+    async def checked(*args: P.args, **kwargs: P.kwargs) -> T:
+        if args[2:] or "value" in kwargs:  # after `self` and `db`
+            raise TypeError("this configures a database; to store a value, call `cache.put(key, value, ttl=seconds)`")
+        return await configure(*args, **kwargs)
+
+    return checked
+
+
 class Cache:
-    """Configure the Redis-compatible cache and load values through it. Available as `client.cache`.
+    """Get, put and delete values in the Redis-compatible cache, and configure it. Available as `client.cache`.
 
     `db` is a Redis database number from 0 to 15. `deadline_s` overrides the client's deadline for one call, in seconds.
-    Methods other than `settings` and `set` need the Redis endpoint: create the client with `from_directory`, or set
-    REDIS_URL.
+    Methods other than `settings` and `configure` need the Redis endpoint: create the client with `from_directory`, or
+    set REDIS_URL. The default database, 0, is durable, and 15 keeps its keys only in memory.
     """
 
     def __init__(self, context: ClientContext, kv: Kv) -> None:
@@ -87,6 +105,29 @@ class Cache:
         self._kv = kv
         self._pool = ConnectionPool(context)
         self._read_through = ReadThrough(context, self._pool)
+
+    async def get(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bytes | None:
+        """Return the value of `key`, or None if it is missing or has expired."""
+        (value,) = await self._pool.execute(db, (b"GET", as_bytes(key, "key")), deadline_s=deadline_s)
+        return None if value is None else bytes(value)
+
+    async def put(
+        self, key: Key, value: str | bytes, *, ttl: float | None = None, db: int = 0, deadline_s: float | None = None
+    ) -> None:
+        """Store a value, which expires after `ttl` seconds. Without `ttl`, the database's default applies, if any.
+
+        The write is sent again if its connection breaks. Raises UnknownOutcome if no node has answered by the deadline.
+        """
+        expiry = () if ttl is None else (b"PX", to_milliseconds(ttl, "ttl", low_ms=1))
+        await self._write(db, (b"SET", as_bytes(key, "key"), as_bytes(value, "value"), *expiry), deadline_s)
+
+    async def delete(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bool:
+        """Delete a key, and return whether it existed. It is retried like `put`, and a retry may find the key gone."""
+        return bool(await self._write(db, (b"DEL", as_bytes(key, "key")), deadline_s))
+
+    async def _write(self, db: int, command: RedisCommand, deadline_s: float | None) -> RedisReply:
+        (reply,) = await self._pool.execute(db, command, deadline_s=deadline_s, is_write=True)
+        return reply
 
     async def settings(self, *, deadline_s: float | None = None) -> list[Settings]:
         """Return the settings of all 16 databases, indexed by database number."""
@@ -114,7 +155,8 @@ class Cache:
                     f"{store!r} overlaps the prefix {other.store!r} of database {other_db}; choose another prefix",
                 )
 
-    async def set(
+    @_refusing_values
+    async def configure(
         self,
         db: int,
         *,
@@ -242,8 +284,9 @@ class Cache:
         encoded_tags = [as_bytes(tag, "tags") for tag in as_sequence(tags, "tags")]
         return await self._read_through.get(LoadRequest(db_and_key, loader, lifetime, encoded_tags, deadline_s))
 
-    # Deprecated alias: the name that this method had in the first release.
+    # Deprecated aliases: the names that these methods had in the first release.
     drop = invalidate
+    set = configure
 
 
 def _check_store(settings: Settings) -> None:
@@ -271,15 +314,20 @@ def _add_stats(total: Stats, node: Stats) -> None:
 class SyncCache(SyncWrapper[Cache]):
     """The blocking version of `Cache`, available as `SyncClient.cache`."""
 
+    get = blocking(Cache.get)
+    put = blocking(Cache.put)
+    delete = blocking(Cache.delete)
     settings = blocking(Cache.settings)
-    set = blocking(Cache.set)
+    configure = blocking(Cache.configure)
     stats = blocking(Cache.stats)
     invalidate = blocking(Cache.invalidate)
     commands = blocking(Cache.commands)
+    run = blocking(Cache.run)
     load = blocking(Cache.load)
 
-    # Deprecated alias: the name that this method had in the first release.
+    # Deprecated aliases: the names that these methods had in the first release.
     drop = invalidate
+    set = configure
 
 
 add_old_names(__name__)

@@ -72,22 +72,27 @@ class ConnectionPool:
         self._context = context
         self._idle: dict[int, list[Connection]] = {}
 
-    async def execute(self, db: int, *commands: RedisCommand, deadline_s: float | None = None) -> list[RedisReply]:
+    async def execute(
+        self, db: int, *commands: RedisCommand, deadline_s: float | None = None, is_write: bool = False
+    ) -> list[RedisReply]:
         """Send commands that are safe to repeat as one pipeline on database `db`, and return their replies.
 
         If the connection fails, retry on another. Raises Unavailable after `deadline_s` seconds, by default the
-        client's deadline, and InvalidArgument if a reply is an error.
+        client's deadline, and InvalidArgument if a reply is an error. A write that was sent raises UnknownOutcome
+        instead of Unavailable.
         """
         deadline = self._context.deadline(deadline_s)
         check_database(db)
+        code = Code.UNAVAILABLE
         while True:
             try:
                 async with asyncio.timeout(deadline - self._context.clock.monotonic()), self.borrow(db) as connection:
+                    code = Code.UNKNOWN_OUTCOME if is_write else code
                     return await connection.execute(*commands)
             except OSError as error:
                 if self._context.clock.monotonic() + RETRY_PAUSE_S > deadline:
                     raise TenfoldError(
-                        Code.UNAVAILABLE, f"no node answered the cache request ({error!r}); run `tenfold status`"
+                        code, f"no node answered the cache request ({error!r}); run `tenfold status`"
                     ) from None
                 await asyncio.sleep(RETRY_PAUSE_S)
 

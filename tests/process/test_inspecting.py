@@ -66,3 +66,31 @@ def test_a_redis_command_is_run(cluster_dir):
     assert run_text(cluster_dir, "cache", "run", "LRANGE", "inspected", "0", "-1") == "a\nb"
     assert "WRONGTYPE" in run_failing(cluster_dir, "cache", "run", "GET", "inspected", expect=64)
     assert run_text(cluster_dir, "cache", "run", "DEL", "inspected") == "1"
+
+
+def test_the_cache_stores_expires_and_deletes_values(cluster_dir, client):
+    run_text(cluster_dir, "cache", "put", "cached", "a", "--ttl", "1h", "--db", "15")
+    assert (client.cache.get("cached", db=15), client.cache.get("cached")) == (b"a", None)
+    assert 3000 < client.cache.run("TTL", "cached", db=15) <= 3600
+    assert [client.cache.delete("cached", db=15) for _ in range(2)] == [True, False]
+    client.cache.put("cached", b"\xff")
+    with pytest.raises(InvalidArgument, match="ttl"):
+        client.cache.put("cached", "b", ttl=0)
+    with pytest.raises(TypeError, match=r"cache\.put"):
+        client.cache.set("cached", "b", ttl=5)
+    assert run_json(cluster_dir, "cache", "get", "cached") == {"value_base64": "/w=="}
+    assert run_json(cluster_dir, "cache", "delete", "cached") == {"found": True}
+    assert "no such key" in run_failing(cluster_dir, "cache", "get", "cached", expect=1)
+
+
+@pytest.mark.long
+def test_every_node_gets_a_shard_and_locate_shows_which_one_is_dead(tmp_path):
+    directory = tmp_path / "cluster"
+    try:
+        run_text(directory, "up", "--nodes", "3", "--replicas", "1", "--shards", "3", "--protocols", "none")
+        run_text(directory, "kill", "n2")
+        places = run_json(directory, "kv", "locate", *map(str, range(20)))
+        states = {(*place["replicas"], place["leader"], *place["unreachable"]) for place in places}
+        assert states == {("n1", "n1"), ("n2", None, "n2"), ("n3", "n3")}
+    finally:
+        run_text(directory, "down", "--purge")

@@ -8,10 +8,10 @@ steps:
   - say: Create four small caches, and a program that sends them the same reads.
     run: |
       tenfold up --nodes 1 --shards 1
-      tenfold cache set 2 --policy fifo --max-memory 100kB
-      tenfold cache set 3 --policy lru --max-memory 100kB
-      tenfold cache set 4 --policy lfu --max-memory 100kB
-      tenfold cache set 5 --policy s3fifo --max-memory 100kB
+      tenfold cache configure 2 --policy fifo --max-memory 100kB
+      tenfold cache configure 3 --policy lru --max-memory 100kB
+      tenfold cache configure 4 --policy lfu --max-memory 100kB
+      tenfold cache configure 5 --policy s3fifo --max-memory 100kB
       cat > traffic.py <<'END'
       import asyncio
       import sys

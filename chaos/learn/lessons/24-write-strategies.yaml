@@ -7,9 +7,9 @@ steps:
   - say: Create one cache for each strategy.
     run: |
       tenfold up --nodes 1 --shards 1
-      tenfold cache set 2 --write through --store through/
-      tenfold cache set 3 --write around --store around/
-      tenfold cache set 4 --write back --store back/
+      tenfold cache configure 2 --write through --store through/
+      tenfold cache configure 3 --write around --store around/
+      tenfold cache configure 4 --write back --store back/
     quiet: true
   - say: The Redis databases 2, 3 and 4 now cache the key-value store. Write a key to the first two, and read it back.
     run: |

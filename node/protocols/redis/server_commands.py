@@ -166,7 +166,7 @@ def CONFIG(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
     if subcommand.upper() != b"GET":
         raise error(
             f"CONFIG {printable(subcommand)} is not supported, except for SET of {NOTIFY_SETTING.decode()} alone; "
-            "`tenfold cache set` changes a database"
+            "`tenfold cache configure` changes a database"
         )
     if not words:
         raise wrong_arity("config|get")

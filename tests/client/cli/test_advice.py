@@ -137,3 +137,11 @@ async def test_leader_is_the_node_that_leads_the_most_shards():
         await resolve_roles(cluster, ["leader"])
     cluster.nodes.append("leader")
     assert await resolve_roles(cluster, ["leader"]) == ["leader"]
+
+
+@pytest.mark.parametrize(
+    ("line", "meant"), [("kv set a 1", "kv put"), ("cache set a 1", "cache put"), ("queue push jobs a", "queue send")]
+)
+def test_the_verb_of_another_system_leads_to_the_command_for_that_job(run, line, meant):
+    code, text = run(line)
+    assert code == 64 and meant in text

@@ -66,7 +66,7 @@ OLD_OPTIONS = {
     "--deadline-s": "kv get key {} 3",
     "--doors": "up {} redis",
     "--open": "up {}",
-    "--room": "cache set 1 {}=64MB",
+    "--room": "cache configure 1 {}=64MB",
     "--load": "chaos run any {} queue",
     "--done": "queue receive jobs {}",
     "--once": "queue send jobs body {} id",
@@ -104,7 +104,7 @@ def test_the_python_api_has_both_names():
     functions = {
         "LocalCluster": LocalCluster,
         "LocalCluster.rolling_restart": LocalCluster.rolling_restart,
-        "Cache.set": Cache.set,
+        "Cache.configure": Cache.configure,
         "Queue.send": Queue.send,
         "Stream.create": Stream.create,
         "Stream.change": Stream.change,

@@ -1,4 +1,4 @@
-"""`tenfold cache`: configure and monitor the Redis databases.
+"""`tenfold cache`: use, configure and monitor the Redis databases.
 
 The cache is the service behind Tenfold's Redis and memcached protocols. Each numbered database has its own settings. It
 keeps its keys only in memory, replicates them (a *durable* database), or caches a part of the key-value store, which is
@@ -7,7 +7,9 @@ the separate replicated service behind `tenfold kv`.
 
 from __future__ import annotations
 
+import os
 import re
+import sys
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -17,13 +19,59 @@ from tenfold.client.cache import REMOVAL_CAUSES, Cache, Settings, Stats
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.client.cli.command import command, method_command
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
-from tenfold.client.cli.output import Output
-from tenfold.client.cli.values import Json, JsonObject, parse_duration, parse_text
+from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.values import Json, JsonObject, bytes_field, parse_duration, parse_text, parse_text_or_stdin
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
 
 app = typer.Typer()
+
+Key = Annotated[bytes, typer.Argument(metavar="KEY", parser=parse_text, help="The key.")]
+Database = Annotated[int, typer.Option(help="Use this database, from 0 to 15.")]
+
+
+@command(app)
+async def put(
+    client: Client,
+    output: Output,
+    key: Key,
+    value: Annotated[
+        bytes,
+        typer.Argument(metavar="VALUE", parser=parse_text_or_stdin, help="The value. Use `-` to read standard input."),
+    ],
+    ttl: Annotated[
+        float | None, typer.Option(help="Expire the key after this many seconds. Default: the database's TTL, if any.")
+    ] = None,
+    db: Database = 0,
+) -> None:
+    """Store a value."""
+    await client.cache.put(key, value, ttl=ttl, db=db)
+    output.result({"stored": True}, "stored")
+
+
+@command(app)
+async def get(client: Client, output: Output, key: Key, db: Database = 0) -> None:
+    """Print a key's value.
+
+    A newline follows the value. The exit code is 1 if the key does not exist.
+    """
+    value = await client.cache.get(key, db=db)
+    if value is None:
+        fail(Exit.FAILED, f"no such key: {os.fsdecode(key)}")
+    if output.json_wanted:
+        output.result(bytes_field("value", value))
+    else:
+        sys.stdout.buffer.write(value + b"\n")
+
+
+@command(app)
+async def delete(client: Client, output: Output, key: Key, db: Database = 0) -> None:
+    """Delete a key."""
+    existed = await client.cache.delete(key, db=db)
+    output.result({"found": existed}, "deleted" if existed else "was not there")
+
+
 method_command(
     app,
     Cache.invalidate,
@@ -64,11 +112,22 @@ def parse_size(argument: str) -> int:
     return int(number) * BYTES_PER_UNIT[unit]
 
 
-@command(app, "set")
-async def change_settings(
+def parse_database(argument: str) -> int:
+    """`set` is the old name of `configure`, so anything but a number is probably meant as a key."""
+    try:
+        return int(argument)
+    except ValueError:
+        advice = "to store a value, use `tenfold cache put KEY VALUE`"
+        raise typer.BadParameter(f"{argument!r} is not the number of a database; {advice}") from None
+
+
+@command(app)
+async def configure(
     client: Client,
     output: Output,
-    db: Annotated[int, typer.Argument(metavar="DB", help="The number of the database, from 0 to 15.")],
+    db: Annotated[
+        int, typer.Argument(metavar="DB", parser=parse_database, help="The number of the database, from 0 to 15.")
+    ],
     policy: Annotated[str | None, typer.Option(help="Set the eviction policy: s3fifo, lru, lfu or fifo.")] = None,
     max_memory: Annotated[
         int | None,
@@ -111,7 +170,7 @@ async def change_settings(
     The change applies to all nodes. Settings that you omit stay as they are. Changing --write or --store discards the
     keys that the database holds in memory.
     """
-    settings = await client.cache.set(
+    settings = await client.cache.configure(
         db, policy=policy, max_memory=max_memory, write=write, store=store, ttl=ttl, jitter=jitter
     )
     output.table(_settings_document(db, settings), SETTINGS_COLUMNS, [_settings_row(db, settings)])
@@ -124,7 +183,7 @@ async def run(
     words: Annotated[
         list[bytes], typer.Argument(metavar="WORD...", parser=parse_text, help="The command and its arguments.")
     ],
-    db: Annotated[int, typer.Option(help="Use this database, from 0 to 15.")] = 0,
+    db: Database = 0,
 ) -> None:
     """Send one Redis command, and print its reply.
 

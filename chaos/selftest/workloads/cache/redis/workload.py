@@ -51,7 +51,7 @@ class RedisWorkload(RegisterWorkload):
 
     async def open(self) -> None:
         """Make the database write every change through to the key-value store."""
-        await self._cache.set(DATABASE, write="through", store=STORE_PREFIX)
+        await self._cache.configure(DATABASE, write="through", store=STORE_PREFIX)
 
     async def close(self) -> None:
         await self._redis.aclose()
