@@ -10,7 +10,7 @@ import pytest
 
 from tenfold import SyncLocalCluster
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore:row-level security")]
 
 BASE = """
     create role reader; create role writer; create extension pgcrypto; create schema billing;
