@@ -13,7 +13,8 @@ from typing import IO
 
 import psutil
 
-from tenfold.node.engines.postgres.programs import FOLDER
+from tenfold.node.engines.postgres.programs import DATA, FOLDER
+from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 
 POLL_S = 0.05
 """The interval at which a wait for a Postgres program checks again."""
@@ -21,6 +22,9 @@ SAME_USER = -1
 """In place of a uid: the child keeps the user of this process."""
 LOCK_FILE = FOLDER / "alone"
 """Locked while a Postgres program runs, so that only one at a time uses the data."""
+PID_FILES = (DATA / "postmaster.pid", FOLDER / f"{SERVER_SOCKET}.lock")
+"""The server's own lock files. After a power cut, one may be empty, or name a pid that another process now has.
+Postgres then refuses to start, so they are deleted once LOCK_FILE has shown that no server is left."""
 LOG_FILE = FOLDER / "postgres.log"
 
 LAUNCHER = """
@@ -56,6 +60,8 @@ async def spawn(
     with LOCK_FILE.open("wb") as lock_file:
         while not _try_lock(lock_file):
             await asyncio.sleep(POLL_S)
+        for pid_file in PID_FILES:
+            pid_file.unlink(missing_ok=True)
         launcher_arguments = [str(os.getpid()), str(int(death_signal)), str(uid), *command]
         return _start_launcher(launcher_arguments, [folder_fd, lock_file.fileno()])
 

@@ -17,3 +17,15 @@ async def test_a_promotion_fails_unless_postgres_reports_that_it_has_finished(mo
     monkeypatch.setattr(server, "query", AsyncMock(return_value=[(False,)]))
     with pytest.raises(ServerError, match="promotion did not finish"):
         await server.Server.promote(standby)
+
+
+@pytest.mark.long
+async def test_the_server_starts_despite_the_lock_files_that_a_power_cut_left(postgres, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    primary = server.Server("n1", "", is_disposable=True)
+    await primary.create_data()
+    for name in ("data/postmaster.pid", ".s.PGSQL.1.lock"):
+        (tmp_path / "postgres" / name).write_bytes(bytes(60))
+    await primary.start(as_primary=True)
+    assert primary.is_running
+    await primary.stop()
