@@ -52,7 +52,7 @@ ALL_SERVICES = (
     "kv,bank,sqs,s3,redis,postgres,elastic,edge,memcached,kinesis,graph,mongodb,cassandra,kafka,lock,zookeeper"
 )
 """The workloads of `chaos run all`, in the order of opening. The last two start working as soon as they are opened."""
-ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock"
+ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 YOUR_PROGRAM = "Test your program"
 TENFOLD_ITSELF = "Test Tenfold itself"
 """The headings of `tenfold chaos --help`."""
@@ -127,6 +127,7 @@ Faults = Annotated[
         "The following run in rounds after the others: members (add and remove nodes), "
         "rolling (rolling restart), damage (corrupt object files), "
         "zone (kill each zone in turn), replicas (change the replication factor), "
+        "kill-all (kill all nodes or a majority at once), power (a power cut, which also loses unsynced data), "
         "wipe (lose a disk), standby (lagging Postgres standbys)."
     ),
 ]
@@ -260,6 +261,13 @@ async def run(
             "for each guarantee. Default: none.",
         ),
     ] = None,
+    sync: Annotated[
+        bool,
+        typer.Option(
+            help="Sync the log before acknowledging a write. Turn this off in a temporary cluster to see what "
+            "--faults power then loses."
+        ),
+    ] = True,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
@@ -291,6 +299,7 @@ async def run(
         zones=tuple(zone_names),
         require=_parse_required(require, workloads),
         bug=_parse_bug(bug),
+        sync=sync,
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     if directory is None and not target_in_environment():
@@ -326,16 +335,23 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
 
     from tenfold.chaos.base import running_cluster
     from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest.faults.schedule import JOINT_FAULTS
     from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 
     if options.bug:
         raise invalid("bug", "needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+    if not options.sync:
+        raise invalid("sync", "--no-sync needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
     for size_option in ("nodes", "replicas", "shards", "zones"):
         if was_passed(context, size_option):
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
     faults = options.faults
+    if not was_passed(context, "faults") and set(JOINT_FAULTS) <= set(faults):
+        note(f"{' and '.join(JOINT_FAULTS)} are left out, because they need a temporary cluster")
+        faults = tuple(fault for fault in faults if fault not in JOINT_FAULTS)
     if round_faults := [fault for fault in faults if fault in experiment.ROUNDS]:
-        raise invalid("faults", f"{round_faults[0]} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+        name = standard_fault_name(round_faults[0])
+        raise invalid("faults", f"{name} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
     non_process_faults = tuple(fault for fault in faults if fault not in running_cluster.PROCESS_FAULTS)
     has_both_kinds = bool(non_process_faults) and non_process_faults != faults
     if has_both_kinds and not cluster.controls_processes and not was_passed(context, "faults"):
@@ -373,7 +389,8 @@ CLUSTER_PRESETS = (
         "all",
         """Load every service at once under every infrastructure fault, and give one verdict.
 
-        Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Meanwhile,
+        Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
+        them are killed at once, and lose power. Meanwhile,
         Tenfold's own client and the third-party clients use keys, locks, documents, SQS, S3, Kinesis, Kafka, Redis,
         Postgres, Elasticsearch, Memcached, graphs, MongoDB, Cassandra, ZooKeeper and the edge.
         """,

@@ -24,6 +24,7 @@ from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.chaos.selftest import experiment as chaos_run
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
+from tenfold.chaos.selftest.faults.schedule import POWER
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.client.cli.output import Exit, note
@@ -34,7 +35,9 @@ from tenfold.node.engines.postgres import programs
 DOUBLE_SALE = "was sold twice"
 """What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
-KILLS = chaos_run.Options(nodes=3, shards=4, duration_s=22.0, seed=1, faults=("kill",), workloads=("kv", "lock"))
+KILLS = chaos_run.Options(
+    nodes=3, shards=4, duration_s=18.0, seed=1, rounds=1, faults=("kill", POWER), workloads=("kv", "lock")
+)
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
 SHOP_INTRODUCTION = """\
@@ -47,7 +50,7 @@ one sale reaches the database 4 s late, and the reply to one payment message is 
 async def run_demo(directory: Path) -> int:
     """Run the demo, write its results to `directory`, and return the exit code."""
     print_line("Tenfold demo: a cluster under faults, and then a program under faults.")
-    print_heading("1. Nodes and lock holders are killed with SIGKILL while clients write")
+    print_heading("1. Nodes and lock holders are killed while clients write, and then all nodes lose power")
     kills = await _run_kills(create_run_directory(directory / "kills", "kills"))
     print_line("")
     print_line(SHOP_INTRODUCTION)
@@ -108,9 +111,10 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 
 def describe_kills(history: History, check: CheckResult) -> dict[str, object]:
     """Return the main figures of the first experiment by their labels."""
-    faults = [event.f for event in history.faults if event.type == "ok"]
+    faults = [event.f for event in history.faults if event.type == "ok" and event.value != POWER]
     return {
         "kills": f"{faults.count('kill')} of nodes, {faults.count('kill-holder')} of lock holders",
+        "power cuts": f"{faults.count(POWER)} of all nodes",
         "acknowledged writes": describe_writes(check.result),
         "longest outage": format_duration(check.result.max_unavailable_ms / 1000),
         "verdict": check.result.verdict,

@@ -31,18 +31,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until_converged
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
 from tenfold.chaos.selftest.faults.chunks import ChunkDamage, ChunkInspector
 from tenfold.chaos.selftest.faults.clocks import ClockFaults
 from tenfold.chaos.selftest.faults.injector import FaultInjector, PausableWorkers
+from tenfold.chaos.selftest.faults.power import JOINT_ROUNDS
 from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, plan_faults
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, POWER, plan_faults
 from tenfold.chaos.selftest.history import Header, Recorder, make_header, merge_worker_histories, read_history
 from tenfold.chaos.selftest.planted_node import wrapper_for
 from tenfold.chaos.selftest.report import summary
@@ -58,6 +60,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.renamed import standard_fault_name
 
 HISTORY = "history.jsonl"
@@ -66,6 +69,7 @@ REPORT = "report.md"
 ROUNDS: dict[str, type[FaultRounds]] = {
     "damage": ChunkDamage,
     **CLUSTER_ROUNDS,
+    **JOINT_ROUNDS,
     **{name: rounds for module in load_modules("rounds").values() for name, rounds in module.ROUNDS.items()},
 }
 """The faults that run in rounds, by name. A workload can add its own in a module `rounds`."""
@@ -93,6 +97,8 @@ READ_BACK_TIMEOUT_S = 600.0
 """The limit for one workload's final reads. It is generous, because a long run leaves many keys to read."""
 UNHEALED_READ_BACK_TIMEOUT_S = 15.0
 """The limit if the cluster did not recover. The shards that still work answer at once, and the others never."""
+LOST_SHARDS_READ_BACK_TIMEOUT_S = 4.0
+"""The limit if all nodes respond, and it is certain that some shards never will."""
 STEP_TIMEOUT_S = 180.0
 """The limit for opening a workload, and for its last operations. It is well above the deadline of any client."""
 
@@ -118,6 +124,8 @@ class Options(msgspec.Struct, frozen=True):
     """The guarantees that must have been exercised for the verdict to be ok, or `all`."""
     bug: str = ""
     """The planted bug with which the nodes and the clients of this process run."""
+    sync: bool = True
+    """Whether the nodes sync their logs before they acknowledge a write."""
 
 
 class Outcome(NamedTuple):
@@ -154,6 +162,8 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     )
     try:
         async with AsyncExitStack() as stack:
+            if POWER in options.faults or not options.sync:
+                prepare_for_power_cuts(cluster.launcher, sync=options.sync)
             if options.bug:
                 _plant_bug(options.bug, cluster, stack)
             await stack.enter_async_context(cluster)
@@ -303,13 +313,13 @@ class _Experiment:
             raise
 
     async def _inject_faults(self, injector: FaultInjector, recorder: Recorder) -> None:
-        """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration equally."""
+        """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
         options = self._options
         scheduled_kinds = [kind for kind in options.faults if kind in FAULTS_BY_KIND]
         round_kinds = [kind for kind in options.faults if kind in ROUNDS]
         has_schedule = bool(scheduled_kinds) or not round_kinds  # Without any fault, an empty schedule takes the time.
-        phases = len(round_kinds) + (1 if has_schedule else 0)
-        phase_s = options.duration_s / phases
+        total_weight = sum(ROUNDS[kind].weight for kind in round_kinds) + (1 if has_schedule else 0)
+        phase_s = options.duration_s / total_weight
         if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:
             await asyncio.sleep(WARM_UP_S)
         if has_schedule:
@@ -320,7 +330,7 @@ class _Experiment:
             assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
             rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
-            await rounds.run(phase_s, options.rounds)
+            await rounds.run(rounds.weight * phase_s, options.rounds)
 
 
 async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:
@@ -353,7 +363,11 @@ async def run_under_load(
         await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
     except RecoveryError as error:
         progress(f"{error}; reading back what can still be read")
-        await run_together(_try_to_read_back(workload, progress) for workload in workloads)
+        timeout_s = UNHEALED_READ_BACK_TIMEOUT_S
+        if isinstance(error, ShardsLost):
+            record_destroyed_shards(recorder, error.shards)
+            timeout_s = LOST_SHARDS_READ_BACK_TIMEOUT_S
+        await run_together(_try_to_read_back(workload, timeout_s, progress) for workload in workloads)
         raise
     recorder.record_fault("ok", "healed")
     progress("the cluster is healthy; reading the data back")
@@ -394,11 +408,11 @@ async def _read_back(workload: BaseWorkload, timeout_s: float, progress: Progres
     await wait_with_progress(f"the final reads of {name}", workload.read_back(), timeout_s, progress)
 
 
-async def _try_to_read_back(workload: BaseWorkload, progress: Progress) -> None:
+async def _try_to_read_back(workload: BaseWorkload, timeout_s: float, progress: Progress) -> None:
     """Make the final reads that an unhealed cluster allows, if the workload's checker can trust them."""
     if workload.reads_back_unhealed:
         with suppress(RecoveryError, TenfoldError):
-            await _read_back(workload, UNHEALED_READ_BACK_TIMEOUT_S, progress)
+            await _read_back(workload, timeout_s, progress)
 
 
 async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:
@@ -411,8 +425,8 @@ async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInj
         rate_per_s = (operations - previous_operations) / PROGRESS_INTERVAL_S
         injected = sum((workload.injected for workload in workloads), injector.injected)
         kinds = ", ".join(f"{standard_fault_name(fault)} {count}" for fault, count in sorted(injected.items()))
-        faults = f"{injected.total()} ({kinds})" if injected else "none yet"
-        progress(f"{operations} operations ({rate_per_s:.0f}/s), {unknown} unknown outcomes; faults: {faults}")
+        faults = f"; faults: {injected.total()} ({kinds})" if injected else ""  # Rounds report their own steps.
+        progress(f"{operations} operations ({rate_per_s:.0f}/s), {unknown} unknown outcomes{faults}")
         previous_operations = operations
 
 

@@ -22,6 +22,7 @@ from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.outages import find_outages
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
@@ -86,6 +87,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         figures=[*check.figures, *_outage_figures(check.result)],
         violations=[*check.violations, *violations],
         undecided=[*undecided, *check.undecided],
+        explanation=explain_loss(history, check.result.acknowledged_lost),
         faults_not_run=list(not_run),
         ended_early=bool(recovery_problems(history)),
     )
@@ -214,6 +216,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         low_confidence_reasons=low_confidence_reasons,
         sections=sections,
         witnesses=witnesses,
+        lost_writes=[write for check in checks.values() for write in check.lost_writes],
         guarantees=list(assessments_by_name.values()),
     )
 

@@ -21,9 +21,10 @@ TOP_LEVEL_FAULTS = ("kill", "pause")
 """These are injected by hand with a command of their own, such as `tenfold kill`."""
 
 _OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full")
+_IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power")
 _OF_HTTP_REQUESTS = ("double-submit", "overlap", "resend")
 _ONLY_SIMULATED = """
-    kill-leader power power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
+    kill-leader power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
     stall-state failed-sync unreadable clock-jump clock-rate move at-election at-vote at-commit at-flush at-sync
     at-roll at-snapshot hunt seesaw strand old-leader slow-answers rival old-word client-away laggard lost-answers
     move-all flip stale-block flip-sealed join drain bury at-change
@@ -33,8 +34,8 @@ FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall", *_OF_HTTP_REQUESTS),
         TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", *Kind),
-        RUN: (*_OF_NODES, "clock", "holder", "damage", "members", "rolling", "wipe", "zone", "replicas", "standby"),
-        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", *_ONLY_SIMULATED.split()),
+        RUN: (*_OF_NODES, "clock", "holder", *_IN_ROUNDS),
+        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", "power", *_ONLY_SIMULATED.split()),
     }
 )
 """The standard names that each command accepts."""

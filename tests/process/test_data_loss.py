@@ -19,6 +19,42 @@ def test_heal_names_the_shards_whose_only_replica_was_wiped_instead_of_waiting(t
         assert "cannot heal, because every replica of shard" in message and "`tenfold recover`" in message
 
 
+def run_chaos(folder, options):
+    """Return the exit code, the JSON result and the page of a run on three nodes."""
+    process = tenfold("chaos", "run", *options.split(), "--nodes=3", "--shards=3", "--out", folder / "out", "--json")
+    assert process.stdout, process.stderr
+    return process.returncode, json.loads(process.stdout), (folder / "out" / "report.html").read_text()
+
+
+@pytest.mark.alone
+def test_power_cuts_of_all_nodes_a_majority_and_one_node_lose_nothing(tmp_path):
+    exit_code, result, page = run_chaos(tmp_path, "--faults power --rounds 3 --require kv-durable")
+    assert (exit_code, result["acknowledged_lost"], result["acknowledged_unverified"]) == (0, 0, 0)
+    assert "3 power cuts" in page and "power n1, n2, n3" in page
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+def test_killing_all_nodes_loses_nothing_even_without_syncs(tmp_path):
+    exit_code, result, _ = run_chaos(tmp_path, "--faults kill-all --no-sync --rounds 2 --require kv-durable")
+    assert (exit_code, result["faults"]) == (0, 2)
+
+
+@pytest.mark.parametrize(
+    ("options", "is_expected"),
+    [
+        ("--faults power --no-sync", True),
+        ("--faults wipe --replicas 1", True),
+        pytest.param("--faults power --bug no-fsync", False, marks=pytest.mark.extended),
+        pytest.param("--faults power --workload blob --bug chunks-are-not-synced", False, marks=pytest.mark.extended),
+    ],
+)
+def test_a_real_loss_is_a_violation_and_is_called_expected_only_if_the_options_cause_it(tmp_path, options, is_expected):
+    exit_code, result, page = run_chaos(tmp_path, f"{options} --rounds 1")
+    assert exit_code == 1 and result["acknowledged_lost"] > 0 and "faults_not_run" not in result
+    assert "Every lost write" in page and ("This was to be expected" in page) == is_expected
+
+
 LEDGER_PROGRAM = """
 import os, pathlib, sys, time
 from tenfold import SyncClient
@@ -65,9 +101,11 @@ def test_an_experiment_fails_to_recover_only_if_a_majority_is_wiped(tmp_path, fa
     assert process.returncode == exit_code and reason in json.loads(process.stdout)["reason"]
 
 
-def test_an_experiment_file_cannot_wipe_a_lasting_cluster(tmp_path):
+def test_no_experiment_can_destroy_data_in_a_lasting_cluster(tmp_path):
     with running_cluster(1, tmp_path / "c", "--protocols", "none") as directory:
         run_text(directory, "kv", "put", "key", "kept")
         process = run_experiment_file(tmp_path, "{fault: wipe}", "--dir", directory)
         assert process.returncode == 64 and b"wipe deletes data" in process.stderr
+        for option in ("--no-sync", "--faults=power", "--faults=wipe"):
+            assert "needs a temporary cluster" in run_failing(directory, "chaos", "run", option, expect=64)
         assert run_text(directory, "kv", "get", "key") == "kept"

@@ -8,6 +8,7 @@ NODE_AND_REQUEST_FAULTS = {
     **{kind.value: kind.spec.meaning for kind in Kind},
     "kill": "The node was killed with SIGKILL. Its connections broke, and requests in flight may or may not have taken "
     "effect.",
+    "kill-all": "A majority of the nodes, or all, were killed at once. Their unsynced writes stayed in the page cache.",
     "power": "The nodes were killed at once, and lost what they had not synced to their logs and blob files.",
     "wipe": "The node was killed, and came back with an empty disk.",
     "pause": "The node was frozen with SIGSTOP. Its connections stayed open, and nothing answered until it resumed.",

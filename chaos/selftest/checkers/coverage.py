@@ -32,6 +32,8 @@ EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "zone": ("outage",),  # every shard has a leader while a zone is down
         "replicas": ("replicas",),  # changes the replication factor
         "damage": ("rot-chunks",),  # corrupts a node's object files
+        "kill-all": ("kill-all",),
+        "power": ("power",),
         "standby": ("lag",),  # makes a Postgres standby fall behind
     }
 )

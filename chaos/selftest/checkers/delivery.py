@@ -33,6 +33,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.losses import destroyed_shards
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, breaking, build_result
 from tenfold.chaos.selftest.history import NEVER_NS, History, HistoryError, Operation, line_of_event
@@ -105,13 +106,18 @@ class _LaneFindings(NamedTuple):
     occasions: Counter[Guarantee]
 
 
-def check_delivery(history: History, path: Path) -> CheckResult:
+def check_delivery(history: History, path: Path, *, knows_shards: bool = True) -> CheckResult:
     """Check every lane of a history. Raises HistoryError if it is not a delivery history.
 
-    `path` is the file of the history. It is only named in the result.
+    `path` is the file of the history. It is only named in the result. `knows_shards` is false if a send does not
+    record the shard that stores its items.
     """
     faults = NodeFaults(history)
-    lanes = {lane: _check_lane(operations, faults) for lane, operations in _group_by_lane(history.operations).items()}
+    destroyed = destroyed_shards(history) if knows_shards else set()
+    lanes = {
+        lane: _check_lane(operations, faults, destroyed)
+        for lane, operations in _group_by_lane(history.operations).items()
+    }
     messages = sum(findings.accepted for findings in lanes.values())
     losses = [loss.with_prefix(lane) for lane, findings in lanes.items() for loss in findings.losses]
     violations = [witness.with_prefix(lane) for lane, findings in lanes.items() for witness in findings.violations]
@@ -130,7 +136,10 @@ def check_delivery(history: History, path: Path) -> CheckResult:
         guarantees=list(_assess(occasions, faults, losses + violations, undrained)),
     )
     result = DeliveryResult(**msgspec.structs.asdict(check.result), messages=messages)
-    return replace(check, result=result, figures=[("messages accepted", messages), *check.figures])
+    lost_sends = [next(send for send in loss.operations if send.type == "ok") for loss in losses]
+    return replace(
+        check, result=result, figures=[("messages accepted", messages), *check.figures], lost_writes=lost_sends
+    )
 
 
 def _assess(
@@ -173,10 +182,11 @@ def _group_by_lane(operations: Sequence[Operation]) -> dict[str, list[Operation]
     return lanes
 
 
-def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults) -> _LaneFindings:
+def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroyed: set[int]) -> _LaneFindings:
     """Check the operations of one lane.
 
     An accepted item is lost if no acknowledgement of it can have taken effect, but the lane was empty at the end.
+    So is one that was never received, if its shard is among the `destroyed` ones.
     """
     operations = _drop_uncommitted_receives(all_operations)
     sends = _group_by_item(operations, SEND)
@@ -203,7 +213,12 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults) -> _Lan
         if is_drained and all(ack.type == "fail" for ack in acks.get(item, ()))
     ]
     acknowledged = sum(any(_is_certain_ack(ack, item) for ack in acks[item]) for item in acks)
-    unverified = 0 if is_drained else sum(item not in receives for item in accepted)
+    undelivered = [] if is_drained else [item for item in accepted if item not in receives]
+    wiped = [item for item in undelivered if sends[item][0].shard in destroyed]
+    losses += breaking(
+        DURABLE, (Witness(f"{item} was accepted, but no replica of its shard is left", sends[item]) for item in wiped)
+    )
+    unverified = len(undelivered) - len(wiped)
     occasions = _count_occasions(sends, receives, acks, faults)
     return _LaneFindings(len(accepted), acknowledged, violations, losses, is_drained, unverified, occasions)
 

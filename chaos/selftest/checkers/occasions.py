@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.availability import injected_faults
-from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS, FAULTS_BY_KIND, ROLL
+from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS, FAULTS_BY_KIND, KILL_ALL, POWER, ROLL
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 ADD_KILLS = "add --faults kill, or raise --duration"
@@ -18,6 +18,8 @@ ADD_KILLS = "add --faults kill, or raise --duration"
 
 NOUNS_BY_FAULT = {
     "kill": "kill",
+    KILL_ALL: "majority kill",
+    POWER: "power cut",
     ROLL: "restart",
     "full": "full disk",
     **dict.fromkeys(FAULTS_BY_KIND["pause"], "pause"),

@@ -15,7 +15,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 LONG_OUTAGE_MS = 500
@@ -62,7 +62,7 @@ def completed_requests(history: History) -> list[Operation]:
 
 def find_outages(history: History) -> list[FaultOutage]:
     """Return the outage around each fault of a history."""
-    return find_fault_outages(completed_requests(history), find_fault_periods(history), history.end_ns)
+    return find_fault_outages(completed_requests(history), find_reported_faults(history), history.end_ns)
 
 
 def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeriod], end_ns: int) -> list[FaultOutage]:

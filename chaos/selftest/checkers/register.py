@@ -10,7 +10,7 @@ which every checker reports a violation: one line of text, and the operations th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from functools import cache
 from itertools import chain
@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.checkers import register_model as model
 from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
@@ -30,7 +31,7 @@ from tenfold.chaos.selftest.checkers.result import (
     markdown_text,
     one_line,
 )
-from tenfold.chaos.selftest.history import History, HistoryError, line_of_event
+from tenfold.chaos.selftest.history import History, HistoryError, Operation, line_of_event
 
 COUNTEREXAMPLES_MAX = 10
 """The report has a counterexample for at most this many keys, because shrinking one is slow."""
@@ -80,6 +81,12 @@ def check_registers(
     undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
     durability = model.check_durability(by_key)
     unread = [key for key in durability.unread if key not in (missing_keys or ()) and key not in destroyed_keys]
+    wiped_shards = destroyed_shards(history) if missing_keys is None else set()
+    wiped = [by_key[key] for key in unread if by_key[key][0].shard in wiped_shards]
+    unread = [key for key in unread if by_key[key][0].shard not in wiped_shards]
+    rollbacks = (find_rolled_back_writes(history, by_key[finding.key]) for finding in violations)
+    lost = list({loss.write.invoked: loss for loss in chain(durability.lost, *rollbacks)}.values())
+    losses = _describe_losses(lost, wiped, [by_key[key] for key in destroyed_keys])
     excuses = Excuses(history)
     refusals = []
     present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
@@ -96,13 +103,8 @@ def check_registers(
         linearizable = True
     else:
         linearizable = None
-    losses = [
-        Witness(f"lost: {model.describe(write)}", (write, final_read), headline="An acknowledged write was lost")
-        for write, final_read in durability.lost
-    ]
-    losses += [Witness(f"lost: no node has the data of {key}", by_key[key][-1:]) for key in destroyed_keys]
     contradictions = [Witness(f"key {finding.key}: {finding.reason}") for finding in violations]
-    witnesses = [*breaking(LINEARIZABLE, contradictions), *breaking(DURABLE, losses), *breaking(LINEARIZABLE, refusals)]
+    witnesses = [*breaking(DURABLE, losses), *breaking(LINEARIZABLE, contradictions, refusals)]
     unanswered = [f"{key}: no final read was answered" for key in unread]
 
     @cache
@@ -116,7 +118,7 @@ def check_registers(
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
         lost=len(losses),
-        unverified=sum(operation.is_write and operation.type == "ok" for key in unread for operation in by_key[key]),
+        unverified=sum(len(_acknowledged(by_key[key])) for key in unread),
         keys=len(by_key),
         linearizable=linearizable,
         violations=witnesses,
@@ -127,10 +129,41 @@ def check_registers(
         ],
         proofs=chain(
             _counterexample_sections(counterexamples),
-            _lost_writes_section(durability.lost[:LOST_WRITES_SHOWN_MAX]),
+            _lost_writes_section(lost[:LOST_WRITES_SHOWN_MAX]),
         ),
     )
-    return replace(check, witnesses=lambda: [*map(_to_witness, counterexamples()), *losses, *refusals])
+    return replace(
+        check,
+        witnesses=lambda: [*losses[:1], *map(_to_witness, counterexamples()), *losses[1:], *refusals],
+        lost_writes=[loss.operations[0] for loss in losses],
+    )
+
+
+def _describe_losses(
+    lost: Iterable[model.LostWrite], wiped: Iterable[list[Operation]], without_data: Iterable[list[Operation]]
+) -> list[Witness]:
+    """Return a witness for each lost write, whose first operation is that write.
+
+    The other arguments have the operations of each key whose shard was destroyed, or whose last value has no data.
+    """
+
+    def witness(write: Operation, proof: Operation, reason: str = "") -> Witness:
+        text = f"lost: {model.describe(write)}, key {write.key}{reason}"
+        return Witness(text, (write, proof), headline="An acknowledged write was lost")
+
+    losses = [witness(write, proof) for write, proof in lost]
+    for operations in wiped:
+        reason = f"; no replica of shard {operations[0].shard} is left"
+        losses += [witness(write, write, reason) for write in _acknowledged(operations)]
+    for operations in without_data:
+        final_read = operations[-1]
+        newest = max(_acknowledged(operations), key=lambda write: write.version or 0, default=final_read)
+        losses.append(Witness(f"lost: no node has the data of {final_read.key}", (newest, final_read)))
+    return losses
+
+
+def _acknowledged(operations: Iterable[Operation]) -> list[Operation]:
+    return [operation for operation in operations if operation.is_write and operation.type == "ok"]
 
 
 def _assess_durability(
@@ -170,5 +203,5 @@ def _lost_writes_section(lost: list[model.LostWrite]) -> Iterator[str]:
     """Yield a section of the report that lists the lost writes, if there are any."""
     if lost:
         yield from ["", "## Lost writes", ""]
-        rows = [(write.key, model.describe(write), model.describe(final_read)) for write, final_read in lost]
-        yield from markdown_table(["key", "acknowledged", "read after healing"], rows)
+        rows = [(write.key, model.describe(write), model.describe(proof)) for write, proof in lost]
+        yield from markdown_table(["key", "acknowledged", "seen afterwards"], rows)

@@ -363,10 +363,10 @@ def timeline(finding: KeyFinding) -> list[str]:
 
 
 class LostWrite(NamedTuple):
-    """An acknowledged write, and the final read that does not reflect it."""
+    """An acknowledged write, and the final read or later write that does not reflect it."""
 
     write: Operation
-    final_read: Operation
+    proof: Operation
 
 
 class Durability(NamedTuple):

@@ -125,6 +125,10 @@ class CheckResult:
     """The result of each guarantee of the workload."""
     ended_early: bool = False
     """Whether the run was interrupted, or its cluster did not recover."""
+    lost_writes: Sequence[Operation] = ()
+    """The operations behind `acknowledged_lost`, if the checker can tell them."""
+    explanation: str = ""
+    """Sentences on why a loss was to be expected with the run's settings."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""

@@ -8,11 +8,11 @@ fault explains.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import chain
 
 from tenfold.chaos.base.report.fault_meanings import explain_fault
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, JOINT_FAULTS
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -39,6 +39,8 @@ class FaultPeriod:
     end_ns: int
     recovered_ns: int = 0
     """When the node had caught up again, or 0 if the history does not say."""
+    joint_fault: str = ""
+    """For a kill: the fault of several nodes, such as `power`, of which it is a part."""
 
     @property
     def label(self) -> str:
@@ -78,9 +80,22 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
             by_final_step[step] = lasting.pop(event.node)
         else:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
+            period.joint_fault = event.value if event.value in JOINT_FAULTS else ""
             periods.append(period)
             if event.f in LASTING_FAULTS:
                 lasting[event.node] = recovering[event.node] = period
             else:
                 by_final_step[step] = period
     return periods
+
+
+def find_reported_faults(history: History) -> list[FaultPeriod]:
+    """Return the faults as the reports show them: the kills of a joint fault become one period with its name."""
+    reported: list[FaultPeriod] = []
+    for period in find_fault_periods(history):
+        last = reported[-1] if reported else None
+        if last is not None and last.kind == period.joint_fault and period.start_ns < last.end_ns:
+            last.target += f", {period.target}"
+        else:
+            reported.append(replace(period, kind=period.joint_fault or period.kind))
+    return reported

@@ -35,10 +35,15 @@ REPLICAS_ADDED = 2
 ZONE_OUTAGE_S = 10.0
 """Long enough for Postgres to fail over too."""
 KILL_DELAY_S_MAX = 2.0
+LEAD_IN_S = 2.5
+"""How long the clients write before a fault that can destroy data, so that there is something to lose."""
 
 
 class FaultRounds:
     """The base class of faults that run in rounds. A subclass implements `run_round`."""
+
+    weight = 1.0
+    """Its share of a run's duration, relative to that of all scheduled faults together."""
 
     def __init__(
         self,
@@ -102,6 +107,10 @@ class RollingRestarts(FaultRounds):
 
 class DiskLosses(FaultRounds):
     """Kills a node, deletes its data, restarts it empty, and waits until its replicas are rebuilt."""
+
+    async def run(self, duration_s: float, rounds: int = 0) -> None:
+        await asyncio.sleep(LEAD_IN_S)
+        await super().run(duration_s - LEAD_IN_S, rounds)
 
     async def run_round(self) -> None:
         node = self._random.choice(self._cluster.nodes)

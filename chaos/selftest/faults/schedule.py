@@ -17,6 +17,10 @@ ROLL = "roll"
 """The clean restart of one node in a rolling restart. It is treated as a kill at the time of its `invoke` event."""
 CHUNK_FAULTS = ("lose-chunks", "rot-chunks")
 """The faults that delete and corrupt a node's object files."""
+POWER = "power"
+KILL_ALL = "kill-all"
+JOINT_FAULTS = (KILL_ALL, POWER)
+"""The faults that hit several nodes at once. They run in rounds; see power.py."""
 FAULTS_BY_KIND: Mapping[str, tuple[str, ...]] = {
     "kill": ("kill",),  # also kills lock holders
     "pause": ("pause", "pause-both"),  # the second pauses a lock holder together with a leader

@@ -7,7 +7,7 @@ log of a chaos run that the checkers read. It gets an `invoke` event for each st
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from tenfold.chaos.base.convergence import RecoveryError
@@ -48,6 +48,23 @@ class StepRunner:
         self._recorder.record_fault("ok", step, node=node)
         self._progress(f"{standard_fault_name(step)} {node}: done")
         return result
+
+    async def run_on_all(self, step: str, nodes: Sequence[str], work: Awaitable[R], *, fault: str | None = None) -> R:
+        """Await `work`, and record it as `step` on each of `nodes`. `fault` names the joint fault that it injects."""
+        for node in nodes:
+            self._recorder.record_fault("invoke", step, node=node, value=fault)
+        try:
+            result = await work
+        except TenfoldError as error:
+            raise self._record_failure(step, ", ".join(nodes), error.message) from error
+        for node in nodes:
+            self._recorder.record_fault("ok", step, node=node, value=fault)
+        return result
+
+    def record_joint_fault(self, fault: str, nodes: Sequence[str], note: str) -> None:
+        """Record that a fault has hit all of `nodes`."""
+        self._recorder.record_fault("ok", fault, note=note)
+        self._progress(f"{fault} {', '.join(nodes)}: {note}")
 
     def record_recovery(self, node: str) -> None:
         """Record that a node has caught up after its fault was undone."""

@@ -32,9 +32,10 @@ from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
+from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.history import Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
+from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
@@ -55,7 +56,7 @@ SENTENCE_CHARACTERS_MAX = 220
 
 def write_experiment_report(path: Path, history: History, check: CheckResult, timeline: ClusterTimeline) -> None:
     """Write the report of a checked history to `path`. `timeline` has the shards' leaders and the cluster's events."""
-    faults = find_fault_periods(history)
+    faults = find_reported_faults(history)
     requests = completed_requests(history)
     outages = find_fault_outages(requests, faults, history.end_ns)
     throughput, latency = throughput_and_latency(requests, history.end_ns)
@@ -63,6 +64,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     witnesses = _one_of_each_kind(check.witnesses())
     sections = [
         guarantees_section(check.guarantees),
+        lost_writes_section(page, check.lost_writes, faults),
         _violations_section(page, check, witnesses, faults),
         section(
             "Throughput and latency",
@@ -109,7 +111,8 @@ def _heading(
         f"seed {result.seed}"
     )
     figures = _main_figures(result, timeline, outages)
-    notes = [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
+    notes = [check.explanation] if check.explanation else []
+    notes += [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
     notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]
     if result.verdict is Verdict.OK:
         sentence = f"{check.promise[:1].upper()}{check.promise[1:]}."  # `capitalize` would lower-case the rest
@@ -257,6 +260,8 @@ def _repeat_command(header: Header) -> str:
         words += ["--duration", f"{options['duration_s']:g}s"]
     if options.get("fencing") is False:
         words.append("--no-fencing")
+    if options.get("sync") is False:
+        words.append("--no-sync")
     if options.get("bug"):
         words += ["--bug", options["bug"]]
     if options.get("require"):

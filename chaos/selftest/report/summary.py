@@ -40,6 +40,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
             f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
             *(f"  {line}" for line in guarantee_lines(check.guarantees)),
             "",
+            *([f"  {check.explanation}"] if check.explanation else []),
             *(f"  {line}" for line in _story_lines(check)),
             *(f"  {label:<23} {value}" for label, value in check.figures),
             *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
@@ -87,6 +88,8 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     """
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
+    if check.explanation:
+        yield from [check.explanation, ""]
     if story := _story_lines(check):
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)

@@ -6,6 +6,8 @@ consumer's checkpoint has passed it.
 
 from __future__ import annotations
 
+from functools import partial
+
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -43,4 +45,6 @@ class KinesisWorkload(DeliveryWorkload):
         self._channel.close()
 
 
-WORKLOAD = WorkloadSpec(KinesisWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    KinesisWorkload, partial(check_delivery, knows_shards=False), simulated=False, guarantees=DELIVERY_GUARANTEES
+)
