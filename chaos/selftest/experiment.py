@@ -45,11 +45,19 @@ from tenfold.chaos.selftest.faults.injector import FaultInjector, PausableWorker
 from tenfold.chaos.selftest.faults.power import JOINT_ROUNDS
 from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, POWER, plan_faults
-from tenfold.chaos.selftest.history import Header, Recorder, make_header, merge_worker_histories, read_history
+from tenfold.chaos.selftest.history import (
+    INTERRUPTED,
+    Header,
+    Recorder,
+    make_header,
+    merge_worker_histories,
+    read_history,
+)
 from tenfold.chaos.selftest.planted_node import wrapper_for
+from tenfold.chaos.selftest.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
@@ -200,11 +208,11 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
 
 def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
     """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE  # It imports most of the node.
+    from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS  # It imports most of the node.
     from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
 
     cluster.launcher.wrapper = wrapper_for(name)
-    stack.enter_context(inject_bug(CATALOGUE[name]))
+    stack.enter_context(inject_bug(ALL_BUGS[name]))
 
 
 def _write_options(options: Options, directory: Path) -> None:
@@ -223,7 +231,6 @@ class _Experiment:
 
     def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
         self._cluster = cluster
-        self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
         self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._options = options
         self._progress = progress
@@ -231,6 +238,7 @@ class _Experiment:
         # Some workloads start worker processes. Each writes its own history here, in a folder named after the workload.
         self._worker_histories = directory / "parts"
         self._logs = directory / "logs"
+        self._probes: ProbeRunner | None = None
         self._start_ns = time.monotonic_ns()
 
     async def record_history(self, timeline: ClusterTimeline) -> None:
@@ -255,6 +263,8 @@ class _Experiment:
                 workloads = [
                     await self._open_workload(name, stack, recorder, slots) for name in self._options.workloads
                 ]
+                self._probes = self._open_probes(stack, recorder)
+                workloads += [self._probes] if self._probes is not None else []
                 await self._run_workloads(workloads, recorder, slots[0].client)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
@@ -293,6 +303,19 @@ class _Experiment:
         await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
         return workload
 
+    def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
+        """Return the runner of the workloads' probes, or None if they have none. `stack` closes it."""
+        options = self._options
+        probes = [probe for group in probes_by_workload(options.workloads).values() for probe in group]
+        if not probes:
+            return None
+        new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
+        runner = ProbeRunner(
+            recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.faults
+        )
+        stack.push_async_callback(runner.close)
+        return runner
+
     async def _run_workloads(self, workloads: Sequence[BaseWorkload], recorder: Recorder, client: Client) -> None:
         """Run the workloads under faults, then wait until all files of the object store are intact.
 
@@ -303,13 +326,18 @@ class _Experiment:
             recorder,
             clocks=self._clocks,
             worker_pools=[workload for workload in workloads if isinstance(workload, PausableWorkers)],
+            probes=self._probes,
         )
         faults = self._inject_faults(injector, recorder)
         try:
             await run_under_load(self._cluster, workloads, recorder, injector, faults, self._progress)
-            await ChunkInspector(self._layout, client).wait_until_intact()
+            repairs = ChunkInspector(self._cluster, client, recorder).wait_until_intact()
+            await wait_with_progress("the repair of blob files", repairs, None, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
             recorder.record_fault("fail", "healed", error=str(error))
+            raise
+        except asyncio.CancelledError:
+            recorder.record_fault("fail", INTERRUPTED)
             raise
 
     async def _inject_faults(self, injector: FaultInjector, recorder: Recorder) -> None:
@@ -326,10 +354,12 @@ class _Experiment:
             await injector.start()
             await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
             await injector.settle()
+            await injector.repeat_missed_failovers()
         for kind in round_kinds:
             assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
             rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
+            rounds.probes = self._probes
             await rounds.run(rounds.weight * phase_s, options.rounds)
 
 

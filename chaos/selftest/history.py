@@ -11,9 +11,9 @@ ok      it took effect, and the event holds the response
 fail    it certainly did not take effect
 info    its outcome is unknown: it may take effect at any later time, or never
 
-A process whose operation ended in `info` is never used again; its client continues under a new process number. Three
-processes have names instead of numbers: `NEMESIS`, `FEED` and `WATCH`. Times are nanoseconds since the start of the run
-on one monotonic clock. Reading validates a history and reports a malformed line by its number.
+A process whose operation ended in `info` is never used again; its client continues under a new process number. Four
+processes have names instead of numbers: `NEMESIS`, `FEED`, `WATCH` and `PROBE`. Times are nanoseconds since the start
+of the run on one monotonic clock. Reading validates a history and reports a malformed line by its number.
 """
 
 from __future__ import annotations
@@ -37,11 +37,15 @@ FEED = "feed"
 """The process that records the shards' change feeds, in order. In a history of locks, this is what was committed."""
 WATCH = "watch"
 """The process that records leader changes, and delays of the event loop from which it observes them."""
+PROBE = "probe"
+"""The process that records what the probes observed. `probes/findings.py` describes its events."""
 
 ABORTED_BY_CALLER = "ABORTED_BY_CALLER"
 """The error of an operation whose transaction the workload aborted on purpose."""
 MISMATCH = "VERSION_MISMATCH"
 """The error of a compare-and-set that found another version. It is definite, and `version` is the version found."""
+INTERRUPTED = "interrupted"
+"""The last event of the nemesis if a signal has ended the run."""
 
 NEVER_NS = 1 << 62
 """A time after every event."""
@@ -210,6 +214,8 @@ class History(msgspec.Struct):
     """The events of `FEED`."""
     watch: list[Event] = []
     """The events of `WATCH`."""
+    probes: list[Event] = []
+    """The events of `PROBE`."""
 
     @property
     def has_only_rolling_restarts(self) -> bool:
@@ -221,7 +227,9 @@ class History(msgspec.Struct):
         operations = [operation for operation in self.operations if operation.workload == workload]
         feed = [event for event in self.feed if event.workload == workload]
         watch = [event for event in self.watch if event.workload == workload or event.f == "lag"]
-        return History(self.header, operations, faults=self.faults, end_ns=self.end_ns, feed=feed, watch=watch)
+        return History(
+            self.header, operations, faults=self.faults, end_ns=self.end_ns, feed=feed, watch=watch, probes=self.probes
+        )
 
 
 class Recorder:
@@ -387,7 +395,7 @@ class _HistoryBuilder:
     """Joins invocations with their completions, and enforces the rules of the format."""
 
     def __init__(self) -> None:
-        self._named_events: dict[str, list[Event]] = {NEMESIS: [], FEED: [], WATCH: []}
+        self._named_events: dict[str, list[Event]] = {NEMESIS: [], FEED: [], WATCH: [], PROBE: []}
         self._operations: list[Operation] = []
         self._pending: dict[_ProcessKey, _Invocation] = {}
         self._retired: set[_ProcessKey] = set()  # processes whose last operation ended in `info`
@@ -421,10 +429,11 @@ class _HistoryBuilder:
             end_ns=self._last_ns,
             feed=events[FEED],
             watch=events[WATCH],
+            probes=events[PROBE],
         )
 
     def _add_named_event(self, event: Event, process: str, line: int) -> None:
-        """Store an event of NEMESIS, FEED or WATCH. Raises HistoryError for any other name."""
+        """Store an event of a process that has a name. Raises HistoryError for any other name."""
         if process not in self._named_events:
             names = ", ".join(map(repr, self._named_events))
             raise HistoryError(line, f"process {process!r} is neither a number nor {names}")

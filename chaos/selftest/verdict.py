@@ -8,7 +8,7 @@ rolling restarts caused no errors.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
@@ -34,6 +34,8 @@ from tenfold.chaos.selftest.checkers.result import (
     verdict_for,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.probes.findings import add_probe_findings
+from tenfold.chaos.selftest.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.cluster.renamed import standard_fault_name
@@ -104,7 +106,24 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     """Return the guarantees that these workloads check, by their full names. An unknown workload has none."""
     modules = load_modules("workload")
     specs = {name: modules[name].WORKLOAD for name in workloads if name in modules}
-    return {guarantee.full_name(name): guarantee for name, spec in specs.items() for guarantee in spec.guarantees}
+    guarantees = {}
+    for name, spec in specs.items():
+        guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
+    return guarantees | {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
+
+
+def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
+    """Return the probes of each workload.
+
+    A shared probe runs once. It belongs to the workload that is named after its service, or else to the first.
+    """
+    modules = load_modules("workload")
+    owners: dict[Probe, str] = {}
+    for name in workloads:
+        for probe in modules[name].WORKLOAD.probes:
+            if probe not in owners or name == probe.guarantee.service:
+                owners[probe] = name
+    return {name: [probe for probe, owner in owners.items() if owner == name] for name in workloads}
 
 
 def _unmet_requirements(check: CheckResult, required: Collection[str]) -> list[str]:
@@ -154,11 +173,11 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     names = workload_names(history.header)
     if unknown := [name for name in names if name not in modules]:
         raise HistoryError(1, f"workload: {unknown[0]!r} is not one of {', '.join(modules)}")
-    if len(names) == 1:
-        return _check_workload(names[0], modules[names[0]].WORKLOAD, history, path)
-    return _combine_checks(
-        {name: _check_workload(name, modules[name].WORKLOAD, history.for_workload(name), path) for name in names}
-    )
+    checks = {}
+    for name, probes in probes_by_workload(names).items():
+        part = history if len(names) == 1 else history.for_workload(name)
+        checks[name] = add_probe_findings(_check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
+    return checks[names[0]] if len(names) == 1 else _combine_checks(checks)
 
 
 def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:

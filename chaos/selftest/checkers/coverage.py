@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, SECOND_NS, Excu
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
-from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
+from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, History, Operation
 
 EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
@@ -97,6 +97,8 @@ def recovery_problems(history: History) -> list[str]:
     """
     if "faults" not in history.header.options:  # not written by an experiment
         return []
+    if any(event.f == INTERRUPTED for event in history.faults):
+        return ["the run was interrupted"]
     if failures := [event for event in history.faults if event.type == "fail"]:
         return [f"the cluster was not healed: {failures[0].error}{_busy_hint(history)}"]
     if not any(event.f == "healed" for event in history.faults):

@@ -32,6 +32,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
@@ -44,6 +45,8 @@ RECEIVE = "take"
 RECEIVE_DEAD_LETTERS = "rescue"
 ACKNOWLEDGE = "done"
 _RECEIVES = (RECEIVE, RECEIVE_DEAD_LETTERS)
+DRAIN_ABANDONED = "DRAIN_ABANDONED"
+"""The error of a lane's last receive if the final reads did not wait for its hidden items to return."""
 
 _BEFORE_FIRST = -1
 """The position that precedes the first item of a group."""
@@ -146,15 +149,20 @@ def _assess(
     occasions: Counter[Guarantee], faults: NodeFaults, violations: list[Witness], undrained: list[str]
 ) -> Iterator[Assessment]:
     observations = {
-        DURABLE: f"messages from before a fault were delivered despite {faults}",
-        NOT_REPEATED: "messages that were acknowledged before a fault did not return",
-        EXCLUSIVE: "deliveries during and after faults had one consumer each",
-        ORDERED: "messages arrived after their predecessors",
-        DEAD_LETTERS: f"messages became dead letters after {DELIVERIES_MAX} deliveries",
+        DURABLE: f"from before a fault arrived despite {faults}",
+        NOT_REPEATED: "stayed acknowledged through a fault",
+        EXCLUSIVE: "had one consumer at a time, during and after faults",
+        ORDERED: "arrived in order",
+        DEAD_LETTERS: f"moved to a dead-letter queue after {DELIVERIES_MAX} deliveries",
     }
     for guarantee, observation in observations.items():
         count = occasions[guarantee]
-        yield guarantee.assess(count, f"{count:,} {observation}", violations, undrained if guarantee is DURABLE else ())
+        yield guarantee.assess(
+            count,
+            f"{format_count(count, 'message')} {observation}",
+            violations,
+            undrained if guarantee is DURABLE else (),
+        )
 
 
 def _count_occasions(sends: ByItem, receives: ByItem, acks: ByItem, faults: NodeFaults) -> Counter[Guarantee]:
@@ -164,7 +172,7 @@ def _count_occasions(sends: ByItem, receives: ByItem, acks: ByItem, faults: Node
         certain_acks = [ack for ack in acks.get(item, ()) if _is_certain_ack(ack, item)]
         occasions[DURABLE] += faults.count_before(sends.get(item, ())) > 0
         occasions[NOT_REPEATED] += faults.count_before(certain_acks) > 0
-        occasions[EXCLUSIVE] += faults.count_after(deliveries)
+        occasions[EXCLUSIVE] += faults.count_after(deliveries) > 0
         occasions[DEAD_LETTERS] += any(delivery.f == RECEIVE_DEAD_LETTERS for delivery in deliveries)
     groups = {item.rpartition(".")[0] for item in receives}
     occasions[ORDERED] = len(receives) - len(groups)
@@ -275,7 +283,8 @@ def _is_drained(operations: Sequence[Operation]) -> bool:
     """Return whether a final receive found the lane empty, and also its dead-letter queue if that was used."""
     used = {operation.f for operation in operations if operation.f in _RECEIVES}
     empty = {operation.f for operation in operations if _is_final_and_empty(operation)}
-    return bool(used) and used <= empty
+    was_abandoned = any(operation.error == DRAIN_ABANDONED for operation in operations)
+    return bool(used) and used <= empty and not was_abandoned
 
 
 def _is_final_and_empty(operation: Operation) -> bool:

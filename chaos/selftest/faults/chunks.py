@@ -16,19 +16,23 @@ import math
 import shutil
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from functools import partial
 from os import SEEK_END
 from pathlib import Path
 
-from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.selftest.faults.rounds import FaultRounds
 from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
+from tenfold.chaos.selftest.history import PROBE, Recorder
+from tenfold.chaos.selftest.workloads.blob import repairs
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.state import Object
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, fragment_names
-from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
@@ -36,7 +40,12 @@ from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
 CORRUPTED_FILES = 100
 """How many files of a node get a flipped bit."""
 POLL_S = 1.0
-REPAIR_TIMEOUT_S = 120.0
+REPAIR_TIMEOUT_S = 240.0
+FRUITLESS_POLLS_MAX = 45
+"""If no file is restored during this many polls, each of which requests every bad copy, none will be.
+
+A node looks for such files every 5 s, and repeats a failed fetch after 30 s. A slow host also slows the polls."""
+HEALTH_TIMEOUT_S = 10.0
 BLOCKS_PER_READ = 16
 
 
@@ -48,10 +57,12 @@ class _ReadOnlyFolder(RealFolder):
 
 
 class ChunkInspector:
-    """Inspects the chunk files of a cluster: on disk if it has a local `layout`, and otherwise through its nodes."""
+    """Inspects the chunk files of a cluster: on disk if it is local, and otherwise through its nodes."""
 
-    def __init__(self, layout: Layout | None, client: Client) -> None:
-        self._layout = layout
+    def __init__(self, cluster: ClusterHandle, client: Client, recorder: Recorder) -> None:
+        self._cluster = cluster
+        self._recorder = recorder
+        self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
         self._blob = client.blob
 
     def folder(self, node: str) -> Path:
@@ -62,17 +73,30 @@ class ChunkInspector:
     async def wait_until_intact(self) -> None:
         """Wait until every file that an object refers to now is intact on all its holders, or no longer referenced.
 
-        Raises RecoveryError after REPAIR_TIMEOUT_S.
+        The outcome is recorded for the guarantee of repairs. Raises RecoveryError if they stall or take too long.
         """
-        names = await self._unrepaired(await self._referenced_files())
+        record = partial(self._recorder.record, PROBE, f=repairs.EVENT)
+        fruitless_polls = 0
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
-                while names:
+                names = await self._unrepaired(await self._referenced_files())
+                while names and fruitless_polls < FRUITLESS_POLLS_MAX:
                     await asyncio.sleep(POLL_S)
-                    names = await self._unrepaired(names & await self._referenced_files())
+                    needed = names & await self._referenced_files()
+                    names = await self._unrepaired(needed)
+                    fruitless_polls += 1
+                    if names != needed:
+                        record("ok", version=len(needed - names))
+                        fruitless_polls = 0
         except TimeoutError:
-            problem = f"{len(names)} blob files are missing or corrupt, for example {min(names)}"
-            raise RecoveryError(f"after {REPAIR_TIMEOUT_S:g} s {problem}") from None
+            problem = f"the blob files were not all intact after {REPAIR_TIMEOUT_S:g} s"
+            record("info", note=problem)
+            raise RecoveryError(problem) from None
+        if names:
+            await wait_until_converged(self._cluster, HEALTH_TIMEOUT_S)  # A node that is down cannot repair anything.
+            problem = f"{len(names)} missing or corrupt blob files were not restored, such as {min(names)}"
+            record("fail", note=f"{problem}, although each was requested {FRUITLESS_POLLS_MAX} times")
+            raise RecoveryError(problem)
 
     async def _referenced_files(self) -> set[str]:
         """Return the chunk files of all versions of all objects."""
@@ -157,7 +181,7 @@ class ChunkDamage(FaultRounds):
         take.
         """
         async with Client(list(self._cluster.addresses.values())) as client:
-            self._chunks = ChunkInspector(self._cluster.layout, client)
+            self._chunks = ChunkInspector(self._cluster, client, self._recorder)
             with suppress(TimeoutError):
                 async with asyncio.timeout(duration_s / 2):
                     while min(len(self._file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:

@@ -16,6 +16,9 @@ Invariants:
 A paused node keeps its connections and its outdated view of the cluster. Clients can still reach a partitioned node.
 Both faults last longer than leases and elections.
 
+If the run has probes, some faults are staged for them (`failovers.py`). The victim of a staged kill or pause is cut off
+from the other nodes first, as part of the same step.
+
 A fault has the name that the history records, such as `cut-pair`. `schedule.FAULTS_BY_KIND` explains these names.
 
 A draw is a random number in [0, 1) from the schedule. It selects among choices that are known only when the fault is
@@ -34,13 +37,16 @@ from typing import NamedTuple, Protocol, runtime_checkable
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.faults.clocks import JUMP_S_MAX, ClockFaults
+from tenfold.chaos.selftest.faults.failovers import Failover, FailoverObserver, stage_failover
 from tenfold.chaos.selftest.faults.schedule import (
     DELAY_S,
+    FAULTS_BY_KIND,
     JITTER_SHARE,
     PlannedFault,
     ReplicaSets,
     choose_victim,
     faults_of_same_kind,
+    keeps_majorities,
 )
 from tenfold.chaos.selftest.faults.steps import StepRunner
 from tenfold.chaos.selftest.history import Recorder
@@ -70,6 +76,12 @@ FAULT_DURATION_S = 2.5
 PARTITION_DIRECTIONS = {"cut-in": Direction.IN, "cut-out": Direction.OUT, "cut-off": Direction.BOTH}
 UNDO_STEPS = {Kind.PARTITION: "join", Kind.DISK_FULL: "make-room", Kind.LATENCY: "speed-up", Kind.SLOW_DISK: "speed-up"}
 """The names under which the history records the end of a rule."""
+DEPOSING_FAULTS = frozenset({"kill", "pause", "pause-both", *PARTITION_DIRECTIONS})
+STAGED_EVERY = 3
+"""The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
+REPEATED_FAILOVERS_MAX = 2
+CUT_OFF_BEFORE_KILL_S = 0.5
+"""Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""
 
 
 @runtime_checkable
@@ -104,6 +116,7 @@ class FaultInjector:
         *,
         clocks: ClockFaults | None = None,
         worker_pools: Sequence[PausableWorkers] = (),
+        probes: FailoverObserver | None = None,
     ) -> None:
         """Create an injector. Clock jumps need `clocks`, and `progress` is called with one line per step.
 
@@ -112,6 +125,8 @@ class FaultInjector:
         self._cluster = cluster
         self._clocks = clocks
         self._worker_pools = worker_pools
+        self._probes = probes
+        self._failovers: dict[str, Failover] = {}  # by node
         self._steps = StepRunner(recorder, progress)
         self._replica_sets: ReplicaSets = {}
         self._down: set[str] = set()
@@ -148,10 +163,14 @@ class FaultInjector:
             if planned.fault == "jump":
                 await self._inject_clock_jump(planned)
                 continue
-            node = await self._wait_for_victim(planned, end)
+            is_staged = self._is_staged(planned.fault)
+            if is_staged:  # With another node down, the wanted leader might not be spared, or a probe be held up.
+                await self.settle()
+            node = await self._wait_for_victim(planned, end, is_staged=is_staged)
             if node is None and is_first_of_kind:
-                node = await self._wait_for_victim_in_overtime(planned)
+                node = await self._wait_for_victim_in_overtime(planned, is_staged=is_staged)
             if node is not None:
+                node = await self._stage(node, planned.fault) if is_staged else node
                 await self.inject(node, planned.fault, planned.detail_draw)
                 self.recover(node, planned.down_s)
             elif is_first_of_kind:  # no node could be spared even in overtime, so the cluster is too small
@@ -161,7 +180,38 @@ class FaultInjector:
             await self._wait_for_recovery(remaining_s)
         self._reap_recoveries()
 
-    async def _wait_for_victim(self, planned: PlannedFault, deadline: float) -> str | None:
+    async def repeat_missed_failovers(self) -> None:
+        """Stage further pauses or kills, if those have run, while a probe has had no occasion. Call `settle` first."""
+        has_paused = any(self.injected[fault] for fault in FAULTS_BY_KIND["pause"])
+        if self._probes is None or not (has_paused or self.injected["kill"]):
+            return
+        planned = PlannedFault(0.0, "leader", victim_draw=0.0, down_s=0.0, fault="pause" if has_paused else "kill")
+        for _ in range(REPEATED_FAILOVERS_MAX):
+            if not await self._probes.have_missed(is_pause=has_paused):
+                return
+            if node := await self._wait_for_victim_in_overtime(planned, is_staged=True):
+                node = await self._stage(node, planned.fault)
+                await self.inject(node, planned.fault)
+                await self.recover(node, planned.down_s)
+
+    async def _stage(self, node: str, fault: str) -> str:
+        """Prepare the probes for a fault of `node`. Return the victim, which changes if their shard's leader does."""
+        assert self._probes is not None
+        failover = await stage_failover(self._cluster, node, self._probes, is_pause=fault in FAULTS_BY_KIND["pause"])
+        await failover.follow_leader(self._cluster)
+        if not keeps_majorities(self._replica_sets, {*self._down, failover.node}):
+            failover.end(moved_shards=())
+            return node
+        self._failovers[failover.node] = failover
+        return failover.node
+
+    def _is_staged(self, fault: str) -> bool:
+        if self._probes is None or fault not in DEPOSING_FAULTS:
+            return False
+        earlier = sum(self.injected[variant] for variant in DEPOSING_FAULTS.intersection(faults_of_same_kind(fault)))
+        return earlier % STAGED_EVERY == 0
+
+    async def _wait_for_victim(self, planned: PlannedFault, deadline: float, *, is_staged: bool) -> str | None:
         """Return a node that the cluster can spare, or None if there is none before `deadline` (loop time).
 
         Raises RecoveryError if a recovery fails or a node exits in the meantime.
@@ -171,13 +221,17 @@ class FaultInjector:
             self._reap_recoveries()
             replies = await self._status_replies()
             unavailable = self._down | (self._voters() - replies.keys())
-            node = choose_victim(planned, self._replica_sets, current_leaders(replies.values()), unavailable)
+            leaders = current_leaders(replies.values())
+            if self._probes is not None and is_staged:
+                planned = planned._replace(target="leader")
+                leaders = {shard: leader for shard, leader in leaders.items() if shard in self._probes.wanted_shards}
+            node = choose_victim(planned, self._replica_sets, leaders, unavailable)
             if node is not None:
                 return node
             await self._wait_for_recovery(min(VICTIM_POLL_S, deadline - loop.time()))
         return None
 
-    async def _wait_for_victim_in_overtime(self, planned: PlannedFault) -> str | None:
+    async def _wait_for_victim_in_overtime(self, planned: PlannedFault, *, is_staged: bool) -> str | None:
         """Wait for all recoveries, and then up to `OVERTIME_S` for a node that the cluster can spare.
 
         Return None at once if the cluster could not spare one even if all its running nodes responded.
@@ -185,7 +239,7 @@ class FaultInjector:
         await self.settle()
         if choose_victim(planned, self._replica_sets, leaders={}, down=self._down) is None:
             return None
-        return await self._wait_for_victim(planned, asyncio.get_running_loop().time() + OVERTIME_S)
+        return await self._wait_for_victim(planned, asyncio.get_running_loop().time() + OVERTIME_S, is_staged=is_staged)
 
     def _voters(self) -> set[str]:
         """Return the nodes that have a voting replica of any shard."""
@@ -216,14 +270,15 @@ class FaultInjector:
         note = f"leads shards {led_shards}" if led_shards else "leads no shard"
         self._down.add(node)
         self.injected[fault] += 1
-        cluster = self._cluster
+        if node in self._failovers:
+            note += "; cut off first"
         if fault == "kill":
-            work = cluster.kill(node)
-            active = _ActiveFault("restart", partial(cluster.restart, node), is_kill=True)
+            work = self._kill(node)
+            active = _ActiveFault("restart", partial(self._restart, node), is_kill=True)
         elif fault in ("pause", "pause-both"):
             resume_worker = self._pause_worker(detail_draw) if fault == "pause-both" else None
-            work = cluster.pause(node)
-            active = _ActiveFault("resume", partial(cluster.resume, node), resume_worker)
+            work = self._pause(node)
+            active = _ActiveFault("resume", partial(self._resume, node), resume_worker)
         else:
             rule = self._choose_rule(node, fault, detail_draw)
             if rule.kind is Kind.PARTITION:
@@ -234,6 +289,36 @@ class FaultInjector:
             active = _ActiveFault(UNDO_STEPS[rule.kind], partial(self._remove_rule, node))
         self._active_faults[node] = active
         await self._steps.run(fault, node, work, note=note)
+
+    async def _kill(self, node: str) -> None:
+        if node in self._failovers:
+            await self._cut_off(node)
+            await asyncio.sleep(CUT_OFF_BEFORE_KILL_S)
+        await self._cluster.kill(node)
+
+    async def _restart(self, node: str) -> None:
+        await self._remove_rule(node)
+        await self._cluster.restart(node)
+
+    async def _pause(self, node: str) -> None:
+        if node in self._failovers:
+            await self._cut_off(node)
+        await self._cluster.pause(node)
+
+    async def _resume(self, node: str) -> None:
+        await self._cluster.resume(node)
+        if node in self._failovers:
+            await self._failovers[node].answered.wait()
+        await self._remove_rule(node)
+
+    async def _cut_off(self, node: str) -> None:
+        failover = self._failovers[node]
+        try:
+            await self._add_rule(node, Rule(Kind.PARTITION, (node,), direction=Direction.BOTH))
+        except TenfoldError:  # A cluster that refuses rules can still have its nodes killed.
+            failover.end(moved_shards=())
+        else:
+            await failover.confirm_leader(self._cluster)
 
     def _pause_worker(self, draw: float) -> Callable[[], None] | None:
         """Pause the worker that `draw`, in [0, 1), selects among those of all workloads.
@@ -299,11 +384,18 @@ class FaultInjector:
     async def _recover(self, node: str, down_s: float) -> None:
         """Wait, undo the node's fault, and count the node as up once it has caught up. Raises RecoveryError."""
         minimum_s = 0.0 if self._active_faults[node].is_kill else FAULT_DURATION_S
-        await asyncio.sleep(minimum_s + down_s)
+        await asyncio.gather(asyncio.sleep(minimum_s + down_s), self._complete_failover(node))
         await self._undo(node)
+        self._failovers.pop(node, None)
         await self._wait_until_caught_up(node)
         self._steps.record_recovery(node)
         self._down.discard(node)
+
+    async def _complete_failover(self, node: str) -> None:
+        """If the node's fault is staged, wait until other nodes lead its shards and the probes have asked it."""
+        if node in self._failovers:
+            await self._failovers[node].wait_for_successors(self._cluster)
+            await self._failovers[node].asked.wait()
 
     async def _undo(self, node: str, note: str = "") -> None:
         """Undo the node's fault, and record that step with `note`. Raises RecoveryError.
@@ -358,6 +450,7 @@ class FaultInjector:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        self._failovers.clear()
         failures = []
         for node in sorted(self._active_faults):
             try:

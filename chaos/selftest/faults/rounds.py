@@ -17,6 +17,7 @@ import random
 from collections.abc import Callable
 
 from tenfold.chaos.base.convergence import wait_until_converged
+from tenfold.chaos.selftest.faults.failovers import FailoverObserver, stage_failover
 from tenfold.chaos.selftest.faults.schedule import ROLL
 from tenfold.chaos.selftest.faults.steps import StepRunner
 from tenfold.chaos.selftest.history import Recorder
@@ -44,6 +45,8 @@ class FaultRounds:
 
     weight = 1.0
     """Its share of a run's duration, relative to that of all scheduled faults together."""
+    probes: FailoverObserver | None = None
+    """The probes for which a subclass may stage its faults."""
 
     def __init__(
         self,
@@ -61,6 +64,7 @@ class FaultRounds:
         self._cluster = cluster
         self._progress = progress
         self._keep_log = keep_log
+        self._recorder = recorder
         self._steps = StepRunner(recorder, progress)
         # All kinds of rounds use this prefix. Changing it would change the choices of every seed.
         self._random = random.Random(f"members/{seed}")
@@ -100,7 +104,13 @@ class RollingRestarts(FaultRounds):
 
     async def run_round(self) -> None:
         for node in self._cluster.nodes:
+            failover = None
+            if self.probes is not None:
+                failover = await stage_failover(self._cluster, node, self.probes)
+                await failover.confirm_leader(self._cluster)
             restart = await self._steps.run(ROLL, node, self._cluster.rolling_restart(node), within_s=STEP_TIMEOUT_S)
+            if failover is not None:
+                failover.end(failover.shards)  # No leadership outlasts a restart.
             if restart.killed:
                 self._progress(f"{node} did not stop in time and was killed")
 

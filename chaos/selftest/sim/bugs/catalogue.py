@@ -14,4 +14,7 @@ from tenfold.chaos.selftest.workloads.registry import load_modules
 
 MODULES = (log, votes, reads, sessions, storage, time, members, *load_modules("bugs").values(), pages, transactions)
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
-CATALOGUE: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
+ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
+"""The bugs that `chaos run --bug` accepts."""
+CATALOGUE = MappingProxyType({name: bug for name, bug in ALL_BUGS.items() if bug.simulated})
+"""Those that the simulator must find."""

@@ -146,4 +146,10 @@ def applies_before_synced(state: State, result: Ready) -> None:
         state.applying_index = until
 
 
+@plant(replication, "quorum_match")
+def commits_alone(state: State) -> int:
+    """A leader commits an entry that no follower has."""
+    return max(voter.match for voter in state.voter_progress)
+
+
 BUGS = collect_bugs(vars())

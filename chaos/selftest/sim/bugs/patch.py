@@ -37,6 +37,7 @@ class Bug(NamedTuple):
             seed uses one (see `faults/profiles.py`). The seeds of this profile are preferred.
         faults: The faults to search with, as a value of `--faults`.
         workload: The workload that exposes the bug.
+        simulated: Whether the simulator can expose it. Otherwise only `chaos run --bug` does, on real processes.
     """
 
     name: str
@@ -45,10 +46,11 @@ class Bug(NamedTuple):
     profile: str = ""
     faults: str = "usual"
     workload: str = "kv"
+    simulated: bool = True
 
 
 def plant(
-    owner: object, name: str, *extra_patches: Patch, **hints: str
+    owner: object, name: str, *extra_patches: Patch, simulated: bool = True, **hints: str
 ) -> Callable[[Callable[..., object] | Bug], Bug]:
     """Return a decorator that turns a function into a bug that replaces `owner.name`.
 
@@ -69,7 +71,7 @@ def plant(
         summary = target.__doc__.partition("\n")[0].rstrip(".")
         description = summary[0].lower() + summary[1:]
         patches = (_patch_for(owner, name, target), *extra_patches)
-        return Bug(target.__name__.replace("_", "-"), description, patches, **hints)
+        return Bug(target.__name__.replace("_", "-"), description, patches, simulated=simulated, **hints)
 
     return decorate
 

@@ -16,8 +16,9 @@ from tenfold.cluster.types import Role
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.replication.state_machine.interface import Stamp
-from tenfold.proto.gen.kv_pb2 import KvAnswer, KvGet
+from tenfold.proto.gen.kv_pb2 import KvAnswer, KvGet, KvOp, KvOpResult
 
+ORIGINAL_APPLY_OP = KvMachine._apply_op
 ORIGINAL_PULSE = KvMachine.pulse
 ORIGINAL_PULSE_DUE = Applier.pulse_due
 ORIGINAL_GET = KvMachine._get
@@ -75,6 +76,14 @@ def never_wakes(state: State) -> None:
     """A quiescent follower does not wake when its leader is gone."""
     if state.role is Role.LEADER:
         ORIGINAL_WAKE(state)
+
+
+@plant(KvMachine, "_apply_op")
+def ttl_ends_early(machine: KvMachine, op: KvOp, stamp: Stamp, view: View) -> KvOpResult:
+    """A key expires after half of its TTL."""
+    shortened = KvOp.FromString(op.SerializeToString())
+    shortened.ttl_ms -= op.ttl_ms // 2
+    return ORIGINAL_APPLY_OP(machine, shortened, stamp, view)
 
 
 BUGS = collect_bugs(vars())

@@ -18,9 +18,11 @@ from itertools import count
 from pathlib import Path
 
 from tenfold.chaos.selftest.checkers.coverage import recovery_problems
-from tenfold.chaos.selftest.checkers.register import check_registers
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.workloads.blob.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic import register
 from tenfold.client.blob.file_objects import Reader
 from tenfold.client.blob.state import s3_error_name
@@ -130,11 +132,15 @@ def check_blobs(history: History, path: Path) -> CheckResult:
     """Check as `check_registers` does, and also report a key whose data is unavailable after healing as lost."""
     was_healed = any((event.f, event.type) == ("healed", "ok") for event in history.faults)
     if recovery_problems(history) and not was_healed:  # The data may be on a node that is down.
-        return check_registers(history, path)
+        return with_repairs(check_registers(history, path), history)
     final_reads = [read for read in history.operations if read.final]
     readable_keys = {read.key for read in final_reads if read.type == "ok"}
     unavailable_keys = {read.key for read in final_reads if read.error == Code.UNAVAILABLE.name}
-    return check_registers(history, path, destroyed_keys=sorted(unavailable_keys - readable_keys))
+    return with_repairs(
+        check_registers(history, path, destroyed_keys=sorted(unavailable_keys - readable_keys)), history
+    )
 
 
-WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(check=check_blobs)
+WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
+    check=check_blobs, guarantees=(*REGISTER_GUARANTEES, REPAIRED), probes=PROBES, not_checked=NOT_CHECKED
+)

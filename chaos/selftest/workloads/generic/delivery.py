@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS, SEND
+from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, DRAIN_ABANDONED, RECEIVE, RECEIVE_DEAD_LETTERS, SEND
 from tenfold.chaos.selftest.history import EventFields
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
@@ -267,6 +267,15 @@ class DeliveryWorkload(BaseWorkload):
         return ReceivedBatch(receipts, hidden_ms, succeeded=completion.type == "ok")
 
     async def _drain(self, lane: Lane) -> None:
+        """Consume what is left in a lane, and record it if that stalls or is cancelled."""
+        is_complete = False
+        try:
+            is_complete = await self._consume_rest(lane)
+        finally:
+            if not is_complete:
+                LogicalProcess(self).begin(RECEIVE, lane.name, final=True)("fail", error=DRAIN_ABANDONED)
+
+    async def _consume_rest(self, lane: Lane) -> bool:
         """Consume until the lane is empty, and every accepted item has arrived or `DRAIN_TIMEOUT_S` has passed.
 
         Only an empty reply shows that a missing item is lost, so a failed receive is repeated. A lane that yields no
@@ -283,12 +292,13 @@ class DeliveryWorkload(BaseWorkload):
                 acknowledged = len(lane.acknowledged)
                 progressed_at = loop.time()
             elif loop.time() > progressed_at + STALL_TIMEOUT_S:
-                return
+                return False
             has_more = await self._consume_batch(consumer, dead_letters=False, final=True)
             # Polling an empty queue may take a second, so the dead-letter queue comes last.
             if lane.guarantees.has_dead_letters and not has_more:
                 has_more = await self._consume_batch(consumer, dead_letters=True, final=True)
             await asyncio.sleep(0 if has_more else DRAIN_POLL_S)
+        return True
 
 
 def one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> list[Lane]:
@@ -296,9 +306,12 @@ def one_lane_per_shard(context: WorkloadContext, options: DeliveryOptions) -> li
     lanes: dict[int, Lane] = {}
     numbers = itertools.count(1)
     while len(lanes) < context.shards:
-        name = options.lane_name(context.seed, next(numbers))
+        number = next(numbers)
+        name = options.lane_name(context.seed, number)
         shard = shard_of(name.encode(), context.shards)
-        lanes.setdefault(shard, Lane(name, shard))
+        # A channel chooses the kind of a lane, such as FIFO, by the parity of its number. Two shards must get both.
+        if number % 2 != len(lanes) % 2 or context.processes is None:
+            lanes.setdefault(shard, Lane(name, shard))
     return list(lanes.values())
 
 

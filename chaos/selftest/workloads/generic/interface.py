@@ -17,6 +17,7 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder
+from tenfold.chaos.selftest.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
 from tenfold.client.client import Client
 
@@ -93,3 +94,5 @@ class WorkloadSpec(NamedTuple):
     """The guarantees that `check` assesses."""
     not_checked: Sequence[str] = ()
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
+    probes: Sequence[Probe] = ()
+    """The scenarios that run around staged failovers on real processes. The workloads of a service share them."""

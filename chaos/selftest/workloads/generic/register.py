@@ -182,6 +182,9 @@ class RegisterWorkload(BaseWorkload):
         readers = max(1, FINAL_READERS // len(self.lanes))
         await read_final_values(self, self._stores[0], self._starts[0], registers, self._options.deadline_s, readers)
 
+    def on_acknowledged(self, key: str, value: str, version: int) -> None:
+        """Take note of an acknowledged write. Subclasses may override this."""
+
     async def _run_register_client(self, lane: Lane, number: int, store: Store, mean_pause_s: float) -> None:
         """Run random operations on the lane's active key until the workload is stopped.
 
@@ -207,6 +210,8 @@ class RegisterWorkload(BaseWorkload):
             work = _execute(store, f, key, request, self._options.deadline_s)
             completion = await process.call(f, key, work, shard=lane.shard, **request)
             lane.observe(key, f, completion)
+            if f != "get" and completion.type == "ok":
+                self.on_acknowledged(key, request["value"], completion.fields["version"])
             if completion.version is not None:
                 seen_key = key
                 seen_version = completion.version

@@ -1,10 +1,98 @@
 """The `kv` workload: clients put, get and compare-and-set a few keys, and their history must be linearizable.
 
-This is the generic register workload. It needs no adapter, because `client.kv` already has its `Store` interface.
+This is the generic register workload, with a watcher of its keys and the side checks of counters, TTLs and pairs.
+The simulator runs the same parts in `sim/services/kv`.
 """
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.workloads.generic.register import register_spec
+import asyncio
 
-WORKLOAD = register_spec(lambda client: client.kv)
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
+from tenfold.chaos.selftest.history import PROBE, Operation
+from tenfold.chaos.selftest.probes.scenarios import eventually
+from tenfold.chaos.selftest.probes.trial import Violated
+from tenfold.chaos.selftest.workloads.generic.clients import start_task
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, keys_in_shard
+from tenfold.chaos.selftest.workloads.kv.probes import DURABLE, NOT_CHECKED, PROBES, WATCHED
+from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks
+from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
+from tenfold.cluster.errors import TenfoldError
+
+SIDE_CHECKS = ("count", "expire", "pair", "look_at_pairs")
+"""The check of stale reads is left to a probe, because it assumes that messages are not delayed."""
+SIDE_CHECKED_SHARDS_MAX = 3
+"""Each shard's side checks send about 25 requests a second, which would add up to a third of the workload."""
+
+
+class KvWorkload(RegisterWorkload):
+    """Runs the registers, the watcher and the side checks on real processes."""
+
+    def __init__(self, context: WorkloadContext) -> None:
+        stores = [slot.client.kv for slot in context.slots]
+        super().__init__(
+            context.recorder, stores, context.shards, context.seed, RegisterOptions(rate_per_s=context.rate_per_s)
+        )
+        self._kv = stores[-1]
+        self._prefix = f"chaos/{context.seed}/"
+        self._writes: list[Operation] = []
+        self._watcher = Watcher(context.shards)
+        # Lease reads are left to a probe too, because followers wait for a dead leader's lease before they replace it.
+        self._side_checks = SideChecks(
+            self, context.seed, context.shards, lambda: self.recorder.now_ns() / 1e9, ["linearizable"], self._report
+        )
+
+    def _report(self, guarantee: Guarantee, text: str) -> None:
+        self.recorder.record(PROBE, "fail", guarantee.full_name("kv"), note=text, version=int(guarantee is DURABLE))
+
+    def on_acknowledged(self, key: str, value: str, version: int) -> None:
+        self._writes.append(Operation(0, "put", key, "ok", 0, 0, 0, 0, value=value, version=version))
+
+    async def open(self) -> None:
+        """Start the watcher, and wait for it so that it sees every write."""
+        self._watcher_task = start_task(self._watcher.run(self._kv, self._prefix.encode()), "watcher")
+        await self._watcher.started.wait()
+
+    async def run(self) -> None:
+        lanes = self.lanes[:SIDE_CHECKED_SHARDS_MAX]
+        checks = [self._side_checks.checks[name](self._kv, lane.shard) for lane in lanes for name in SIDE_CHECKS]
+        await self.run_clients([super().run(), *checks])
+
+    async def read_back(self) -> None:
+        await super().read_back()
+        try:
+            await self._side_checks.read_back(self._kv)
+            for lane in self.lanes:
+                await self._wait_for_watcher(lane.shard)
+        except Violated as violation:
+            self._report(WATCHED, str(violation))
+        except TenfoldError as error:
+            raise RecoveryError(f"the final reads of kv failed: {error.message}") from error
+        else:
+            for text in self._watcher.check(self._writes):
+                self._report(WATCHED, text)
+
+    async def _wait_for_watcher(self, shard: int) -> None:
+        """Wait until the watcher has received a write that follows all others in the shard. Raises Violated."""
+        key = next(keys_in_shard(shard, len(self.lanes), f"{self._prefix}end"))
+        version = await self._kv.put(key, "end")
+
+        async def has_caught_up() -> bool:
+            await self._kv.put(key, "end")
+            return self._watcher.has_reached(shard, version)
+
+        await eventually(has_caught_up, f"the watch reported no further change in shard {shard}")
+
+    async def close(self) -> None:
+        self._watcher_task.cancel()
+        await asyncio.gather(self._watcher_task, return_exceptions=True)
+        for text in self._watcher.violations:
+            self._report(WATCHED, text)
+
+
+WORKLOAD = WorkloadSpec(
+    KvWorkload, check_registers, guarantees=REGISTER_GUARANTEES, probes=PROBES, not_checked=NOT_CHECKED
+)

@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERIES_MAX, DELIVERY_GUARANTEES, check_delivery
+from tenfold.chaos.selftest.checkers import delivery
+from tenfold.chaos.selftest.checkers.delivery import DELIVERIES_MAX, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
+from tenfold.chaos.selftest.workloads.queue.probes import NOT_CHECKED, PROBES
 from tenfold.client.client import Client
 from tenfold.client.queue import op
 from tenfold.proto.gen.queue_pb2 import QueueMessage, QueueOp, QueueSettings
@@ -94,8 +96,17 @@ def _build_ack(lane: str, message: QueueMessage) -> TxnOp:
     return op(QueueOp.DELETE, lane, id=message.id, receives=message.receives)
 
 
+GUARANTEES = (
+    delivery.DURABLE._replace(bug="commits-alone"),
+    delivery.NOT_REPEATED._replace(bug="queues-keep-what-is-deleted"),
+    delivery.EXCLUSIVE._replace(bug="queues-hide-nothing"),
+    delivery.ORDERED._replace(bug="queues-lock-no-group"),
+    delivery.DEAD_LETTERS._replace(bug="queues-give-up-early"),
+)
 WORKLOAD = WorkloadSpec(
     partial(DeliveryWorkload, create_channel=QueueChannel),
     check_delivery,
-    guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS),
+    guarantees=GUARANTEES,
+    probes=PROBES,
+    not_checked=NOT_CHECKED,
 )

@@ -17,10 +17,12 @@ from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
+from tenfold.chaos.selftest.checkers import delivery
+from tenfold.chaos.selftest.checkers.delivery import check_delivery
 from tenfold.chaos.selftest.workloads.generic.clients import combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
+from tenfold.chaos.selftest.workloads.stream.probes import NOT_CHECKED, PROBES
 from tenfold.client.client import Client
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.cluster.errors import TenfoldError
@@ -208,6 +210,12 @@ def _to_records(items: Sequence[str]) -> list[RecordFields]:
     return [(0, None, item.encode(), ()) for item in items]
 
 
+GUARANTEES = (
+    delivery.DURABLE._replace(bug="groups-skip-one"),
+    delivery.NOT_REPEATED._replace(bug="groups-forget-offsets"),
+    delivery.EXCLUSIVE._replace(bug="groups-wait-for-nobody"),
+    delivery.ORDERED._replace(bug="streams-read-backwards"),
+)
 WORKLOAD = WorkloadSpec(
     partial(
         DeliveryWorkload,
@@ -215,5 +223,7 @@ WORKLOAD = WorkloadSpec(
         options=DeliveryOptions(producers=3, lane_name="lane-{}-{}".format),
     ),
     check_delivery,
-    guarantees=DELIVERY_GUARANTEES,
+    guarantees=GUARANTEES,
+    probes=PROBES,
+    not_checked=NOT_CHECKED,
 )

@@ -13,11 +13,16 @@ from collections.abc import Iterable
 
 from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
+from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob.references import BodyReferences
+from tenfold.node.engines.blob.repair import Repairer
+from tenfold.node.engines.blob.store import Store
 from tenfold.node.engines.database.base import CallContext
 from tenfold.node.storage import chunks
-from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobQuery
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
 
+ORIGINAL_PUT = Store.put
+ORIGINAL_LIST = Store.list
 ORIGINAL_REGISTER_BODY = BodyReferences.register_body
 
 
@@ -64,6 +69,31 @@ def chunks_are_not_synced(writer: chunks.ChunkWriter) -> None:
 def checksums_say_nothing(block: bytes) -> bytes:
     """All blocks have the same checksum, so that a damaged copy is served."""
     return bytes(8)
+
+
+@plant(Repairer, "_fetch_file", workload="blob", simulated=False)
+async def files_are_never_repaired(repairer: Repairer, name: str) -> None:
+    """A node does not fetch the files that it lacks."""
+
+
+@plant(Store, "_check_write_conditions", workload="blob")
+def blobs_ignore_conditions(store: Store, op: BlobOp) -> None:
+    """A conditional write always succeeds."""
+
+
+@plant(Store, "put", workload="blob", simulated=False)
+def objects_lose_their_end(store: Store, op: BlobOp, call: CallContext) -> BlobResult:
+    """An object of several blocks lacks its last byte."""
+    if op.size > BLOCK_BYTES:
+        op.size -= 1
+    return ORIGINAL_PUT(store, op, call)
+
+
+@plant(Store, "list", workload="blob", simulated=False)
+def listings_are_cached(store: Store, query: BlobQuery, call: CallContext) -> BlobAnswer:
+    """A repeated listing returns its first answer."""
+    answers: dict[bytes, BlobAnswer] = store.__dict__.setdefault("_listings", {})
+    return answers.setdefault(query.SerializeToString(), ORIGINAL_LIST(store, query, call))
 
 
 BUGS = collect_bugs(vars())

@@ -7,35 +7,27 @@ It has three parts, which run in simulated client processes while faults are inj
 - A watcher, which follows the changes of all keys. A key's version is the index of the log entry that wrote it.
 - The side checks of counters, TTLs, atomic writes and stale reads (`side_checks.py`).
 
-The watcher must receive every acknowledged write exactly once and in order. If the cluster has discarded old changes
-(Compacted), the watcher resumes at the oldest available position, and the writes in the gap are exempt. A write with an
-unknown outcome may or may not be reported.
+The watcher and the side checks are in `workloads/kv`, because they run on real processes too.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Iterable, Mapping
 from functools import partial
 from itertools import cycle
-from typing import NamedTuple, cast
 
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
-from tenfold.chaos.selftest.history import Operation
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.knobs import NO_RANGES
-from tenfold.chaos.selftest.sim.services.kv.side_checks import SideChecks, check_stale_reads
 from tenfold.chaos.selftest.sim.services.kv.stores import ClientStore, RawStore
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, Store
+from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks, check_stale_reads
+from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
 from tenfold.chaos.selftest.workloads.kv.workload import WORKLOAD
-from tenfold.client.kv import Kv
-from tenfold.client.kv.watch import WatchEvent
-from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.placement.leadership_transfer import start_transfer
 
 CLIENT_CALLERS_PER_KEY = 5
@@ -47,110 +39,6 @@ DEADLINE_CHOICES_S = (1.5, 3.0, 8.0)
 QUIET_TOGGLE_RANGE_S = (0.5, 4.0)  # the length of a busy period, and of a quiet one
 CATCH_UP_TIMEOUT_S = 30.0  # how long the watcher may take to receive the last writes
 POLL_INTERVAL_S = 0.1
-RESTART_PAUSE_S = 0.1
-REPORTED_VIOLATIONS_MAX = 10
-UNAVAILABLE_CODES = (Code.DEADLINE_EXCEEDED, Code.NOT_LEADER, Code.UNAVAILABLE)
-"""The errors of a watch that cannot start or resume before its deadline."""
-
-
-class Gap(NamedTuple):
-    """The versions of one shard that the watcher may have missed: `after < version <= floor`.
-
-    `floor` is the log index up to which the shard has discarded its changes.
-    """
-
-    shard: int
-    after: int
-    floor: int
-
-
-class Watcher:
-    """Watches all keys, and checks the events against each other and against the history."""
-
-    def __init__(self, shards: int) -> None:
-        self.violations: list[str] = []
-        self.started = asyncio.Event()
-        self._shards = shards
-        self._values: dict[tuple[str, int], str] = {}  # by key and version
-        self._last_versions: dict[int, int] = {}  # by shard
-        self._gaps: list[Gap] = []
-
-    async def run(self, kv: Kv) -> None:
-        """Watch until cancelled, restarting after errors. This must run in the simulated process that owns `kv`."""
-        token: str | None = None  # the position from which the next watch resumes
-        while True:
-            watch = kv.watch(prefix=b"", token=token)
-            try:
-                await watch.start()
-                self.started.set()
-                token = watch.token
-                async for event in watch:
-                    self.record(event)
-            except TenfoldError as error:
-                if token:  # Otherwise the watch has never started and has no token.
-                    token = watch.token
-                if error.code is Code.COMPACTED:
-                    token = self.record_compaction(error.details)
-                elif error.code not in UNAVAILABLE_CODES:
-                    self.violations.append(f"the watch ended: {error!r}")
-                await asyncio.sleep(RESTART_PAUSE_S)
-            finally:
-                await watch.stop()
-
-    def record_compaction(self, details: Mapping[str, object]) -> str:
-        """Record the gaps that a Compacted error describes, and return the token with which to resume."""
-        for shard, floor in cast("Mapping[int, int]", details["floors"]).items():
-            # The gap includes the last version seen, because its log entry may contain further changes.
-            self._gaps.append(Gap(shard, self._last_versions.get(shard, 0) - 1, floor))
-        return str(details["oldest_token"])
-
-    def record(self, event: WatchEvent) -> None:
-        """Store an event, and report a violation if it is out of order or a duplicate."""
-        key = event.key.decode()
-        version = event.version
-        shard = shard_of(event.key, self._shards)
-        if version < self._last_versions.get(shard, 0):
-            self.violations.append(f"the watch reported version {version} of {key} after {self._last_versions[shard]}")
-        if (key, version) in self._values:
-            self.violations.append(f"the watch reported version {version} of {key} twice")
-        self._last_versions[shard] = version
-        self._values[key, version] = event.value.decode()
-
-    def check(self, operations: Iterable[Operation]) -> list[str]:
-        """Compare the events with the writes of the history, and describe the first few violations."""
-        writes = [operation for operation in operations if operation.is_write]
-        violations = self._find_repeated_writes(writes) + self._find_missed_writes(writes)
-        return violations[:REPORTED_VIOLATIONS_MAX]
-
-    def _find_repeated_writes(self, writes: list[Operation]) -> list[str]:
-        """Find writes, acknowledged or not, that took effect twice. Each write has a unique value."""
-        written = {(write.key, write.value) for write in writes}
-        first_versions: dict[tuple[str, str], int] = {}
-        violations = []
-        for (key, version), value in self._values.items():
-            if (key, value) not in written:
-                continue
-            first_version = first_versions.setdefault((key, value), version)
-            if first_version != version:
-                violations.append(
-                    f"the watch reported {value!r} of {key} at versions {first_version} and {version}: "
-                    "one write took effect twice"
-                )
-        return violations
-
-    def _find_missed_writes(self, writes: list[Operation]) -> list[str]:
-        """Find acknowledged writes outside the gaps that were not reported, or were reported with another value."""
-        violations = []
-        for write in writes:
-            version = write.version or 0
-            shard = shard_of(write.key.encode(), self._shards)
-            reported = self._values.get((write.key, version))
-            in_gap = any(gap.shard == shard and gap.after < version <= gap.floor for gap in self._gaps)
-            if write.type == "ok" and reported != write.value and not in_gap:
-                violations.append(
-                    f"the watch reported {reported!r} for version {version} of {write.key}, not {write.value!r}"
-                )
-        return violations
 
 
 def _create_callers(

@@ -27,16 +27,14 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.sim.cluster import CLUSTER_ID, SimCluster
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.workloads.generic.clients import combined_error, raise_unexpected_error
+from tenfold.chaos.selftest.workloads.kv.side_checks import LINEARIZABLE_LEVELS
 from tenfold.client.core.batch import REPLY_GRACE_S
 from tenfold.client.core.retry import classify_failure, error_from_reply
-from tenfold.client.kv import Consistency, Kv
+from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Compare, CompareAndSet, Condition, Get, KvValue, Put
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen import kv_pb2, node_pb2
-
-LINEARIZABLE_LEVELS: tuple[Consistency, ...] = ("lease", "linearizable")
-"""The consistency levels that promise linearizable reads."""
 
 # How often ClientStore makes each of its choices.
 CANCEL_SHARE = 0.01

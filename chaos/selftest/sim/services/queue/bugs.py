@@ -97,4 +97,29 @@ def queues_give_up_early(store: Store, op: TxnOp, now_ms: int, database: Databas
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
+@plant(Store, "run", workload="queue", simulated=False)
+def queues_ignore_delays(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A delayed message is visible at once."""
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.kind == QueueOp.SEND:
+        queue_op.delay_ms = 0
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(Store, "run", workload="queue", simulated=False)
+def queues_ignore_priorities(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """Every message has the lowest priority."""
+    queue_op = QueueOp.FromString(op.body)
+    queue_op.priority = 0
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(Store, "run", workload="queue", simulated=False)
+def late_acks_write_results(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """An acknowledgement with an outdated receipt still writes its result."""
+    queue_op = QueueOp.FromString(op.body)
+    queue_op.must = False
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
 BUGS = collect_bugs(vars())

@@ -8,22 +8,25 @@ assignment has an epoch, by which a commit of a former owner is refused.
 
 from __future__ import annotations
 
-from typing import TypeVar
+from collections.abc import Sequence
+from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
 from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
-from tenfold.cluster.formats.record_batches import HEADER, read_header
+from tenfold.client.stream import Stream
+from tenfold.cluster.formats.record_batches import HEADER, Record, read_header
 from tenfold.cluster.ports import View
 from tenfold.node.engines.database.base import CallContext
 from tenfold.node.engines.stream.machine import StreamMachine
 from tenfold.node.engines.stream.store import Store
 from tenfold.node.replication.state_machine.interface import Stamp
-from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupResult
+from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupResult
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
 
 M = TypeVar("M", bound=Message)
 
+ORIGINAL_READ = Stream.read
 ORIGINAL_APPLY_OP = StreamMachine._apply_op
 ORIGINAL_BEAT = Store.beat
 ORIGINAL_COMMIT = Store.commit
@@ -94,6 +97,22 @@ def groups_wait_for_nobody(store: Store, op: GroupOp, call: CallContext) -> Grou
 def groups_skip_one(store: Store, topic: str, partition: int, offset: int, call: CallContext) -> None:
     """A group resumes one record after its committed offset."""
     ORIGINAL_COMMIT_OFFSET(store, topic, partition, offset + 1, call)
+
+
+@plant(Store, "_commit_offset", workload="stream")
+def groups_forget_offsets(store: Store, topic: str, partition: int, offset: int, call: CallContext) -> None:
+    """A committed offset is not stored."""
+
+
+@plant(Stream, "read", workload="stream")
+async def streams_read_backwards(stream: Stream, *arguments: Any, **options: Any) -> Sequence[Record]:
+    """A read returns its records in reverse order."""
+    return (await ORIGINAL_READ(stream, *arguments, **options))[::-1]
+
+
+@plant(Store, "_write_rows", workload="stream", simulated=False)
+def windows_lose_their_rows(store: Store, part: GroupPart, call: CallContext) -> None:
+    """A worker's offset is committed without the state of its windows."""
 
 
 BUGS = collect_bugs(vars())

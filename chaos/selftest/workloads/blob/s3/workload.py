@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
+from tenfold.chaos.selftest.workloads.blob.probes import PROBES
+from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.cluster.errors import invalid
@@ -44,4 +46,10 @@ class S3Workload(RegisterWorkload):
         self._objects.close()
 
 
-WORKLOAD = WorkloadSpec(S3Workload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    S3Workload,
+    lambda history, path: with_repairs(check_registers(history, path), history),
+    simulated=False,
+    guarantees=(*REGISTER_GUARANTEES, REPAIRED),
+    probes=PROBES,
+)

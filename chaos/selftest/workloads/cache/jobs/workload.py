@@ -17,6 +17,7 @@ from importlib.util import find_spec
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.workloads.cache.jobs.checker import GUARANTEES, WORKER_RESTART, check
 from tenfold.chaos.selftest.workloads.cache.jobs.plan import DRAIN_TIMEOUT_S, STREAM_QUEUES, WORKERS, Assignment
+from tenfold.chaos.selftest.workloads.cache.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
@@ -104,4 +105,4 @@ class JobsWorkload(WorkerPool):
             worker = await self._spawn(worker.kind, queues)
 
 
-WORKLOAD = WorkloadSpec(JobsWorkload, check, simulated=False, guarantees=GUARANTEES)
+WORKLOAD = WorkloadSpec(JobsWorkload, check, simulated=False, guarantees=GUARANTEES, probes=PROBES)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
+from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
@@ -111,5 +112,10 @@ async def _write(pipeline: Pipeline, key: str, value: str) -> int:
 
 
 WORKLOAD = WorkloadSpec(
-    RedisWorkload, partial(check_registers, faults_abort_cas=True), simulated=False, guarantees=REGISTER_GUARANTEES
+    RedisWorkload,
+    partial(check_registers, faults_abort_cas=True),
+    simulated=False,
+    guarantees=REGISTER_GUARANTEES,
+    probes=PROBES,
+    not_checked=NOT_CHECKED,
 )

@@ -10,6 +10,7 @@ from __future__ import annotations
 from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.queue.probes import PROBES
 from tenfold.cluster.errors import invalid
 
 
@@ -45,4 +46,6 @@ class SqsWorkload(DeliveryWorkload):
         self._channel.close()
 
 
-WORKLOAD = WorkloadSpec(SqsWorkload, check_delivery, simulated=False, guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS))
+WORKLOAD = WorkloadSpec(
+    SqsWorkload, check_delivery, simulated=False, guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS), probes=PROBES
+)

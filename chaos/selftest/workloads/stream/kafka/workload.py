@@ -21,6 +21,7 @@ from typing import Literal
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
+from tenfold.chaos.selftest.workloads.stream.probes import PROBES
 from tenfold.cluster.errors import invalid
 
 WRITERS = 2
@@ -140,4 +141,4 @@ class KafkaWorkload(WorkerPool):
         await self.stop_workers()
 
 
-WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)
+WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES, probes=PROBES)

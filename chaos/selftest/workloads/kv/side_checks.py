@@ -1,6 +1,6 @@
 """Check key-value guarantees that need no linearizability search, while the register workload runs.
 
-These checks run in the simulator, beside the register workload, whose clients put, get and compare-and-set a few keys
+These checks run beside the register workload, whose clients put, get and compare-and-set a few keys
 (the registers). A shard measures TTLs in its own replicated time, which its leader advances.
 
 - Counters: each increment takes effect once. It returns the previous number plus one, plus at most the number of
@@ -17,19 +17,18 @@ import random
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.sim.services.kv.stores import LINEARIZABLE_LEVELS
+from tenfold.chaos.selftest.probes.scenarios import CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.chaos.selftest.workloads.generic.register import RegisterWorkload, keys_in_shard
-from tenfold.client.kv import Kv
+from tenfold.chaos.selftest.workloads.kv.probes import APPLIED_ONCE, ATOMIC, DURABLE, EXPIRES
+from tenfold.client.kv import Consistency, Kv
 from tenfold.client.kv.results import Delete, Get, Put
 from tenfold.cluster.errors import TenfoldError
 
 DEADLINE_S = 4.0
-CLOCK_RATIO = 0.9
-"""The rate of the slowest clock relative to the fastest. A shard's time also stops while it has no leader, which can
-only make a key live longer."""
-TIMING_SLACK_S = 0.005
-"""The tolerance of every comparison of times."""
+LINEARIZABLE_LEVELS: tuple[Consistency, ...] = ("lease", "linearizable")
+"""The consistency levels that promise linearizable reads."""
 
 IN_DOUBT_MAX = 3  # After this many increments with an unknown outcome, a new counter is started.
 FULL_DEADLINE_SHARE = 0.85  # The other increments give up early, while their request may still arrive.
@@ -44,7 +43,7 @@ TWIN_EXTRA_TTL_MS_MAX = 250
 TTL_REMOVED_SHARE = 0.3
 READS_PER_TTL_KEY = 8
 READ_PAUSE_TTL_SHARE_RANGE = (0.05, 0.35)  # The pause between those reads, as a share of the TTL.
-FINAL_EXPIRY_TIMEOUT_S = 30.0
+FINAL_EXPIRY_POLLS_MAX = 300  # Answers are counted instead of seconds, so that a slow host gets more time.
 POLL_INTERVAL_S = 0.1
 
 REPORTED_STALE_READS_MAX = 5
@@ -75,12 +74,22 @@ class StaleRead(NamedTuple):
 class SideChecks:
     """The checks and the violations that they have found.
 
-    Each of `checks` runs once per shard, in the simulated process of the client that it is given. They pause while the
+    Each of `checks` runs once per shard, in the process of the client that it is given. They pause while the
     register workload is `quiet`, so that the shards become idle. `now` returns the true time in seconds, not that of
     any node.
     """
 
-    def __init__(self, registers: RegisterWorkload, seed: int, shards: int, now: Callable[[], float]) -> None:
+    def __init__(
+        self,
+        registers: RegisterWorkload,
+        seed: int,
+        shards: int,
+        now: Callable[[], float],
+        levels: Sequence[Consistency] = LINEARIZABLE_LEVELS,
+        on_violation: Callable[[Guarantee, str], None] = lambda guarantee, text: None,
+    ) -> None:
+        self._levels = levels
+        self._on_violation = on_violation
         self.violations: list[str] = []
         self.stale_reads: list[StaleRead] = []
         self.operations = 0
@@ -100,6 +109,10 @@ class SideChecks:
         self._possible_counts: dict[str, range] = {}  # the values that each counter may have now
         self._is_permanent: dict[str, bool] = {}  # for each key written with a TTL: whether the TTL was removed
         self._pairs: dict[int, tuple[str, str]] = {}  # the current pair of each shard
+
+    def _report(self, guarantee: Guarantee, text: str) -> None:
+        self.violations.append(text)
+        self._on_violation(guarantee, text)
 
     async def _wait_for_turn(self, mean_pause_s: float) -> bool:
         """Wait for a random time before the next operation. Return False once the workload has stopped.
@@ -143,8 +156,9 @@ class SideChecks:
             else:
                 extra_increments = new_count - count - 1
                 if not 0 <= extra_increments <= in_doubt:
-                    self.violations.append(
-                        f"{key} went from {count} to {new_count}, with {in_doubt} increments of unknown outcome"
+                    self._report(
+                        DURABLE if extra_increments < 0 else APPLIED_ONCE,
+                        f"{key} went from {count} to {new_count}, with {in_doubt} increments of unknown outcome",
                     )
                 in_doubt = max(0, in_doubt - extra_increments)
                 count = new_count
@@ -187,17 +201,15 @@ class SideChecks:
             if self._registers.stopping.is_set():
                 break
             try:
-                value = await kv.get(key, consistency=self._random.choice(LINEARIZABLE_LEVELS), deadline_s=DEADLINE_S)
+                value = await kv.get(key, consistency=self._random.choice(self._levels), deadline_s=DEADLINE_S)
             except TenfoldError:
                 continue
             if value is None:
                 was_missing = True
                 if self._is_permanent[key] or self._now() < earliest_expiry:
-                    self.violations.append(
-                        f"{key}, written at {written_at:.3f}, expired too early at {self._now():.3f}"
-                    )
+                    self._report(EXPIRES, f"{key}, written at {written_at:.3f}, expired too early at {self._now():.3f}")
             elif was_missing:
-                self.violations.append(f"{key} reappeared at {self._now():.3f}")
+                self._report(EXPIRES, f"{key} reappeared at {self._now():.3f}")
 
     async def _write_pairs(self, kv: Kv, shard: int) -> None:
         """Write or delete both keys of a pair, and check that a scan then shows exactly that.
@@ -228,7 +240,7 @@ class SideChecks:
             expected = [(key.encode(), value.encode()) for key in pair] if value else []
             if items != expected:
                 last_written = value or ""
-                self.violations.append(f"a scan shows {items} where {last_written!r} was written last to {pair}")
+                self._report(ATOMIC, f"a scan shows {items} where {last_written!r} was written last to {pair}")
 
     async def _write_pair(self, kv: Kv, pair: tuple[str, str], value: str | None) -> None:
         """Set both keys, or delete them if `value` is None, with either a transaction or a batch.
@@ -241,7 +253,7 @@ class SideChecks:
             return
         errors = [result.error for result in await kv.batch(entries, deadline_s=DEADLINE_S)]
         if errors.count(None) == 1:  # exactly one of the two writes succeeded
-            self.violations.append(f"partial batch: the writes to {pair} ended with {errors}")
+            self._report(ATOMIC, f"partial batch: the writes to {pair} ended with {errors}")
         if errors[0] is not None:
             raise errors[0]
 
@@ -255,7 +267,7 @@ class SideChecks:
                     continue
                 first, second = ((result.found, result.value) for result in transaction.results)
                 if first != second:
-                    self.violations.append(f"partial batch: {pair[0]} is {first} and {pair[1]} is {second}")
+                    self._report(ATOMIC, f"partial batch: {pair[0]} is {first} and {pair[1]} is {second}")
 
     async def _read_stale(self, kv: Kv, shard: int) -> None:
         """Record stale reads of the register that is being written, for `check_stale_reads`."""
@@ -271,7 +283,7 @@ class SideChecks:
                 if value is not None:
                     self.stale_reads.append(StaleRead(started_s, key, value.version, value.stale_ms))
 
-    async def read_back(self, kv: Kv, transfer_leadership: Callable[[int], None]) -> None:
+    async def read_back(self, kv: Kv, transfer_leadership: Callable[[int], None] | None = None) -> None:
         """Check the final state, after all faults have healed and all writers have stopped. Raises TenfoldError.
 
         `transfer_leadership` gives a shard another leader, so that a TTL can be checked across failovers.
@@ -280,22 +292,26 @@ class SideChecks:
             value = await kv.get(key)
             count = int(value.value) if value is not None else 0
             if count not in possible:
-                self.violations.append(f"{key} is {count} in the end, not {possible[0]} to {possible[-1]}")
-        if await self._check_final_expiry(kv):
+                self._report(
+                    DURABLE if count < possible[0] else APPLIED_ONCE,
+                    f"{key} is {count} in the end, not {possible[0]} to {possible[-1]}",
+                )
+        if await self._check_final_expiry(kv) and transfer_leadership is not None:
             await self._check_expiry_across_failovers(kv, transfer_leadership)
 
     async def _check_final_expiry(self, kv: Kv) -> bool:
         """Check that the permanent keys exist and all others expire. Return False at the first violation."""
-        deadline = self._now() + FINAL_EXPIRY_TIMEOUT_S
+        polls = 0
         for key, is_permanent in self._is_permanent.items():
             if is_permanent:
                 if await kv.get(key) is None:
-                    self.violations.append(f"{key} was written without a TTL and is gone")
+                    self._report(EXPIRES, f"{key} was written without a TTL and is gone")
                     return False
                 continue
             while await kv.get(key) is not None:
-                if self._now() > deadline:
-                    self.violations.append(f"{key} never expires")
+                polls += 1
+                if polls > FINAL_EXPIRY_POLLS_MAX:
+                    self._report(EXPIRES, f"{key} never expires")
                     return False
                 await asyncio.sleep(POLL_INTERVAL_S)
         return True
@@ -308,7 +324,7 @@ class SideChecks:
         await kv.put(key, key, ttl_ms=FAILOVER_TTL_MS)
         while await kv.get(key) is not None:
             if self._now() > deadline:
-                self.violations.append(f"{key} does not expire while leaders keep changing")
+                self._report(EXPIRES, f"{key} does not expire while leaders keep changing")
                 return
             transfer_leadership(shard)
             await asyncio.sleep(LEADER_TERM_S)

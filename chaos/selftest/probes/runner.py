@@ -1,0 +1,101 @@
+"""Starts a trial of every probe for each staged failover, and records how the trials end."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Sequence
+
+from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
+from tenfold.chaos.selftest.faults.failovers import Failover
+from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
+from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, Violated
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
+from tenfold.client.client import Client
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.ring.ring import shard_of
+
+CALL_DEADLINE_S = 60.0
+"""The deadline of a probe's requests. One whose reply is withheld must outlast all steps of a failover."""
+TRIAL_TIMEOUT_S = 150.0
+
+
+class ProbeRunner(BaseWorkload):
+    """Runs `probes` beside the workloads. `create_client` returns a new client, and `faults` are those of the run."""
+
+    reads_back_unhealed = True
+
+    def __init__(
+        self,
+        recorder: Recorder,
+        probes: Sequence[Probe],
+        create_client: Callable[[], Client],
+        shards: int,
+        seed: int,
+        faults: Collection[str],
+    ) -> None:
+        super().__init__(recorder)
+        self._probes = [probe for probe in probes if probe.unless_fault not in faults]
+        self._exercised: set[Probe] = set()
+        self._create_client = create_client
+        self._seed = seed
+        self._faults = faults
+        self._trials: list[asyncio.Task[None]] = []
+        self._failovers: list[Failover] = []
+        self._fixed_shards = {probe.name: shard_of(probe.routing_key, shards) for probe in probes if probe.routing_key}
+        self.wanted_shards: Collection[int] = set(self._fixed_shards.values()) or range(1, shards + 1)
+
+    async def prepare(self, failover: Failover) -> None:
+        """Start the probes that suit this failover, and return when they are ready for the fault."""
+        self._failovers.append(failover)
+        for probe in self._probes:
+            shard = self._fixed_shards.get(probe.name, failover.shards[0])
+            if shard in failover.shards and (failover.is_pause or not probe.asks_deposed):
+                prefix = f"probe-{self._seed}-{len(self._trials)}"
+                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, probe.asks_deposed)
+                self._trials.append(start_task(self._run_trial(probe, trial, shard), probe.name))
+        await failover.prepared.wait()
+
+    async def have_missed(self, *, is_pause: bool) -> bool:
+        """Wait for the running probes, and return whether one that suits such a fault has had no occasion yet."""
+
+        def is_any_missing() -> bool:
+            return any(probe not in self._exercised for probe in self._probes if is_pause or not probe.asks_deposed)
+
+        while is_any_missing() and (running := [trial for trial in self._trials if not trial.done()]):
+            await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+        return is_any_missing()
+
+    async def _run_trial(self, probe: Probe, trial: Trial, shard: int) -> None:
+        def record(outcome: EventType, **fields: Json) -> None:
+            if outcome != "info":
+                self._exercised.add(probe)
+            self.recorder.record(PROBE, outcome, probe.name, shard=shard, **fields)
+
+        try:
+            async with asyncio.timeout(TRIAL_TIMEOUT_S), trial.client:
+                await probe.scenario(trial)
+        except Violated as violation:
+            record("fail", note=str(violation), version=violation.lost)
+        except (NoOccasion, OSError) as obstacle:
+            record("info", note=str(obstacle) or "a request of the probe timed out")
+        except TenfoldError as error:
+            is_unavailable = error.code.name in SERVICE_ERRORS or not error.definite
+            note = f"a request of the probe failed: {error.message}"
+            record("info", note=note, error=None if is_unavailable else error.code.name)
+        else:
+            record("ok")
+        finally:
+            trial.leave()
+
+    async def run(self) -> None:
+        await self.stopping.wait()
+        for failover in self._failovers:  # A run that ends early leaves its last failover unfinished.
+            failover.end(moved_shards=())
+
+    async def read_back(self) -> None:
+        await asyncio.gather(*self._trials)
+
+    async def close(self) -> None:
+        for trial in self._trials:
+            trial.cancel()
+        await asyncio.gather(*self._trials, return_exceptions=True)

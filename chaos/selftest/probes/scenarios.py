@@ -1,0 +1,120 @@
+"""The steps that the probes of several services share: timers, writes through a failover, and patient waiting."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
+
+from tenfold.chaos.selftest.probes.trial import Trial, Violated
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.cluster.errors import TenfoldError
+
+POLL_S = 0.1
+POLLS_MAX = 200
+"""After this many answered requests, something that is due counts as never happening.
+
+An answer shows that the shard has a leader and gets CPU time, so a slow host or an outage extends the wait."""
+CLOCK_RATIO = 0.9
+"""The rate of the slowest clock relative to the fastest. A shard's time also stops while it has no leader, which can
+only make a timer run longer."""
+TIMING_SLACK_S = 0.005
+"""The tolerance of every comparison of times, which the nodes round to milliseconds."""
+SHORT_TIMER_S = 1.0
+SPANNING_TIMER_S = 4.0
+ENDLESS_S = 3000.0
+"""Longer than any trial, and shorter than the largest jump of a wall clock."""
+WRITE_PAUSE_S = 0.02
+
+Write = Callable[[str], Awaitable[object]]
+
+ADD_FAILOVERS = "add --faults kill, with at least three replicas"
+ADD_PAUSES = "add --faults pause, with at least three replicas"
+
+
+async def eventually(has_happened: Callable[[], Awaitable[bool]], problem: str) -> None:
+    """Poll until something has happened. Raises Violated with `problem` after `POLLS_MAX` answers."""
+    for _ in range(POLLS_MAX):
+        if await has_happened():
+            return
+        await asyncio.sleep(POLL_S)
+    raise Violated(f"{problem}, after {POLLS_MAX} answers over at least {POLLS_MAX * POLL_S:g} s")
+
+
+async def check_timers(
+    trial: Trial,
+    noun: str,
+    start: Callable[[str, float], Awaitable[object]],
+    has_ended: Callable[[str], Awaitable[bool]],
+) -> None:
+    """Check that timers such as TTLs end, and never early. `start` takes a name and a number of seconds.
+
+    One timer ends around the failover, and one must outlast it. The outage could hide that the first ended early, so a
+    third runs under the new leader.
+    """
+    # A clock that is not skewed on purpose differs from this process's only by the adjustments of NTP.
+    clock_ratio = CLOCK_RATIO if "clock" in trial.faults else 0.99
+
+    async def observe(name: str, seconds: float, started_at: float) -> None:
+        await eventually(lambda: has_ended(name), f"the {noun} of {seconds:g} s of {name} had not ended")
+        elapsed_s = time.monotonic() - started_at
+        if elapsed_s < clock_ratio * seconds - TIMING_SLACK_S:
+            raise Violated(f"the {noun} of {seconds:g} s of {name} ended within {elapsed_s:.2f} s")
+
+    endless, spanning, short = (trial.new_name() for _ in range(3))
+    await start(endless, ENDLESS_S)
+    started_at = time.monotonic()
+    await start(spanning, SPANNING_TIMER_S)
+    await run_together([observe(spanning, SPANNING_TIMER_S, started_at), trial.fail_over()])
+    started_at = time.monotonic()
+    await start(short, SHORT_TIMER_S)
+    await observe(short, SHORT_TIMER_S, started_at)
+    if await has_ended(endless):
+        raise Violated(f"the {noun} of {ENDLESS_S:g} s of {endless} had ended right after a failover")
+
+
+async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s: float = WRITE_PAUSE_S) -> list[str]:
+    """Write new names until the failover is over, and return the acknowledged ones. A writer stops at its first error.
+
+    The writes go on while the leader is cut off, which is when it must not acknowledge any.
+    """
+    acknowledged: list[str] = []
+
+    async def write_one(write: Write) -> None:
+        name = trial.new_name()
+        await write(name)
+        acknowledged.append(name)
+
+    async def keep_writing(write: Write) -> None:
+        with suppress(TenfoldError, OSError):
+            while not trial.has_failed_over:
+                await write_one(write)
+                await asyncio.sleep(pause_s)
+
+    await write_one(writers[0])
+    await run_together([*map(keep_writing, writers), trial.fail_over()])
+    return acknowledged
+
+
+def require_all(acknowledged: Sequence[str], stored: Collection[str]) -> None:
+    """Raise Violated if an acknowledged write is not among the `stored` ones."""
+    if lost := [name for name in acknowledged if name not in stored]:
+        problem = f"{len(lost)} of {len(acknowledged)} writes that were acknowledged around a failover"
+        raise Violated(f"lost: {problem}, first {lost[0]}", lost=len(lost))
+
+
+async def check_deposed_read(trial: Trial, write: Write, read: Callable[[], Awaitable[bytes | None]]) -> None:
+    """Overwrite a value at the new leader, and then read it from the old one, which must refuse."""
+
+    async def keep_reading() -> None:
+        while not trial.has_failed_over:  # A leader keeps its lease only while reads use it.
+            await read()
+            await asyncio.sleep(POLL_S)
+
+    await write("old")
+    await run_together([keep_reading(), trial.fail_over()])
+    await write("new")
+    value = await trial.ask_deposed_leader(read)
+    if value != b"new":
+        raise Violated(f"a read that was sent to a deposed leader returned {value!r} after b'new' was acknowledged")

@@ -1,0 +1,198 @@
+"""The definition of a probe, and the means of one trial: its client, its failover, and lost or misdirected calls.
+
+A scenario returns if its guarantee held, and raises `Violated` if a reply contradicts it. No verdict depends on the
+host's speed: a time is only used as a lower bound, and patience is counted in answered requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from typing import Any, NamedTuple, TypeVar
+
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.faults.failovers import STEP_TIMEOUT_S, Failover
+from tenfold.client.client import Client
+from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.proto.gen import node_pb2
+
+R = TypeVar("R")
+Interceptor = Callable[[Channel, node_pb2.CallRequest, float], Awaitable[node_pb2.CallReply]]
+"""Makes a client's call in its place, given the channel, the request and the timeout in seconds."""
+
+SEND_S = 0.2
+"""The time that a request gets to reach a paused node's socket. Nothing confirms its arrival."""
+
+
+class Violated(Exception):
+    """A reply contradicts the guarantee. `lost` counts the acknowledged writes that are gone."""
+
+    def __init__(self, text: str, lost: int = 0) -> None:
+        super().__init__(text)
+        self.lost = lost
+
+
+class NoOccasion(Exception):
+    """The situation that the probe needs did not arise. The message says why."""
+
+
+def expect(actual: object, expected: object, subject: str) -> None:
+    """Raise Violated unless the two are equal."""
+    if actual != expected:
+        raise Violated(f"{subject} was {actual!r} instead of {expected!r}")
+
+
+class Probe(NamedTuple):
+    """A guarantee, which must name its `service`, and the scenario that exercises it."""
+
+    guarantee: Guarantee
+    scenario: Callable[[Trial], Awaitable[None]]
+    observation: str
+    """What a successful trial shows. The evidence adds the number of failovers."""
+    asks_deposed: bool = False
+    """Whether it needs a paused leader. Only its trials then count as occasions, whatever a checker has seen."""
+    routing_key: bytes | None = None
+    """Selects the shard, if the probe's data cannot be placed in any shard."""
+    unless_fault: str = ""
+    """A kind of fault under which the guarantee is not promised."""
+
+    @property
+    def name(self) -> str:
+        return self.guarantee.full_name(workload="")
+
+
+class Trial:
+    """One execution of a probe in `shard`. `client` is its own and has not started, and `prefix` is unique."""
+
+    def __init__(
+        self, client: Client, failover: Failover, shard: int, prefix: str, faults: Collection[str], asks_deposed: bool
+    ) -> None:
+        self.client = client
+        self.faults = faults
+        """The kinds of faults of the whole run."""
+        self._failover = failover
+        self._shard = shard
+        self._names = (f"{prefix}-{number}" for number in itertools.count(1))
+        self._prepared = failover.prepared.expect()
+        self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
+        self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
+        self._interceptor: Interceptor | None = None
+        router = client._router
+        dial = router._dial
+        router._dial = lambda address: _InterceptedChannel(dial(address), lambda: self._interceptor)
+
+    def new_name(self, shard_of: Callable[[str], int] | None = None) -> str:
+        """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
+        shard_of = shard_of or (lambda name: self.client._router.shard_of(name.encode()))
+        return next(name for name in self._names if shard_of(name) == self._shard)
+
+    @property
+    def has_failed_over(self) -> bool:
+        return self._failover.ended.is_set()
+
+    @property
+    def is_deposed_leader_running(self) -> bool:
+        return self._failover.asked.has_passed
+
+    async def fail_over(self) -> None:
+        """Let the fault happen, and return once the shard has changed its leader. Raises NoOccasion."""
+        if self._failover.prepared.has_passed and not self._prepared.is_set():
+            raise NoOccasion("the probe was not ready before the fault")
+        self._prepared.set()
+        await self._failover.ended.wait()
+        if self._shard not in self._failover.moved_shards:
+            raise NoOccasion(f"shard {self._shard} got no new leader during the fault")
+
+    async def lose_reply_in_failover(self, write: Awaitable[R]) -> R:
+        """Await a write whose first reply is lost after its commit, so that the client retries at the next leader."""
+        was_lost = False
+
+        async def lose_reply(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+            nonlocal was_lost
+            reply = await _call(channel, request, timeout_s)
+            has_committed = any(
+                (part.shard, part.mode) == (self._shard, node_pb2.COMMAND) and not answer.code
+                for part, answer in zip(request.requests, reply.replies, strict=True)
+            )
+            if not has_committed or self._failover.prepared.has_passed:
+                return reply
+            was_lost = True
+            self._prepared.set()
+            await self._failover.ended.wait()
+            raise ChannelBroken("the probe has dropped this reply")
+
+        result = await self._intercepting(lose_reply, write)
+        if not was_lost:
+            raise NoOccasion("the write was not committed before the fault")
+        await self.fail_over()
+        return result
+
+    def resume_deposed_leader(self) -> None:
+        """Let the paused leader run again, once the requests that were just sent have reached it."""
+        if self.is_deposed_leader_running:
+            raise NoOccasion("the new leader did not answer before the old one was resumed")
+        asyncio.get_running_loop().call_later(SEND_S, self._asked.set)
+
+    async def ask_deposed_leader(self, read: Callable[[], Awaitable[R]], *, insist: bool = False) -> R:
+        """Make a read whose first attempt goes to the deposed leader, or with `insist` every attempt."""
+        deposed = self.client._router.channel(self._failover.node)
+        assert isinstance(deposed, _InterceptedChannel)
+        replies = 0
+
+        async def misdirect(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+            nonlocal replies
+            if replies and not insist:
+                return await _call(channel, request, timeout_s)
+            reply = await _call(deposed.inner, request, STEP_TIMEOUT_S + timeout_s)
+            replies += 1
+            if not insist:
+                self._answered.set()
+            return reply
+
+        self.resume_deposed_leader()
+        return await self._intercepting(misdirect, read())
+
+    @property
+    def is_deposed_leader_cut_off(self) -> bool:
+        return not self._failover.answered.has_passed
+
+    async def _intercepting(self, interceptor: Interceptor, work: Awaitable[R]) -> R:
+        self._interceptor = interceptor
+        try:
+            return await work
+        finally:
+            self._interceptor = None
+
+    def leave(self) -> None:
+        """Stop holding up the fault."""
+        for arrival in (self._prepared, self._asked, self._answered):
+            arrival.set()
+
+
+async def _call(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+    reply: node_pb2.CallReply = await channel.call("Node", "Call", request, timeout_s=timeout_s)
+    return reply
+
+
+class _InterceptedChannel:
+    """A connection that hands the client's requests to shards to the current interceptor, if there is one."""
+
+    def __init__(self, inner: Channel, current_interceptor: Callable[[], Interceptor | None]) -> None:
+        self.inner = inner
+        self._current_interceptor = current_interceptor
+
+    async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
+        interceptor = self._current_interceptor()
+        if interceptor is not None and (service, method) == ("Node", "Call"):
+            return await interceptor(self.inner, request, timeout_s)
+        return await self.inner.call(service, method, request, timeout_s=timeout_s)
+
+    def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
+        return self.inner.replies(service, method, request)
+
+    def stream(self, service: str, method: str) -> Stream:
+        return self.inner.stream(service, method)
+
+    async def close(self) -> None:
+        await self.inner.close()

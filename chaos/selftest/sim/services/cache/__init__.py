@@ -1,0 +1,1 @@
+"""The planted bugs of the cache, which runs only on real processes."""

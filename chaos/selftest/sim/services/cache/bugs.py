@@ -1,0 +1,62 @@
+"""Planted bugs of the Redis databases. The simulator serves no Redis, so only `chaos run --bug` can show them."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+
+import msgspec
+
+from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.node.engines.cache.durable.database import Database
+from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace
+from tenfold.node.engines.cache.durable.layout import Writes
+from tenfold.node.engines.cache.durable.messages import Request
+from tenfold.node.engines.cache.durable.receipts import Receipts
+from tenfold.node.engines.cache.memory.values import Value
+from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+
+ORIGINAL_RUN_TRANSACTION = Database._run_transaction
+ORIGINAL_PUT = DurableKeyspace.put
+
+plant_in_cache = partial(plant, workload="redis", simulated=False)
+
+
+@plant_in_cache(Database, "_wait_for_commit")
+async def cache_replies_before_commit(database: Database, batch: Batch) -> None:
+    """A durable database replies to a write before it is committed."""
+    database._commit_wanted.set()
+
+
+@plant_in_cache(Database, "_confirm_leadership")
+async def cache_reads_without_lease(database: Database) -> None:
+    """A durable database answers without checking that its node still leads."""
+
+
+@plant_in_cache(Receipts, "move_changes_to")
+def cache_forgets_receipts(receipts: Receipts, writes: Writes) -> None:
+    """The replies by which a repeated command is recognised are not replicated."""
+    receipts.changed_sessions.clear()
+
+
+@plant_in_cache(Database, "_run_transaction")
+async def cache_runs_half_a_transaction(database: Database, request: Request, proto: int, replies: list[bytes]) -> None:
+    """EXEC runs only the first command of a transaction."""
+    await ORIGINAL_RUN_TRANSACTION(
+        database, msgspec.structs.replace(request, commands=request.commands[:1]), proto, replies
+    )
+
+
+@plant_in_cache(DurableKeyspace, "put")
+def cache_expires_early(keyspace: DurableKeyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
+    """A key of a durable database expires after a tenth of its TTL."""
+    now_ms = int(time.time() * 1000)
+    ORIGINAL_PUT(keyspace, key, value, expiry_ms and now_ms + (expiry_ms - now_ms) // 10)
+
+
+@plant_in_cache(PersistedKeyspace, "_invalidate_if_stale")
+def cache_keeps_stale_copies(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
+    """A write to the key-value store does not invalidate the cached copy."""
+
+
+BUGS = collect_bugs(vars())

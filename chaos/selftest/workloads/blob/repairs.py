@@ -1,0 +1,34 @@
+"""The guarantee that damaged files of blobs are restored. `faults/chunks.py` damages them and records the outcome."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.history import History
+
+REPAIRED = Guarantee(
+    "repaired",
+    "A damaged or missing copy of an object is restored.",
+    "A node's files are deleted or corrupted, and each is then requested from that node.",
+    "add --faults damage",
+    bug="files-are-never-repaired",
+    faults="damage",
+    service="blob",
+)
+EVENT = REPAIRED.full_name("blob")
+"""The name of the events of the process `PROBE`. In a successful one, `version` counts the restored files."""
+
+
+def with_repairs(check: CheckResult, history: History) -> CheckResult:
+    """Return the result of a blob workload with the guarantee of repairs."""
+    events = [event for event in history.probes if event.f == EVENT]
+    files = sum(event.version or 0 for event in events if event.type == "ok")
+    violations = [Witness(event.note or "", guarantee=REPAIRED.name) for event in events if event.type == "fail"]
+    undecided = [event.note or "" for event in events if event.type == "info"]
+    row = REPAIRED.assess(
+        files, f"the nodes restored {format_count(files, 'missing or corrupt file')}", violations, undecided
+    )
+    return replace(check.with_findings(violations, undecided, lost=0), guarantees=[*check.guarantees, row])

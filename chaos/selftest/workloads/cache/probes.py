@@ -1,0 +1,281 @@
+"""The guarantees of the durable Redis database and of a bound one, each with its probe.
+
+All nodes share one Redis address, so a probe cannot choose its node. It opens enough connections to reach each.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.probes import scenarios
+from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
+from tenfold.client.cache.settings import durable_key_prefix
+from tenfold.cluster.errors import TenfoldError
+
+DURABLE_DATABASE = 0
+BOUND_DATABASE = 1
+CONNECTIONS = 24
+"""With five nodes, so many connections miss the leader once in two hundred trials."""
+BUSY_CONNECTIONS = 6
+"""So many writers without a pause nearly always have a commit in flight."""
+
+cache_guarantee = partial(Guarantee, service="cache", advice=ADD_FAILOVERS)
+
+DURABLE = cache_guarantee(
+    "durable",
+    "A durable database loses nothing in a failover, not even a consumer group's pending entries.",
+    "Values of every type are changed before a failover, and writes go on while the leader is cut off.",
+    bug="cache-replies-before-commit",
+)
+LINEARIZABLE = cache_guarantee(
+    "linearizable",
+    "A read of a durable database sees every write that was acknowledged before it began.",
+    "A read reaches a deposed leader that was paused and cut off, after its successor has changed the key.",
+    advice=ADD_PAUSES,
+    bug="cache-reads-without-lease",
+    faults="pause",
+)
+APPLIED_ONCE = cache_guarantee(
+    "applied-once",
+    "A command that a node repeats at the new leader takes effect once.",
+    "Commands are in flight when the leader fails.",
+    bug="cache-forgets-receipts",
+)
+ATOMIC = cache_guarantee(
+    "atomic",
+    "MULTI and scripts are atomic in a durable database, and a failover after WATCH does not hide a change.",
+    "Both write pairs of keys while the leader fails, and a watched key changes.",
+    bug="cache-runs-half-a-transaction",
+)
+EXPIRES = cache_guarantee(
+    "expires",
+    "A key of a durable database, such as a lock, expires, and not early.",
+    "A TTL spans a failover. It counts wall-clock time, so the run must have no clock faults.",
+    advice="use --faults kill without clock, which moves the time by which Redis keys expire",
+    bug="cache-expires-early",
+)
+INVALIDATED = cache_guarantee(
+    "invalidated",
+    "A bound database reads and writes through to the key-value store, where a write invalidates the cached copy.",
+    "A cached key is changed in the store before and after a failover.",
+    bug="cache-keeps-stale-copies",
+)
+NOT_CHECKED = (
+    "The elements of a blocking pop return if its reply cannot be written.",
+    "A write-back database loses only a dead leader's unreplicated writes, and `around` loses nothing.",
+    "Keyspace notifications and the invalidations of client-side caching arrive across a failover.",
+    "`load` calls its loader in one program at a time.",
+)
+
+WRITES_AND_READS = (
+    ("SET {} a; APPEND {} b", "GET {}"),
+    ("SET {} a; DEL {}", "EXISTS {}"),
+    ("HSET {} a 1 b 2; HDEL {} a; HINCRBY {} b 1", "HGETALL {}"),
+    ("RPUSH {} a b c; LPOP {}", "LRANGE {} 0 -1"),
+    ("SADD {} a b; SREM {} a", "SMEMBERS {}"),
+    ("ZADD {} 1 a 2 b; ZINCRBY {} 5 a", "ZRANGE {} 0 -1 WITHSCORES"),
+    (
+        "XADD {} 1-1 a 1; XADD {} 1-2 b 2; XGROUP CREATE {} g 0; XREADGROUP GROUP g c STREAMS {} >; XACK {} g 1-1",
+        "XINFO GROUPS {}",
+    ),
+)
+"""Commands that change a key in several commits, and a command that shows the result."""
+PUSH_PAIR = b"redis.call('RPUSH', KEYS[1], ARGV[1]); redis.call('RPUSH', KEYS[2], ARGV[1])"
+
+
+def _command(text: str) -> RedisCommand:
+    return tuple(text.encode().split())
+
+
+async def _run(trial: Trial, text: str, database: int = DURABLE_DATABASE) -> RedisReply:
+    """Send a command, and again on another connection if that one fails."""
+    (reply,) = await trial.client.cache._pool.execute(database, _command(text))
+    return reply
+
+
+async def _require_durable_database(trial: Trial) -> None:
+    if (await trial.client.cache.settings())[DURABLE_DATABASE].write != "durable":
+        raise NoOccasion(f"database {DURABLE_DATABASE} is not durable")
+
+
+@asynccontextmanager
+async def _connections(trial: Trial, count: int) -> AsyncIterator[list[Connection]]:
+    """Open connections to the durable database, which never repeat a command."""
+    cache = trial.client.cache
+    await _require_durable_database(trial)
+    connections: list[Connection] = []
+
+    async def connect() -> None:
+        connections.append(await cache._pool._connect(DURABLE_DATABASE))
+
+    try:
+        await run_together(connect() for _ in range(count))
+        yield connections
+    finally:
+        for connection in connections:
+            connection.writer.close()
+
+
+async def _read_list(trial: Trial, key: str) -> list[str]:
+    return [element.decode() for element in await _run(trial, f"LRANGE {key} 0 -1")]
+
+
+async def _push(connection: Connection, key: str, element: str) -> None:
+    await connection.execute(_command(f"RPUSH {key} {element}"))
+
+
+async def write_to_doomed_leader(trial: Trial) -> None:
+    replies_by_read: dict[str, RedisReply] = {}
+
+    async def build(connection: Connection, writes: str, read: str) -> None:
+        key = trial.new_name()
+        for write in writes.split(";"):
+            await connection.execute(_command(write.format(key)))
+        (replies_by_read[read.format(key)],) = await connection.execute(_command(read.format(key)))
+
+    key = trial.new_name()
+    async with _connections(trial, CONNECTIONS) as connections:
+        await run_together(
+            build(connection, *commands) for connection, commands in zip(connections, WRITES_AND_READS, strict=False)
+        )
+        writers = [partial(_push, connection, key) for connection in connections]
+        acknowledged = await scenarios.write_through_failover(trial, writers, scenarios.POLL_S)
+    scenarios.require_all(acknowledged, set(await _read_list(trial, key)))
+    for read, reply in replies_by_read.items():
+        expect(await _run(trial, read), reply, f"after a failover, the reply to {read}")
+
+
+async def read_from_deposed_leader(trial: Trial) -> None:
+    """The connections that stay silent while the old leader is paused are those that lead to it."""
+    key = trial.new_name()
+    late_replies = 0
+
+    async def read(connection: Connection) -> None:
+        nonlocal late_replies
+        with suppress(TenfoldError):  # An error is a refusal.
+            (value,) = await connection.execute(_command(f"GET {key}"))
+            expect(value, b"new", f"while a deposed leader was cut off, the reply to GET {key}")
+        late_replies += trial.is_deposed_leader_running
+
+    async with _connections(trial, 2 * CONNECTIONS) as connections:
+        await connections[0].execute(_command(f"SET {key} old"))
+        await trial.fail_over()
+        # The write goes to a node that is running, or else the old leader would find it in its socket too.
+        running = await _first_to_answer(connections[CONNECTIONS:])
+        await running.execute(_command(f"SET {key} new"))
+        trial.resume_deposed_leader()
+        await run_together([*map(read, connections[:CONNECTIONS]), _leave_after_resumption(trial)])
+    if not late_replies:
+        raise NoOccasion("no connection led to the deposed leader")
+
+
+async def _first_to_answer(connections: list[Connection]) -> Connection:
+    """Return a connection to a node that is running. The others cannot be used afterwards."""
+    pings = {asyncio.create_task(connection.execute(_command("PING"))): connection for connection in connections}
+    try:
+        answered, _ = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
+        return pings[answered.pop()]
+    finally:
+        for ping in pings:
+            ping.cancel()
+        await asyncio.gather(*pings, return_exceptions=True)
+
+
+async def _leave_after_resumption(trial: Trial) -> None:
+    """End the old leader's isolation once it has had time to answer. A correct node waits until it is reconnected."""
+    while not trial.is_deposed_leader_running:
+        await asyncio.sleep(scenarios.POLL_S)
+    await asyncio.sleep(scenarios.SHORT_TIMER_S)
+    trial.leave()
+
+
+async def repeat_commands(trial: Trial) -> None:
+    key = trial.new_name()
+    async with _connections(trial, BUSY_CONNECTIONS) as connections:
+        writers = [partial(_push, connection, key) for connection in connections]
+        await scenarios.write_through_failover(trial, writers, pause_s=0)
+    elements = await _read_list(trial, key)
+    expect(len(elements) - len(set(elements)), 0, f"the number of elements that were pushed twice to {key}")
+
+
+async def write_pairs(trial: Trial) -> None:
+    first, second, watched = (trial.new_name() for _ in range(3))
+
+    async def push_in_transaction(connection: Connection, element: str) -> None:
+        await connection.execute(
+            *map(_command, ["MULTI", f"RPUSH {first} {element}", f"RPUSH {second} {element}", "EXEC"])
+        )
+
+    async def push_in_script(connection: Connection, element: str) -> None:
+        await connection.execute((b"EVAL", PUSH_PAIR, *_command(f"2 {first} {second} {element}")))
+
+    async def commit_after_watch(connection: Connection) -> None:
+        with suppress(TenfoldError, OSError):  # The connection may have ended with its node.
+            *_, results = await connection.execute(*map(_command, ["MULTI", f"GET {watched}", "EXEC"]))
+            expect(results, None, f"after the watched key {watched} had changed, the reply to EXEC")
+
+    async with _connections(trial, BUSY_CONNECTIONS) as (transacting, scripting, *watching):
+        for connection in watching:
+            await connection.execute(_command(f"WATCH {watched}"))
+        await _run(trial, f"SET {watched} changed")
+        writers = [partial(push_in_transaction, transacting), partial(push_in_script, scripting)]
+        await scenarios.write_through_failover(trial, writers)
+        await run_together(map(commit_after_watch, watching))
+    # One script reads both lengths, because a write of unknown outcome may still arrive.
+    difference = b"return redis.call('LLEN', KEYS[1]) - redis.call('LLEN', KEYS[2])"
+    (half_written,) = await trial.client.cache._pool.execute(
+        DURABLE_DATABASE, (b"EVAL", difference, *_command(f"2 {first} {second}"))
+    )
+    expect(abs(half_written), 0, f"the number of half-written pairs in {first} and {second}")
+
+
+async def expire_keys(trial: Trial) -> None:
+    async def start(key: str, ttl_s: float) -> None:
+        await _run(trial, f"SET {key} held PX {ttl_s * 1000:.0f}")
+
+    async def has_expired(key: str) -> bool:
+        return await _run(trial, f"GET {key}") is None
+
+    await _require_durable_database(trial)
+    await scenarios.check_timers(trial, "TTL", start, has_expired)
+
+
+async def change_cached_key(trial: Trial) -> None:
+    kv = trial.client.kv
+    settings = (await trial.client.cache.settings())[BOUND_DATABASE]
+    if settings.write != "through":
+        raise NoOccasion(f"database {BOUND_DATABASE} does not write through")
+    key = "{" + trial.new_name() + "}"
+
+    async def change_in_store(value: bytes) -> None:
+        async def is_current() -> bool:
+            return bool(await _run(trial, f"GET {key}", BOUND_DATABASE) == value)
+
+        await kv.put(settings.store + key, value)
+        await scenarios.eventually(is_current, f"the cache had not dropped its outdated copy of {key}")
+
+    await trial.client.cache.run("SET", key, "cached", db=BOUND_DATABASE)
+    stored = await kv.get(settings.store + key)
+    expect(stored and stored.value, b"cached", f"after a write through the cache, the stored value of {key}")
+    await change_in_store(b"before")
+    await trial.fail_over()
+    await change_in_store(b"after")
+    await change_in_store(b"last")
+
+
+durable_probe = partial(Probe, routing_key=durable_key_prefix(DURABLE_DATABASE))
+PROBES = (
+    durable_probe(DURABLE, write_to_doomed_leader, "all data types and the writes to a failing leader were kept"),
+    durable_probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader returned no old value", asks_deposed=True),
+    durable_probe(APPLIED_ONCE, repeat_commands, "no command in flight ran twice"),
+    durable_probe(ATOMIC, write_pairs, "no pair of keys was half written"),
+    durable_probe(EXPIRES, expire_keys, "keys expired, and none early", unless_fault="clock"),
+    Probe(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
+)
