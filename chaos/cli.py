@@ -195,7 +195,7 @@ def _parse_bug(name: str | None) -> str:
     from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS
 
     if name not in ALL_BUGS:
-        raise invalid("bug", f"{name!r} is not a planted bug; `tenfold docs guarantees` names one for each guarantee")
+        raise invalid("bug", f"{name!r} is not a planted bug; `tenfold docs reference/guarantees` lists them")
     return name
 
 
@@ -257,8 +257,8 @@ async def run(
         str | None,
         typer.Option(
             metavar="NAME",
-            help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs guarantees` names one "
-            "for each guarantee. Default: none.",
+            help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
+            "names one for each guarantee. Default: none.",
         ),
     ] = None,
     sync: Annotated[

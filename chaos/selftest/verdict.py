@@ -106,7 +106,7 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     """Return the guarantees that these workloads check, by their full names. An unknown workload has none."""
     modules = load_modules("workload")
     specs = {name: modules[name].WORKLOAD for name in workloads if name in modules}
-    guarantees = {}
+    guarantees: dict[str, Guarantee] = {}
     for name, spec in specs.items():
         guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
     return guarantees | {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}

@@ -5,7 +5,19 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-from docs.generate import causes, chaos_test, cli, errors, excuses, faults, index, limits, operations, python_api
+from docs.generate import (
+    causes,
+    chaos_test,
+    cli,
+    errors,
+    excuses,
+    faults,
+    guarantees,
+    index,
+    limits,
+    operations,
+    python_api,
+)
 
 DOCS = Path(__file__).resolve().parents[1]
 NOTICE = "<!-- Generated from the code by `make reference`. Do not edit. -->"
@@ -20,6 +32,7 @@ def pages() -> dict[str, str]:
         "errors.md": errors,
         "excuses.md": excuses,
         "faults.md": faults,
+        "guarantees.md": guarantees,
         "limits.md": limits,
         "operations.md": operations,
     }

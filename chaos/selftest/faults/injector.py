@@ -50,6 +50,7 @@ from tenfold.chaos.selftest.faults.schedule import (
 )
 from tenfold.chaos.selftest.faults.steps import StepRunner
 from tenfold.chaos.selftest.history import Recorder
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule

@@ -59,4 +59,9 @@ def cache_keeps_stale_copies(keyspace: PersistedKeyspace, key: bytes, index: int
     """A write to the key-value store does not invalidate the cached copy."""
 
 
+@plant_in_cache(PersistedKeyspace, "load")
+def cache_misses_the_store(keyspace: PersistedKeyspace, key: bytes) -> None:
+    """A write-through database has only the keys in its leader's memory."""
+
+
 BUGS = collect_bugs(vars())

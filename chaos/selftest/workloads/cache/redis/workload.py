@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
+from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, check_registers
 from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
@@ -115,7 +115,7 @@ WORKLOAD = WorkloadSpec(
     RedisWorkload,
     partial(check_registers, faults_abort_cas=True),
     simulated=False,
-    guarantees=REGISTER_GUARANTEES,
+    guarantees=(DURABLE._replace(bug="cache-misses-the-store"), LINEARIZABLE._replace(bug="cache-misses-the-store")),
     probes=PROBES,
     not_checked=NOT_CHECKED,
 )

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.delivery import check_delivery
+from tenfold.chaos.selftest.checkers.delivery import DRAIN_ABANDONED, check_delivery
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, Recorder, make_header
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
@@ -229,3 +229,25 @@ async def test_a_batch_in_doubt_is_resent_until_it_is_accepted(tmp_path):
 def test_a_violation_names_the_operations_that_prove_it(story, proof):
     (witness,) = check_delivery(parse_story(story), Path()).witnesses()
     assert [operation.invoked for operation in witness.operations] == proof
+
+
+@pytest.mark.parametrize(
+    ("story", "guarantee"),
+    [
+        (f"{GOOD} | 12-13 send a.3", "durable"),
+        (f"{GOOD} | 40-41 take a.2", "not-repeated"),
+        ("0-1 send a.1 | 2-3 take a.1 | 10-11 take a.1 | 32-33 done a.1", "exclusive"),
+        ("0-1 send a.1 | 2-3 send a.2 | 4-5 take a.2+a.1 | 6-7 done a.2+a.1", "ordered"),
+    ],
+)
+def test_a_violation_of_delivery_names_only_its_own_guarantee(story, guarantee):
+    check = check_delivery(parse_story(story + END), Path("history"))
+    assert [row.name for row in check.guarantees if row.result == "violated"] == [guarantee]
+
+
+def test_a_missing_message_is_unverified_if_the_final_reads_were_cut_short_and_otherwise_lost():
+    history = parse_story(f"{GOOD} | 12-13 send a.3{END} | 92-93 take - final fail")
+    assert check_delivery(history, Path("history")).result.acknowledged_lost == 1
+    history.operations[-1].error = DRAIN_ABANDONED
+    result = check_delivery(history, Path("history")).result
+    assert (result.verdict, result.acknowledged_lost, result.acknowledged_unverified) == (Verdict.UNKNOWN, 0, 1)

@@ -1,0 +1,55 @@
+"""The reference of guarantees, from their definitions beside the workloads."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from docs.generate.markdown import code_list, paragraph, table
+from tenfold.chaos.selftest.verdict import guarantees_of
+from tenfold.chaos.selftest.workloads.registry import load_modules
+
+HEADINGS_BY_WORKLOAD = {
+    "kv": "Keys",
+    "lock": "Locks",
+    "queue": "Queues",
+    "stream": "Streams",
+    "blob": "Blobs",
+    "redis": "Cache",
+}
+"""The workloads whose guarantees each have a planted bug."""
+
+
+def blocks() -> Iterator[str]:
+    yield "# Guarantees"
+    yield paragraph(
+        """[`tenfold chaos run`](../guides/chaos.md#guarantees) reports a result for each of these guarantees. The
+        *occasion* is the situation in which a faulty cluster would break a guarantee. To see a check fail, add the
+        options in the last column, which plant a bug in the temporary cluster:"""
+    )
+    yield "```sh\ntenfold chaos run --workload kv --nodes 3 --duration 15s --faults kill --bug commits-alone\n```"
+    modules = load_modules("workload")
+    for workload, heading in HEADINGS_BY_WORKLOAD.items():
+        yield f"## {heading}"
+        yield f"`--workload {workload}` checks these guarantees."
+        rows = [
+            (f"`{name}`", guarantee.promise, guarantee.occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`")
+            for name, guarantee in guarantees_of([workload]).items()
+        ]
+        yield table(("Guarantee", "Promise", "Occasion", "To break it"), rows)
+        if promises := modules[workload].WORKLOAD.not_checked:
+            yield "`chaos run` does not check these promises:"
+            yield "\n".join(f"* {promise}" for promise in promises)
+    yield "## Other workloads"
+    yield paragraph(
+        """`sqs`, `kafka`, `s3` and `jobs` also run the [probes](../guides/chaos.md#staged-failovers) of the service
+        that they use, and report those under the names above."""
+    )
+    listed = guarantees_of(HEADINGS_BY_WORKLOAD)
+    names_by_definition: dict[tuple[str, str], list[str]] = {}
+    for name, guarantee in guarantees_of(modules).items():
+        if name not in listed:
+            names_by_definition.setdefault((guarantee.promise, guarantee.occasion), []).append(name)
+    yield table(
+        ("Guarantees", "Promise", "Occasion"),
+        [(code_list(names), *text) for text, names in names_by_definition.items()],
+    )

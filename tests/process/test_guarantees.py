@@ -1,0 +1,75 @@
+"""On real processes, a short run exercises every guarantee, and the planted bug of each is a violation of it."""
+
+import json
+import signal
+from collections import defaultdict
+
+import pytest
+
+from docs.generate.guarantees import HEADINGS_BY_WORKLOAD
+from tenfold.chaos.selftest.verdict import guarantees_of
+from tests.process.command import running_cluster, start_command, tenfold, wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.alone]
+
+SMALL = "--nodes", 3, "--shards", 2, "--seed", 1, "--json"
+CHECKED_IN_CI = {"kv-durable", "kv-linearizable", "lock-expires"}
+
+
+def run_chaos(out, *options):
+    """Return the exit code, the result of each guarantee, and all output."""
+    with start_command("chaos", "run", *SMALL, "--out", out / "run", *options) as process:
+        stdout, stderr = process.communicate(timeout=400)
+    assert stdout, stderr.decode()
+    results = {row["name"]: row["result"] for row in json.loads(stdout)["guarantees"]}
+    return process.returncode, results, (stderr + stdout).decode()
+
+
+def planted_runs():
+    names_by_run = defaultdict(list)
+    for workload in HEADINGS_BY_WORKLOAD:
+        for name, guarantee in guarantees_of([workload]).items():
+            names_by_run[workload, guarantee.faults, guarantee.bug].append(name)
+    for run, names in names_by_run.items():
+        marks = () if CHECKED_IN_CI.intersection(names) else pytest.mark.extended
+        yield pytest.param(*run, names, id="+".join(names), marks=marks)
+
+
+@pytest.mark.parametrize(("workload", "faults", "bug", "names"), list(planted_runs()))
+def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_path):
+    duration = "15s" if workload == "lock" else "3s"  # The other occasions come with the first fault.
+    code, results, output = run_chaos(
+        tmp_path, "--workload", workload, "--faults", faults, "--bug", bug, "--duration", duration
+    )
+    assert (code, {results[name] for name in names}) == (1, {"violated"}), output
+
+
+@pytest.mark.parametrize("workloads", ["kv,queue", "stream,blob,redis"])
+def test_a_correct_cluster_holds_every_guarantee_under_kills_and_pauses(workloads, tmp_path):
+    code, results, output = run_chaos(tmp_path, "--workload", workloads, "--faults", "kill,pause", "--duration", "6s")
+    assert results.keys() == guarantees_of(workloads.split(",")).keys()
+    results.pop("blob-repaired", None)  # It needs the fault damage.
+    assert (code, set(results.values())) == (0, {"held"}), output
+
+
+def test_an_interrupted_run_reports_the_violation_that_it_saw(tmp_path):
+    history = tmp_path / "run" / "history.jsonl"
+    with start_command(
+        "chaos", "run", *SMALL, "--out", history.parent, "--bug", "ttl-ends-early", "--duration", "10m"
+    ) as process:
+        wait_until(
+            lambda: history.exists() and b'"fail","f":"kv-expires"' in history.read_bytes(), "no key expired early"
+        )
+        process.send_signal(signal.SIGINT)
+        stdout, stderr = process.communicate(timeout=120)
+    result = json.loads(stdout)
+    assert (process.returncode, result["verdict"]) == (1, "violation"), stderr.decode()
+    assert result["acknowledged_unverified"] == result["acknowledged"] > 0
+    assert "the run was interrupted" in (history.parent / "report.html").read_text()
+
+
+def test_a_lasting_cluster_refuses_a_planted_bug(tmp_path):
+    with running_cluster(1, tmp_path / "c", "--shards", 1) as directory:
+        process = tenfold("chaos", "run", "--dir", directory, "--bug", "commits-alone", "--out", tmp_path / "run")
+    assert process.returncode == 64 and b"needs a temporary cluster" in process.stderr
+    assert not (tmp_path / "run").exists()
