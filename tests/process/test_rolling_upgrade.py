@@ -52,6 +52,11 @@ def old_cluster(checkout, tmp_path):
 @pytest.mark.parametrize(
     ("commit", "workloads"),
     [
+        pytest.param("9a5c75f0", "kv", id="0.6.0-keys"),
+        pytest.param("9a5c75f0", "lock queue stream blob items", id="0.6.0-native"),
+        pytest.param("9a5c75f0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
+        pytest.param("9a5c75f0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
+        pytest.param("9a5c75f0", "redis memcached search zookeeper", id="0.6.0-caches-and-zookeeper"),
         pytest.param("18d9bf43", "kv", id="0.5.0-keys"),
         pytest.param("18d9bf43", "lock queue stream blob items", id="0.5.0-native"),
         pytest.param("18d9bf43", "s3 sqs sns kinesis kafka elastic edge", id="0.5.0-http-and-kafka"),
