@@ -22,7 +22,7 @@ from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
 
-pytestmark = [pytest.mark.extended, pytest.mark.alone]
+pytestmark = pytest.mark.alone
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
@@ -49,30 +49,35 @@ def old_cluster(checkout, tmp_path):
         run_text(directory, "down")
 
 
+def extended(*values, **options):
+    """Return a case for the release check. CI runs only the upgrade of keys from the last release."""
+    return pytest.param(*values, **options, marks=pytest.mark.extended)
+
+
 @pytest.mark.parametrize(
     ("commit", "workloads"),
     [
         pytest.param("9a5c75f0", "kv", id="0.6.0-keys"),
-        pytest.param("9a5c75f0", "lock queue stream blob items", id="0.6.0-native"),
-        pytest.param("9a5c75f0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
-        pytest.param("9a5c75f0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
-        pytest.param("9a5c75f0", "redis memcached search zookeeper", id="0.6.0-caches-and-zookeeper"),
-        pytest.param("18d9bf43", "kv", id="0.5.0-keys"),
-        pytest.param("18d9bf43", "lock queue stream blob items", id="0.5.0-native"),
-        pytest.param("18d9bf43", "s3 sqs sns kinesis kafka elastic edge", id="0.5.0-http-and-kafka"),
-        pytest.param("18d9bf43", "jobs postgres mongodb cassandra bank graph", id="0.5.0-databases"),
-        pytest.param("18d9bf43", "redis memcached search zookeeper", id="0.5.0-caches-and-zookeeper"),
-        pytest.param("8f1661e1", "kv", id="0.4.0-keys"),
-        pytest.param("8f1661e1", "lock queue stream blob items", id="0.4.0-native"),
-        pytest.param("8f1661e1", "s3 sqs sns kinesis kafka elastic edge", id="0.4.0-http-and-kafka"),
-        pytest.param("8f1661e1", "jobs postgres mongodb cassandra bank graph", id="0.4.0-databases"),
-        pytest.param("8f1661e1", "redis memcached search zookeeper", id="0.4.0-caches-and-zookeeper"),
-        pytest.param("23879dc1", "kv", id="0.3.0-keys"),
-        pytest.param("23879dc1", "lock queue stream blob items", id="0.3.0-native"),
-        pytest.param("23879dc1", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
-        pytest.param("23879dc1", f"jobs postgres mongodb cassandra bank{GRAPH}", id="0.3.0-databases"),
-        pytest.param("23879dc1", "redis memcached search", id="0.3.0-caches"),
-        pytest.param("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
+        extended("9a5c75f0", "lock queue stream blob items", id="0.6.0-native"),
+        extended("9a5c75f0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
+        extended("9a5c75f0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
+        extended("9a5c75f0", "redis memcached search zookeeper", id="0.6.0-caches-and-zookeeper"),
+        extended("18d9bf43", "kv", id="0.5.0-keys"),
+        extended("18d9bf43", "lock queue stream blob items", id="0.5.0-native"),
+        extended("18d9bf43", "s3 sqs sns kinesis kafka elastic edge", id="0.5.0-http-and-kafka"),
+        extended("18d9bf43", "jobs postgres mongodb cassandra bank graph", id="0.5.0-databases"),
+        extended("18d9bf43", "redis memcached search zookeeper", id="0.5.0-caches-and-zookeeper"),
+        extended("8f1661e1", "kv", id="0.4.0-keys"),
+        extended("8f1661e1", "lock queue stream blob items", id="0.4.0-native"),
+        extended("8f1661e1", "s3 sqs sns kinesis kafka elastic edge", id="0.4.0-http-and-kafka"),
+        extended("8f1661e1", "jobs postgres mongodb cassandra bank graph", id="0.4.0-databases"),
+        extended("8f1661e1", "redis memcached search zookeeper", id="0.4.0-caches-and-zookeeper"),
+        extended("23879dc1", "kv", id="0.3.0-keys"),
+        extended("23879dc1", "lock queue stream blob items", id="0.3.0-native"),
+        extended("23879dc1", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
+        extended("23879dc1", f"jobs postgres mongodb cassandra bank{GRAPH}", id="0.3.0-databases"),
+        extended("23879dc1", "redis memcached search", id="0.3.0-caches"),
+        extended("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )
 def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path):
@@ -113,6 +118,7 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
     shutil.rmtree(evidence)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("commit", ["8f1661e1"])
 def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, tmp_path):
     if reason := why_unavailable():
@@ -137,6 +143,7 @@ def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, tmp_path):
         assert {host.running_checkout() for host in cluster.hosts.values()} == {REPOSITORY}
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("commit", ["23879dc1"])
 def test_zookeeper_is_served_once_every_node_is_upgraded(old_cluster, commit):
     cluster = LocalCluster.at(old_cluster)
