@@ -111,6 +111,8 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """Until when the holder relies on its lease, or when a leader was last seen to lead, on the history's clock."""
     cycle: str = ""
     """The cycle that was reported with a deadlock."""
+    census: Json = None
+    """A listing of a shard's locks; see `workloads/lock/census.py`."""
     reentrant: bool = False
     lacks_renewals: bool = msgspec.field(default=False, name="kept")
     """Only in histories of version 0.1: a client renews the lease, and the renewals are not recorded."""

@@ -7,16 +7,7 @@ holder. A fenced register is a key that holders write with their token. The verd
     unknown    no violation was proved, but a register was undecided or not read back, or no lock was ever acquired
     ok         every invariant holds as far as the history shows
 
-The invariants are:
-
-- Exclusive holds do not overlap in the log, and no holder still relies on its lock when the next one is granted it.
-  Shared locks and semaphores overlap only as far as their mode allows.
-- A lock's tokens increase with every grant. A shard refuses a token that is lower than one it has accepted. The lock's
-  own shard accepts exactly the tokens of current holders.
-- Waiters are served in order or get an error. A reported deadlock is a real cycle of waiters.
-- A free lock is not refused, and a waiter learns of its grant soon.
-- A lease never expires before its TTL has passed. The lease of a killed holder expires soon after that.
-- A rolling restart does not cost a holder that renews its lease the lock.
+`guarantees.py` lists what is checked, and `findings.py` runs the checks.
 """
 
 from __future__ import annotations
@@ -25,23 +16,29 @@ from collections import Counter
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.register import check_registers
-from tenfold.chaos.selftest.checkers.result import UNKNOWN_SHARE_MAX, CheckResult, Result, summary_figures, verdict_for
+from tenfold.chaos.selftest.checkers.result import (
+    UNKNOWN_SHARE_MAX,
+    CheckResult,
+    Result,
+    Witness,
+    summary_figures,
+    verdict_for,
+)
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
-from tenfold.chaos.selftest.workloads.lock import invariants
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant, Violation
-from tenfold.chaos.selftest.workloads.lock.killed_holders import OrphanedLock, check_killed_holders, holder_process_of
-from tenfold.chaos.selftest.workloads.lock.notifications import check_notifications
+from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
+from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
+from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant
+from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles, expiry_section
-from tenfold.chaos.selftest.workloads.lock.restarts import check_renewing_holders
 from tenfold.chaos.selftest.workloads.lock.story import to_witness
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -50,30 +47,6 @@ NODE_FAULTS = frozenset(fault for faults in FAULTS_BY_KIND.values() for fault in
 COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS
 ACQUISITIONS_MIN = 300
 """A run with fewer acquisitions gives low confidence."""
-DEFAULT_DRIFT_PERCENT = 10
-"""How much faster than real time a shard's time may run, unless the history's header says otherwise."""
-
-
-class Findings(NamedTuple):
-    """What the checks of the lock invariants found."""
-
-    evidence: Evidence
-    stale_writes: int
-    """The number of writes that were accepted with the token of a former holder."""
-    waiters_checked: int
-    """The number of requests that are known to have waited in a lock's queue."""
-    expiry_delays_ms: list[float]
-    """For each exclusive hold that expired, the time from the end of its TTL until the change feed showed that."""
-    orphaned_locks: list[OrphanedLock]
-    """The locks that holders had when their processes were killed."""
-
-    @property
-    def violations(self) -> list[Violation]:
-        return self.evidence.violations
-
-    @property
-    def acquisitions(self) -> int:
-        return sum(map(len, self.evidence.holds.values()))
 
 
 class LockResult(Result):
@@ -86,6 +59,12 @@ class LockResult(Result):
     """The number of violations in which conflicting holds existed at the same time."""
     expiry_ms: DelayQuantiles | None
     """The delays from the end of a TTL until the change feed showed the expiry, or None if no lease expired."""
+    expired: int
+    """The number of holds that ended because their lease expired."""
+    commit_ms: DelayQuantiles | None
+    """The latency of a write without effect. It includes the nodes' loop lag and an fsync, as an expiry does."""
+    read_ms: DelayQuantiles | None
+    """The latency of a listing, which includes the nodes' loop lag but no fsync."""
     names_checked: int
     """The number of different locks that clients tried to acquire."""
     waiters_checked: int
@@ -106,25 +85,6 @@ class LockResult(Result):
     """The kinds of fault that were requested but are not possible on this machine."""
 
 
-def check_invariants(history: History) -> Findings:
-    """Check every invariant of locks. The linearizability of the registers is checked separately."""
-    options = history.header.options
-    drift = float(options.get("lease_drift_percent", DEFAULT_DRIFT_PERCENT)) / 100
-    evidence = Evidence(history, drift)
-    invariants.check_semaphores(evidence)
-    invariants.check_leases(evidence)
-    invariants.check_deadlocks(evidence)
-    invariants.check_refusals(evidence)
-    check_notifications(evidence, history)
-    if history.has_only_rolling_restarts:
-        check_renewing_holders(evidence, history)
-    stale_writes = invariants.check_hold_bounds(evidence) + invariants.check_remote_fences(evidence)
-    waiters_checked = invariants.check_waiters(evidence)
-    has_skewed_clocks = options.get("lying_clocks")  # whether the run had clock faults
-    orphans = check_killed_holders(evidence, history, drift_ratio=drift if has_skewed_clocks else 0.0)
-    return Findings(evidence, stale_writes, waiters_checked, sorted(invariants.expiry_delays_ms(evidence)), orphans)
-
-
 def check_history(history: History, path: Path, *, has_feed: bool = True) -> CheckResult:
     """Check the locks and their registers, and return the verdict. Raises HistoryError for a malformed history.
 
@@ -140,7 +100,9 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     witnesses = [to_witness(violation, findings.evidence, history.faults) for violation in findings.violations]
     violations = [*(witness.text for witness in witnesses), *registers.violations]
     witnesses.sort(key=lambda witness: -len(set(witness.senders.values())))  # Stories of two holders lead the reports.
-    undecided = [*registers.undecided, *_undecided_reasons(findings, has_feed)]
+    questions = [*((Invariant.FENCE, text) for text in registers.undecided), *_undecided_reasons(findings, has_feed)]
+    undecided = [text for _, text in questions]
+    register_violations = [Witness(text, guarantee=FENCED.name) for text in registers.violations]
     low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)
 
     common = msgspec.structs.replace(
@@ -163,20 +125,35 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         undecided=undecided,
         low_confidence_reasons=low_confidence,
         sections=report_section,
-        witnesses=lambda: [*witnesses, *registers.witnesses()],
+        witnesses=lambda: [*witnesses, *(witness._replace(guarantee=FENCED.name) for witness in registers.witnesses())],
+        guarantees=_assess(findings, [*witnesses, *register_violations], questions),
     )
 
 
-def _undecided_reasons(findings: Findings, has_feed: bool) -> list[str]:
+def _assess(
+    findings: Findings,
+    witnesses: Sequence[Witness],
+    questions: Sequence[tuple[Invariant, str]],
+) -> list[Assessment]:
+    assessments = []
+    for guarantee, (count, text) in count_occasions(findings).items():
+        undecided = [question for invariant, question in questions if GUARANTEE_OF[invariant] is guarantee]
+        assessments.append(guarantee.assess(count, f"{count:,} {text}", witnesses, undecided))
+    return assessments
+
+
+def _undecided_reasons(findings: Findings, has_feed: bool) -> list[tuple[Invariant, str]]:
     """Return the reasons why the lock invariants could be neither confirmed nor refuted."""
     reasons = list(findings.evidence.undecided)
     if (has_feed and not findings.evidence.feed) or not findings.acquisitions:
-        reasons.append("no lock acquisition was observed")
+        reasons.append((Invariant.OVERLAP, "no lock acquisition was observed"))
+    if shards := ", ".join(map(str, unfinished_shards(findings.evidence))):
+        reasons.append((Invariant.LATE, f"the run ended before all locks were seen to be free, in shards {shards}"))
     for orphan in findings.orphaned_locks:
         if orphan.is_inconclusive:
             subject = f"{orphan.name} of killed holder {orphan.holder}"
             problem = f"{subject} was still held {orphan.release_delay_ms:g} ms after its TTL"
-            reasons.append(blame_machine(problem))
+            reasons.append((Invariant.LATE, blame_machine(problem)))
     return reasons
 
 
@@ -206,12 +183,16 @@ def _low_confidence_reasons(operations: Sequence[Operation], faults: Sequence[Ev
 def _build_result(common: Result, findings: Findings, faults: Sequence[Event], history: History) -> LockResult:
     """Add the figures about locks to those that every workload reports."""
     orphans = findings.orphaned_locks
+    censuses = [census for shard in findings.evidence.censuses.values() for census in shard if not census.is_final]
     return LockResult(
         **msgspec.structs.asdict(common),
         acquisitions=findings.acquisitions,
         stale_tokens_accepted=findings.stale_writes,
         overlaps=sum(violation.invariant == Invariant.OVERLAP for violation in findings.violations),
         expiry_ms=DelayQuantiles.from_samples(findings.expiry_delays_ms),
+        expired=len(findings.expiries),
+        commit_ms=DelayQuantiles.from_samples([(census.written_ns - census.started_ns) / 1e6 for census in censuses]),
+        read_ms=DelayQuantiles.from_samples([(census.done_ns - census.written_ns) / 1e6 for census in censuses]),
         names_checked=len(findings.evidence.holds),
         waiters_checked=findings.waiters_checked,
         violations=len(findings.violations),
@@ -237,6 +218,8 @@ def _summary_rows(result: LockResult) -> list[tuple[str, object]]:
         ("overlaps", result.overlaps),
         ("stale tokens accepted", result.stale_tokens_accepted),
         ("delay after expiry", result.expiry_ms or "no lease expired"),
+        ("latency of a commit", result.commit_ms or "not measured"),
+        ("latency without fsync", result.read_ms or "not measured"),
         ("killed holders", f"{killed}, {result.freed_late} freed late, {result.freed_excused} excused"),
         ("delay without failover", result.late_ms or "not measured"),
         ("faults by kind", ", ".join(faults) or "none"),

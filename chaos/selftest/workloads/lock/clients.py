@@ -34,11 +34,10 @@ import msgspec
 from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER, BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
-from tenfold.chaos.selftest.workloads.generic.register import read_final_values
+from tenfold.chaos.selftest.workloads.generic.register import Register
 from tenfold.chaos.selftest.workloads.lock.holds import CONFIRM, HOLDER, REMOTE
 from tenfold.chaos.selftest.workloads.lock.names import LANES_PER_SHARD, Lane, Resource
 from tenfold.chaos.selftest.workloads.lock.recording import (
-    FeedRecorder,
     RecordCompletion,
     RecordingLockCalls,
     describe_deadlock,
@@ -101,7 +100,7 @@ class Options(msgspec.Struct, frozen=True):
     wait_ms_max: int = 1500
     hold_s: float = 0.05
     """The longest pause between two writes of a short hold."""
-    deadline_s: float = 4.0
+    deadline_s: float = 10.0
     fencing: bool = True
     """Whether writes carry the lock's fencing token. Without it, nothing stops the writes of a former holder."""
 
@@ -109,14 +108,10 @@ class Options(msgspec.Struct, frozen=True):
 class LockClients(BaseWorkload):
     """Runs the turns of all clients in one process.
 
-    `number` tells apart the processes that use the same locks. With `record_feeds`, this process also records the
-    shards' change feeds, which report every change of a lock's holder. It does so from before the first turn until
-    after the final reads.
+    `number` tells apart the processes that use the same locks.
     """
 
-    def __init__(
-        self, context: WorkloadContext, options: Options, *, number: int = 0, record_feeds: bool = True
-    ) -> None:
+    def __init__(self, context: WorkloadContext, options: Options, *, number: int = 0) -> None:
         super().__init__(context.recorder)
         self.options = options
         self.number = number
@@ -131,25 +126,19 @@ class LockClients(BaseWorkload):
             for lane_number in range(LANES_PER_SHARD)
         ]
         self._context = context
-        self._record_feeds = record_feeds
         self._calls_by_slot: list[RecordingLockCalls] = []
-        self._background_tasks: list[asyncio.Task[None]] = []
 
     def record_invocation(self, f: str, key: str, shard: int, request: LockFacts) -> RecordCompletion:
         """Record the start of operation `f`, and return the function that records its completion."""
         return LogicalProcess(self).begin(f, key, shard=shard, lock=request)
 
     async def open(self) -> None:
-        """Make every client record its lock requests, and start recording the change feeds."""
+        """Make every client record its lock requests."""
         slots = self._context.slots
         for slot in slots:
             calls = RecordingLockCalls(slot.client._context, self.record_invocation)
             slot.client.lock._calls = calls
             self._calls_by_slot.append(calls)
-        if self._record_feeds and slots:
-            slot = slots[0]
-            feeds = FeedRecorder(slot.client._context, self.recorder)
-            self._background_tasks.append(slot.start(feeds.run(), "feeds"))
 
     async def run(self) -> None:
         """Run `clients_per_lane` clients on each lane, which share `turns_per_s`, until the workload is stopped."""
@@ -171,18 +160,6 @@ class LockClients(BaseWorkload):
                 turn = Turn(self, slot, self._calls_by_slot[slot_number], rng)
                 await slot.start(turn.run(lane.active), "turn")
             next_turn_at = max(next_turn_at + interval_s * rng.uniform(*TURN_JITTER_RANGE), loop.time())
-
-    async def read_back(self) -> None:
-        """Read both registers of every lock that has been active."""
-        resources = [resource for lane in self.lanes for resource in lane.resources]
-        registers = [register for resource in resources for register in resource.registers]
-        slot = self._context.slots[0]
-        await read_final_values(self, slot.client.kv, slot.start, registers, self.options.deadline_s)
-
-    async def close(self) -> None:
-        for task in self._background_tasks:
-            task.cancel()
-        await asyncio.gather(*self._background_tasks, return_exceptions=True)
 
 
 def _recorded_error(error: Exception, lock_name: str) -> str:
@@ -297,10 +274,8 @@ class Turn:
     def _draw_request(self, resource: Resource, *, reentrant: bool) -> tuple[LockFacts, LockOptions]:
         """Draw the options of an acquire. Return them as the history records them and as the client takes them."""
         rng = self._rng
-        attempt = next(self._clients.unique_numbers)
         wait_ms = 0 if self._decide(TurnProbability.NO_WAIT) else rng.randint(WAIT_MS_MIN, self._options.wait_ms_max)
-        # The change feed shows a holder's metadata, so the checker can tell from it which attempt holds the lock.
-        how = LockOptions(resource.mode, metadata=b"%d" % attempt, reentrant=reentrant)
+        how = LockOptions(resource.mode, reentrant=reentrant)
         if resource.mode == "shared":
             if self._decide(TurnProbability.WRITER):
                 how = how._replace(mode="exclusive")
@@ -308,6 +283,11 @@ class Turn:
             how = how._replace(capacity=SEMAPHORE_CAPACITY, permits=rng.choice(PERMIT_COUNTS))
         elif not reentrant and self._decide(TurnProbability.LOCK_DELAY):  # The lock is exclusive.
             how = how._replace(delay_ms=rng.randint(*DELAY_RANGE_MS))
+        return self._new_request(how, wait_ms)
+
+    def _new_request(self, how: LockOptions, wait_ms: int) -> tuple[LockFacts, LockOptions]:
+        """Number an acquire, and return it as the history records it and as the client takes it."""
+        attempt = next(self._clients.unique_numbers)
         request = LockFacts(
             lease=self._lease_id,
             attempt=attempt,
@@ -317,19 +297,25 @@ class Turn:
             ttl_ms=self._ttl_ms,
             wait_ms=wait_ms,
             delay_ms=how.delay_ms,
-            reentrant=reentrant,
+            reentrant=how.reentrant,
         )
-        return request, how
+        # The change feed shows a holder's metadata, so the checker can tell from it which attempt holds the lock.
+        return request, how._replace(metadata=b"%d" % attempt)
 
     async def _acquire(
         self, resources: Sequence[Resource], session: LockSession | None, *, reentrant: bool = False
+    ) -> bool:
+        """Acquire the locks with random options, and return whether that succeeded."""
+        return await self._acquire_as(resources, session, *self._draw_request(resources[0], reentrant=reentrant))
+
+    async def _acquire_as(
+        self, resources: Sequence[Resource], session: LockSession | None, request: LockFacts, how: LockOptions
     ) -> bool:
         """Acquire the locks in one call, add them to the turn's holds, and return whether that succeeded.
 
         With `session`, the locks use its lease, and otherwise they get their own. Some calls are cancelled on purpose.
         Every error is recorded as a definite failure, because the client guarantees that it then holds none of them.
         """
-        request, how = self._draw_request(resources[0], reentrant=reentrant)
         completions = {
             resource.lock_name: self._clients.record_invocation("acquire", resource.lock_name, resource.shard, request)
             for resource in resources
@@ -409,18 +395,23 @@ class Turn:
             await self._release(self._acquired.pop())
 
     async def _write(self, acquired: Acquisition, *, confirm: bool = False) -> None:
+        """Write to a random register of one of the locks. With `confirm`, the write also releases the lock."""
+        resource = self._rng.choice(acquired.resources)
+        register = resource.near if confirm else self._rng.choice(resource.registers)
+        await self._write_to(acquired, resource, register, confirm=confirm)
+
+    async def _write_to(
+        self, acquired: Acquisition, resource: Resource, register: Register, *, confirm: bool = False
+    ) -> None:
         """Write a unique value to one of the lock's registers. With `confirm`, the write also releases the lock.
 
         The history gets the write's mode: CONFIRM, HOLDER for any other write in the lock's own shard, or REMOTE. A
         failure is recorded and not raised.
         """
-        resource = self._rng.choice(acquired.resources)
+        key, shard = register
+        mode = HOLDER if shard == resource.shard else REMOTE
         if confirm:
-            key, shard = resource.near
             mode = CONFIRM
-        else:
-            key, shard = self._rng.choice(resource.registers)
-            mode = HOLDER if shard == resource.shard else REMOTE
         name = resource.lock_name
         token = acquired.held.tokens[name]
         request = LockFacts(name=name, lease=self._lease_id, attempt=acquired.request.attempt, token=token, mode=mode)
@@ -457,11 +448,19 @@ class Turn:
             if await self._clients.wait_for_stop(pause_s):
                 return
             await self._write(acquired)
-        # The public API refuses to renew or release an abandoned lock, so these requests are sent directly.
+        if self._decide(TurnProbability.ZOMBIE_RENEWAL):
+            await self._renew_directly(acquired)
+        if self._decide(TurnProbability.ZOMBIE_RELEASE):
+            await self._release_directly(acquired)
+
+    # The public API refuses to renew or release an abandoned lock, so these requests are sent directly.
+
+    async def _renew_directly(self, acquired: Acquisition) -> None:
+        fields = {"lease": acquired.held.lease, "ttl_ms": self._ttl_ms}
+        await self._calls.send(acquired.resources[0].shard, "renew", fields).future
+
+    async def _release_directly(self, acquired: Acquisition) -> None:
         held = acquired.held
         resource = acquired.resources[0]
-        if self._decide(TurnProbability.ZOMBIE_RENEWAL):
-            await self._calls.send(resource.shard, "renew", {"lease": held.lease, "ttl_ms": self._ttl_ms}).future
-        if self._decide(TurnProbability.ZOMBIE_RELEASE):
-            fields = {"name": resource.lock_name, "lease": held.lease, "attempt": held.attempts[resource.lock_name]}
-            await self._calls.send(resource.shard, "release", fields).future
+        fields = {"name": resource.lock_name, "lease": held.lease, "attempt": held.attempts[resource.lock_name]}
+        await self._calls.send(resource.shard, "release", fields).future

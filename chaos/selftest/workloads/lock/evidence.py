@@ -23,13 +23,14 @@ of a `gap` event is the log index up to which the feed was discarded.
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
+from tenfold.chaos.selftest.workloads.lock.census import Census, Claim, read_censuses
 from tenfold.chaos.selftest.workloads.lock.holds import (
     CONFIRM,
     EXCLUSIVE,
@@ -58,7 +59,9 @@ class Evidence:
     def __init__(self, history: History, drift: float) -> None:
         self.drift = drift
         self.violations: list[Violation] = []
-        self.undecided: list[str] = []
+        self.undecided: list[tuple[Invariant, str]] = []
+        self.censuses = read_censuses(history)
+        self._reported_claims: set[tuple[Invariant, str, int, int]] = set()
         self.operations = history.operations
         self.acquires: dict[str, dict[AttemptId, list[Operation]]] = defaultdict(lambda: defaultdict(list))
         """By lock name and attempt."""
@@ -97,9 +100,37 @@ class Evidence:
         """Record a violation for the lock `name`. `text` describes it, and `operations` are its proof."""
         self.violations.append(Violation(invariant, name, text, operations))
 
-    def report_undecided(self, text: str) -> None:
+    def report_undecided(self, invariant: Invariant, text: str) -> None:
         """Record what would be a violation if the test machine had not lagged."""
-        self.undecided.append(blame_machine(text))
+        self.undecided.append((invariant, blame_machine(text)))
+
+    def report_claim(self, invariant: Invariant, claim: Claim, text: str, *operations: Operation) -> None:
+        """Record a violation whose `text` has the claim as its subject, unless an earlier census has shown it."""
+        key = (invariant, claim.name, claim.lease, claim.attempt)
+        if key not in self._reported_claims:
+            self._reported_claims.add(key)
+            self.report(invariant, claim.name, f"{claim} {text}", *operations)
+
+    def with_calls(self, claims: Iterable[Claim]) -> Iterator[tuple[Claim, Operation]]:
+        """Yield each claim with its acquire. One that an earlier run left in the cluster has none, and is skipped."""
+        for claim in claims:
+            if calls := self.acquires.get(claim.name, {}).get((claim.lease, claim.attempt)):
+                yield claim, calls[0]
+
+    def censuses_between(self, shard: int, start_ns: int, end_ns: int) -> list[Census]:
+        """Return the censuses of a shard that began and ended within the interval."""
+        censuses = self.censuses.get(shard, [])
+        first = bisect_right(censuses, start_ns, key=lambda census: census.started_ns)
+        return censuses[first : bisect_left(censuses, end_ns, key=lambda census: census.done_ns)]
+
+    def acknowledged_renewals(self, lease: int, shard: int) -> list[Operation]:
+        calls = (renewal.call for renewal in self.renewals[lease, shard])
+        return [call for call in calls if call.f == "renew" and call.type == "ok"]
+
+    def may_be_given_up(self, acquire: Operation, by_ns: int) -> bool:
+        """Return whether its client or an operator had asked by then to end what `acquire` obtained."""
+        is_forced = self.first_forced_ns(acquire.key, acquire.invoked_ns) <= by_ns
+        return is_forced or any(give_up.invoked_ns <= by_ns for give_up in self.abandonments_of(acquire, 0))
 
     def shortest_real_ns(self, shard_ms: int) -> int:
         """Return the least real time that passes while a shard counts `shard_ms` milliseconds."""

@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, Workl
 from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.lock.clients import LockClients, Options
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS
+from tenfold.chaos.selftest.workloads.lock.observer import Observer
 from tenfold.chaos.selftest.workloads.lock.pacing import keep_fitting_to_host
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
@@ -59,11 +60,11 @@ class HolderConfig(clients.WorkerConfig, kw_only=True):
     options: Options
 
 
-class HolderProcesses(LockClients, WorkerPool):
+class HolderProcesses(Observer, WorkerPool):
     """Starts the holder processes and injects their faults.
 
     It runs no turns itself. It records each shard's leader and change feed, which reports who holds each lock, and it
-    makes the final reads. `LockClients` provides the feeds and those reads, and `WorkerPool` the processes.
+    makes the final reads. `Observer` provides the feeds, the drills and those reads, and `WorkerPool` the processes.
     """
 
     counted_faults = HOLDER_FAULTS
@@ -86,6 +87,9 @@ class HolderProcesses(LockClients, WorkerPool):
             await holder.wait_until_ready()
 
     async def run(self) -> None:
+        await self.run_clients([self._run_holders(), self.run_drills()])
+
+    async def _run_holders(self) -> None:
         """Inject faults until the workload stops, then wait for the holders to finish their turns."""
         try:
             await self.run_clients([self._kill_periodically(), self._pause_or_partition_periodically()])
@@ -165,7 +169,7 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     slots = [ClientSlot(client, start_task)]
     # The context's rate is not used, because `config.options` sets the rate of turns.
     context = WorkloadContext(workload.recorder, slots, config.shards, config.seed, rate_per_s=0)
-    lock_clients = LockClients(context, config.options, number=config.number, record_feeds=False)
+    lock_clients = LockClients(context, config.options, number=config.number)
     lock_clients.stopping = ended  # The clients stop when stdin is closed.
     lag_probe = start_task(record_loop_lag(workload.recorder, config.name), "lag")
     pacing = start_task(keep_fitting_to_host(lock_clients), "pacing")

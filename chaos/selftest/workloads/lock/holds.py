@@ -25,6 +25,8 @@ SEMAPHORE = "semaphore"
 # Operations of a history.
 LOST = "lost"
 """A holder learned that its lock is lost, or left it to expire. The shard may keep the lock for a while."""
+LAPSE = "lapse"
+"""The client told a drill that its lock is lost. Unlike LOST, this excuses nothing."""
 RESEND = "resend"
 """The client sent a pending acquire again, which renews its lease."""
 GIVE_UP_OPERATIONS = ("release", "end", LOST)
@@ -44,6 +46,9 @@ REMOTE = ""
 HOLDER_FAULTS = frozenset({"kill-holder", "pause-holder", "cut-holder"})
 """The faults of holder processes. A clean exit is none."""
 
+LONG_TTL_MS = 10_000
+"""The client's default TTL. Such a lease must survive rolling restarts on any host."""
+
 UNKNOWN_LOWER_BOUND = 0
 """Stands for a log index or a time that a lower bound does not know. It contradicts no upper bound."""
 
@@ -61,19 +66,31 @@ class Invariant(StrEnum):
     QUEUE = "queue"
     DEADLOCK = "deadlock"
     RESTART = "restart"
+    RENEWAL = "renewal"
+    TRUST = "trust"
+    FAILOVER = "failover"
+    RELEASE = "release"
+    LEFTOVER = "leftover"
+    NOTICE = "notice"
 
 
 INVARIANTS = {
     Invariant.OVERLAP: "Conflicting holds of a lock existed at the same time",
     Invariant.EARLY: "A lease or a hold ended before its time",
-    Invariant.LATE: "A lock was freed, handed over or reported too late",
-    Invariant.DELAY: "A lock was granted within its lock-delay",
+    Invariant.LATE: "A lock did not become free when its TTL had passed",
+    Invariant.DELAY: "A lock was granted within its lock-delay, or stayed unavailable after it",
     Invariant.TOKEN: "Fencing tokens were not unique or did not increase",
     Invariant.FENCE: "A write under a lock was wrongly accepted or refused",
     Invariant.LOG: "Replies and the change feed disagree about what was committed",
-    Invariant.QUEUE: "A request was overtaken, was denied a free lock, or timed out early",
-    Invariant.DEADLOCK: "A reported deadlock did not exist",
+    Invariant.QUEUE: "A request was overtaken, was denied a free lock, or timed out at the wrong time",
+    Invariant.DEADLOCK: "A reported deadlock did not exist, or a real one was not reported",
     Invariant.RESTART: "A holder that renewed its lease lost its lock during rolling restarts",
+    Invariant.RENEWAL: "A lease was not extended, although its holder was alive and could reach the shard",
+    Invariant.TRUST: "A holder relied on its lock for longer than is safe",
+    Invariant.FAILOVER: "A holder, a waiter or the time left on a lease did not survive a change of leader",
+    Invariant.RELEASE: "A release did not take effect, or the holder did not learn of it",
+    Invariant.LEFTOVER: "An acquire that had failed left its claim on the lock behind",
+    Invariant.NOTICE: "A waiter or a watcher learned too late that a lock had changed hands",
 }
 """What it means that each invariant is broken."""
 

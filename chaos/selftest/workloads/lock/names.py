@@ -71,3 +71,19 @@ class Lane:
             far_key = f"{tag}/far"
             far = Register(far_key, shard_of(far_key.encode(), shard_count))
             yield Resource(f"{{{tag}}}/lock", shard, mode, Register(near_key, shard), far)
+
+
+def lock_prefix(seed: int) -> str:
+    """Return what the names of all locks of a run start with."""
+    return f"{{chaos/{seed}/"
+
+
+def drill_resources(seed: int, drill: str, shard: int, shard_count: int) -> list[Resource]:
+    """Return a drill's two resources in `shard` and its one in the next. Each has its far register one shard on."""
+    resources = []
+    for letter, home in zip("abc", (shard, shard, shard % shard_count + 1), strict=True):
+        tag = next(keys_in_shard(home, shard_count, f"chaos/{seed}/{drill}-{shard}{letter}"))
+        far_shard = home % shard_count + 1
+        far = Register(next(keys_in_shard(far_shard, shard_count, f"{tag}/far")), far_shard)
+        resources.append(Resource(f"{{{tag}}}/lock", home, "exclusive", Register(f"{{{tag}}}/near", home), far))
+    return resources

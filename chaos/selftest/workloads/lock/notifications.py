@@ -65,9 +65,9 @@ def check_notifications(evidence: Evidence, history: History) -> None:
             delay_ms = (end_ns - start_ns) / 1e6
             text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"
             if not excuses.with_all_lag.has_worker_fault(holder, start_ns, call.done_ns):
-                evidence.report(Invariant.LATE, call.key, text, call)
+                evidence.report(Invariant.NOTICE, call.key, text, call)
             elif not excuses.has_worker_fault(holder, start_ns, call.done_ns):
-                evidence.report_undecided(f"{call.key}: {text}")
+                evidence.report_undecided(Invariant.NOTICE, f"{call.key}: {text}")
 
     for event in history.feed:
         if event.f == "gap" or event.lock is None:
@@ -75,7 +75,7 @@ def check_notifications(evidence: Evidence, history: History) -> None:
         committed_ns = evidence.committed_by_ns(event.shard or 0, event.lock.index)
         if is_late(event.shard or 0, committed_ns, event.time, FEED_DELAY_MS_MAX):
             text = f"the change feed reported index {event.lock.index} {(event.time - committed_ns) / 1e6:.0f} ms late"
-            evidence.report(Invariant.LATE, event.key or "", text)
+            evidence.report(Invariant.NOTICE, event.key or "", text)
 
 
 def _silences(evidence: Evidence, grant: Grant) -> list[tuple[int, int]]:

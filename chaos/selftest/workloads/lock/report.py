@@ -21,7 +21,7 @@ LISTED_LOCKS_MAX = 20
 
 
 class DelayQuantiles(msgspec.Struct):
-    """The milliseconds from the end of a lease's TTL until its lock was free or had a new holder."""
+    """A distribution in milliseconds, such as of the time from the end of a TTL until the lock was free."""
 
     p50: float
     p99: float

@@ -47,7 +47,7 @@ def check_renewing_holders(evidence: Evidence, history: History) -> None:
         was_refused = any(_was_refused(call, patience_ns) for call in attempts)
         was_busy = clip_intervals(all_lags, lapsed_ns - hold.request.ttl_ms * 1_000_000, lapsed_ns)
         if was_stalled or (was_busy and not was_refused):
-            evidence.report_undecided(f"{hold.name}: {text}")
+            evidence.report_undecided(Invariant.RESTART, f"{hold.name}: {text}")
         else:
             evidence.report(Invariant.RESTART, hold.name, text, hold.call, *attempts)
 

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, Operation
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEE_OF
 from tenfold.chaos.selftest.workloads.lock.holds import INVARIANTS, SAME_SHARD_MODES, Hold, Invariant, Violation
 from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 
@@ -21,7 +22,9 @@ FAULT_CLAUSES = {"pause-holder": "was paused", "cut-holder": "was partitioned fr
 def to_witness(violation: Violation, evidence: Evidence, faults: Sequence[Event]) -> Witness:
     """Return a violation for the reports. A stale write or an overlap gets a story. `faults` are the history's."""
     invariant, name, text, proof = violation
-    witness = Witness(f"{invariant}: {name}: {text}", proof, INVARIANTS[invariant])
+    witness = Witness(
+        f"{invariant}: {name}: {text}", proof, INVARIANTS[invariant], guarantee=GUARANTEE_OF[invariant].name
+    )
     if invariant is Invariant.FENCE and proof and proof[-1].f == "put" and proof[-1].type == "ok":
         return _tell_stale_write(witness, evidence, faults)
     if invariant is Invariant.OVERLAP:

@@ -13,8 +13,10 @@ from types import MappingProxyType
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.checker import check_history
-from tenfold.chaos.selftest.workloads.lock.clients import LockClients, Options
+from tenfold.chaos.selftest.workloads.lock.clients import Options
+from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEES, NOT_CHECKED
 from tenfold.chaos.selftest.workloads.lock.holders import HolderProcesses
+from tenfold.chaos.selftest.workloads.lock.observer import Observer
 
 SIMULATED_CLIENTS_MAX = 3
 """Kept low, because every lease that waits or holds opens an event stream."""
@@ -47,16 +49,16 @@ def create_clients(context: WorkloadContext) -> BaseWorkload:
         hold_s=rng.choice(HOLD_S_CHOICES),
         deadline_s=rng.choice(DEADLINE_S_CHOICES),
     )
-    return LockClients(context._replace(slots=context.slots[:SIMULATED_CLIENTS_MAX]), options)
+    return Observer(context._replace(slots=context.slots[:SIMULATED_CLIENTS_MAX]), options)
 
 
 LIMIT_RANGES = MappingProxyType(
     {
-        "locks_max": (6, 32),
-        "lock_leases_max": (16, 96),
+        "locks_max": (16, 44),
+        "lock_leases_max": (36, 116),
         "lease_attempts_max": (3, 8),
         "lock_waiters_max": (3, 12),
-        "fence_names_max": (12, 96),
+        "fence_names_max": (16, 100),
         "feed_records_max": (8, 256),
         "feed_bytes_max": (1024, 65_536),
     }
@@ -66,4 +68,6 @@ LIMIT_RANGES = MappingProxyType(
 They are chosen so that some requests hit a limit, but not most of them.
 """
 
-WORKLOAD = WorkloadSpec(create_clients, check_history, LIMIT_RANGES, rate_per_s=50)
+WORKLOAD = WorkloadSpec(
+    create_clients, check_history, LIMIT_RANGES, rate_per_s=50, guarantees=GUARANTEES, not_checked=NOT_CHECKED
+)

@@ -7,7 +7,16 @@ from functools import partial
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.checker import check_history
+from tenfold.chaos.selftest.workloads.lock.guarantees import EXCLUSIVE, FAIR, FENCED, NEVER_EARLY
 from tenfold.cluster.errors import invalid
+
+# The planted bugs are in Tenfold's own locks, which this workload does not use.
+GUARANTEES = (
+    EXCLUSIVE._replace(promise="The lock recipe never has two holders.", bug=""),
+    NEVER_EARLY._replace(promise="A session does not expire before its timeout.", occasion="A holder stalls.", bug=""),
+    FENCED._replace(occasion="A holder writes after its session has expired.", bug=""),
+    FAIR._replace(promise="Waiters are served in the order of their znodes.", bug=""),
+)
 
 
 def create_clients(context: WorkloadContext) -> BaseWorkload:
@@ -18,4 +27,9 @@ def create_clients(context: WorkloadContext) -> BaseWorkload:
     return LockWorkload(context)
 
 
-WORKLOAD = WorkloadSpec(create_clients, partial(check_history, has_feed=False), simulated=False)
+WORKLOAD = WorkloadSpec(
+    create_clients,
+    partial(check_history, has_feed=False),
+    simulated=False,
+    guarantees=GUARANTEES,
+)

@@ -26,17 +26,22 @@ from tenfold.client.lock.calls import LockCalls
 from tenfold.client.lock.lease import Lease, ShardLease
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import View
-from tenfold.node.engines.lock import wait_graph
+from tenfold.cluster.raft.messages import Entry
+from tenfold.cluster.types import EntryKind
+from tenfold.node.engines.lock import queries, wait_graph
 from tenfold.node.engines.lock.machine import LockMachine
 from tenfold.node.engines.lock.records import Claim, Lock
 from tenfold.node.engines.lock.table import LockTable
 from tenfold.node.engines.lock.wait_graph import WaitersByActor
 from tenfold.node.replication.shard_clock import ShardClock
+from tenfold.node.replication.state_machine.applier import Applier
+from tenfold.node.replication.state_machine.deadlines import Deadlines
 from tenfold.node.replication.state_machine.fences import Fences
 from tenfold.node.replication.state_machine.interface import Stamp
+from tenfold.node.replication.state_machine.sessions import Outcome
 from tenfold.node.storage import snapshot
 from tenfold.proto.gen.entry_pb2 import Fence
-from tenfold.proto.gen.lock_pb2 import LockRelease, LockRenew, LockResult
+from tenfold.proto.gen.lock_pb2 import LockAnswer, LockRelease, LockRenew, LockResult
 
 # The real implementations, which most bugs wrap.
 ORIGINAL_CLOCK_START = ShardClock.start
@@ -53,6 +58,8 @@ ORIGINAL_WRITE_HEADER = LockTable._write_header
 ORIGINAL_TABLE_LOAD = LockTable.load
 ORIGINAL_LEASE_INIT = Lease.__init__
 ORIGINAL_RENEW_IN_SHARD = Lease._renew_in_shard
+ORIGINAL_RECORD_TOKEN = Fences._record
+ORIGINAL_APPLY_ENTRY = Applier.apply
 
 HEADER_KEY_PREFIX = b"lock/l"
 """The prefix of the headers, which are the records that store a lock's last token."""
@@ -62,6 +69,9 @@ CLOCK_LEAP_MS = 700
 CLOCK_SKEW_MS_MAX = 300
 TOKEN_AGE_MS_MAX = 500
 TRUST_FACTOR = 3
+HOUR_MS = 3_600_000
+EARLY_MS = 150
+RESTARTED_LEASE_MS = 2000
 
 plant = partial(patch.plant, workload="lock")
 
@@ -227,6 +237,67 @@ async def holders_believe_unheard(lease: Lease, shard_lease: ShardLease) -> None
     """A client extends its lease when it sends a renewal, even without a reply."""
     lease._record_renewal(shard_lease, lease.now())
     await ORIGINAL_RENEW_IN_SHARD(lease, shard_lease)
+
+
+def _shift_expiry(table: LockTable, view: View, shift_ms: int) -> None:
+    ORIGINAL_TABLE_LOAD(table, view)
+    table.lease_deadlines = Deadlines(table.leases, lambda lease: lease.expires_ms + shift_ms)
+
+
+@plant(LockTable, "load")
+def leases_never_expire(table: LockTable, view: View) -> None:
+    """A lock becomes free an hour after its lease has ended."""
+    _shift_expiry(table, view, HOUR_MS)
+
+
+@plant(LockTable, "load")
+def leases_end_a_little_early(table: LockTable, view: View) -> None:
+    """A lock becomes free 150 ms before its lease ends."""
+    _shift_expiry(table, view, -EARLY_MS)
+
+
+@plant(Lock, "has_shares_for")
+def semaphores_admit_one_more(lock: Lock, claim: Claim) -> bool:
+    """A semaphore grants one permit more than its capacity."""
+    extra = 1 if claim.capacity else 0
+    return lock.shares_taken + claim.shares <= claim.total_shares + extra
+
+
+@plant(Fences, "_record")
+def fences_keep_the_first_token(fences: Fences, name: str, token: int, now_ms: int, view: View) -> None:
+    """Another shard remembers the first token of a lock instead of the highest."""
+    if name not in fences._tokens:
+        ORIGINAL_RECORD_TOKEN(fences, name, token, now_ms, view)
+
+
+@plant(LockMachine, "_renew")
+def renewals_give_half_the_ttl(machine: LockMachine, request: LockRenew, stamp: Stamp, view: View) -> LockResult:
+    """A renewal extends a lease by only half of its TTL."""
+    return ORIGINAL_RENEW(machine, LockRenew(lease=request.lease, ttl_ms=request.ttl_ms // 2), stamp, view)
+
+
+@plant(queries, "_list_edges")
+def deadlocks_across_shards_are_missed(*_: object) -> LockAnswer:
+    """A shard reports no edges of its wait-for graph."""
+    return LockAnswer()
+
+
+@plant(Applier, "apply")
+def new_leaders_restart_leases(applier: Applier, entry: Entry, *, want_results: bool) -> list[Outcome] | None:
+    """The first entry of a leader's term extends all leases."""
+    table = applier.machines.get("lock")
+    if entry.kind == EntryKind.EMPTY and isinstance(table, LockTable):
+        for lease in table.leases.values():
+            table.extend_lease(lease, lease.expires_ms + RESTARTED_LEASE_MS, applier._views["lock"])
+    return ORIGINAL_APPLY_ENTRY(applier, entry, want_results=want_results)
+
+
+@plant(LockMachine, "_release")
+def waiters_cannot_withdraw(machine: LockMachine, request: LockRelease, stamp: Stamp, view: View) -> LockResult:
+    """A cancelled acquire stays in the queue."""
+    if (request.lease, request.attempt) in machine.waiters and not request.reason:
+        return LockResult()
+    return ORIGINAL_RELEASE(machine, request, stamp, view)
 
 
 BUGS = collect_bugs(vars())

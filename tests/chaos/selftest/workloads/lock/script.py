@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tenfold.chaos.selftest.history import FEED, NEMESIS, WATCH, LockFacts, Recorder, make_header, parse_history
-from tenfold.chaos.selftest.workloads.lock.checker import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
 
 NAME = "seat"
 CONSTANTS = {"A": 10, "B": 20, "C": 30, "yes": True}

@@ -31,7 +31,7 @@ def test_a_waiter_that_gets_one_slow_reply_after_another_is_not_kept_waiting():
     ],
 )
 def test_slow_replies_excuse_no_silence(replies):
-    assert violated_invariants(f"{replies}; granted b 5 until_ms=2500") == "late"
+    assert violated_invariants(f"{replies}; granted b 5 until_ms=2500") == "notice"
 
 
 EXPIRED = "660 free 6; 670 take C 7;"
@@ -51,4 +51,4 @@ def test_a_waiter_whose_grant_has_expired_may_be_queued_anew():
     ],
 )
 def test_a_new_place_in_the_queue_excuses_no_silence(story):
-    assert violated_invariants(f"{story} done b fail error=TIMED_OUT") == "late"
+    assert violated_invariants(f"{story} done b fail error=TIMED_OUT") == "notice"

@@ -1,0 +1,84 @@
+"""Finds the holds that ended because their lease expired, and checks them by the clients' clock.
+
+That clock is independent of the shard's. A slow host can only make an expiry appear later, so an early one is a
+violation on any host. A late one is a violation only with `--strict-timing`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tenfold.chaos.selftest.checkers.leaders import ShardOutages, lag_intervals
+from tenfold.chaos.selftest.history import NEVER_NS, History
+from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.holds import Hold, Invariant
+from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS
+
+EARLY_TOLERANCE = 0.01
+"""The fraction of a TTL that is allowed for rounding, and for the clocks of different hosts."""
+
+
+class Expiry(NamedTuple):
+    """A hold that nobody released. Its last acknowledged renewal was sent at `renewed_ns`."""
+
+    hold: Hold
+    renewed_ns: int
+    ended_ns: int
+
+    @property
+    def due_ns(self) -> int:
+        return self.renewed_ns + self.hold.request.ttl_ms * 1_000_000
+
+
+def find_end_ns(evidence: Evidence, hold: Hold) -> int:
+    """Return when a hold was first seen to be over, or NEVER_NS."""
+    end_ns = min((end.ns for end in hold.upper_bounds if end.invariant != Invariant.DELAY), default=NEVER_NS)
+    for census in evidence.censuses_between(hold.shard, hold.granted_by_ns, end_ns):
+        is_listed = any(claim.token == hold.token and claim.name == hold.name for claim in census.claims)
+        if census.is_complete and not is_listed:
+            return census.done_ns
+    return end_ns
+
+
+def last_renewal_ns(evidence: Evidence, hold: Hold, before_ns: int) -> int:
+    """Return when the holder sent its acquire, or the last renewal that was acknowledged before `before_ns`."""
+    renewals = evidence.acknowledged_renewals(hold.request.lease, hold.shard)
+    return max([hold.call.invoked_ns, *(call.invoked_ns for call in renewals if call.done_ns <= before_ns)])
+
+
+def find_expiries(evidence: Evidence) -> list[Expiry]:
+    """Return the holds of any mode that ended before their holder or an operator asked for that."""
+    ends = ((hold, find_end_ns(evidence, hold)) for hold in evidence.all_holds())
+    return [
+        Expiry(hold, last_renewal_ns(evidence, hold, end_ns), end_ns)
+        for hold, end_ns in ends
+        if end_ns < hold.given_up_ns
+    ]
+
+
+def check_not_early(evidence: Evidence, expiries: Sequence[Expiry]) -> None:
+    """Check that each lease lasted for its whole TTL. The run must have had no clock faults."""
+    for expiry in expiries:
+        hold = expiry.hold
+        early_ms = (expiry.due_ns - expiry.ended_ns) / 1e6
+        if early_ms > hold.request.ttl_ms * EARLY_TOLERANCE:
+            text = f"{hold} was over {early_ms:.0f} ms before its TTL of {hold.request.ttl_ms} ms ended"
+            evidence.report(Invariant.EARLY, hold.name, text, hold.call)
+
+
+def check_promptness(evidence: Evidence, history: History, expiries: Sequence[Expiry], drift_ratio: float) -> None:
+    """Apply the limit of `killed_holders.py` to the expiries of all exclusive holds."""
+    outages = ShardOutages(history)
+    lags = lag_intervals(history)
+    for hold, _, ended_ns in expiries:
+        renewal = evidence.decisive_renewal(hold, ended_ns)
+        if renewal is None or not hold.is_exclusive:
+            continue
+        ttl_ms = hold.request.ttl_ms
+        late_ms = (ended_ns - renewal.call.done_ns) / 1e6 - ttl_ms
+        explained_ms = outages.explained_ms(hold.shard, renewal.call.invoked_ns, ended_ns, lags)
+        allowed_ms = FREED_WITHIN_MS + explained_ms + ttl_ms * drift_ratio
+        if late_ms > allowed_ms:
+            text = f"{hold} was held {late_ms:.0f} ms after its TTL; --strict-timing allows {allowed_ms:.0f} ms"
+            evidence.report(Invariant.LATE, hold.name, text, hold.call)
