@@ -250,6 +250,14 @@ async def run(
             "prevents."
         ),
     ] = True,
+    strict_timing: Annotated[
+        bool,
+        typer.Option(
+            "--strict-timing",
+            help="Also report a lock that is freed over 500 ms late, or a short lease that a rolling restart costs. "
+            "This needs a quiet host.",
+        ),
+    ] = False,
     directory: RunningCluster = None,
     zones: Zones = None,
     require: Require = None,
@@ -294,6 +302,7 @@ async def run(
         seed=seed if seed is not None else experiment.draw_seed(),
         rounds=rounds,
         fencing=fencing,
+        strict_timing=strict_timing,
         faults=kinds,
         workloads=workloads,
         zones=tuple(zone_names),

@@ -124,6 +124,8 @@ class Options(msgspec.Struct, frozen=True):
     """The number of rounds of each fault in `ROUNDS`. 0 runs as many as start within its share of the duration."""
     fencing: bool = True
     """Whether writes under a lock carry its fencing token."""
+    strict_timing: bool = False
+    """Whether the limits on the speed of locks count for the verdict."""
     faults: tuple[str, ...] = ("kill",)
     workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
     zones: tuple[str, ...] = ()

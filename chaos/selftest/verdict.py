@@ -37,6 +37,7 @@ from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, H
 from tenfold.chaos.selftest.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
+from tenfold.chaos.selftest.workloads.lock.holds import missed_short_deadline
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -151,6 +152,8 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     violations = []
     undecided = []
     calls = (operation for operation in history.operations if operation.f not in _BACKGROUND_REQUESTS)
+    if not history.header.options.get("strict_timing", True):
+        calls = (call for call in calls if not missed_short_deadline(call))
     errors = [call.error for call in calls if counts_as_failed(call)]
     failed = sum(error not in _INTENDED_FAILURES for error in errors)
     timed_out = sum(error in _TIMEOUTS for error in errors)

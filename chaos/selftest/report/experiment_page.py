@@ -258,6 +258,8 @@ def _repeat_command(header: Header) -> str:
             words += [f"--{name}", str(options[name])]
     if "duration_s" in options:
         words += ["--duration", f"{options['duration_s']:g}s"]
+    if options.get("strict_timing"):
+        words.append("--strict-timing")
     if options.get("fencing") is False:
         words.append("--no-fencing")
     if options.get("sync") is False:

@@ -27,3 +27,20 @@ def test_any_other_failure_is_a_violation(error, lag_ms):
     assert check_run_of_one_second(error, lag_ms).violations == [
         "1 operations failed during rolling restarts; none should"
     ]
+
+
+@pytest.mark.parametrize(
+    ("f", "error", "strict", "is_violation"),
+    [
+        ("acquire", "TOO_SLOW", False, False),
+        ("acquire", "TOO_SLOW", True, True),
+        ("acquire", "DEADLINE_EXCEEDED", False, True),
+        ("end", "DEADLINE_PASSED", False, False),
+        ("end", "OVERLOADED", False, True),
+    ],
+)
+def test_a_deadline_that_comes_from_a_short_lease_counts_only_with_strict_timing(f, error, strict, is_violation):
+    script = Script(faults=["rolling"], loads=["lock"], strict_timing=strict)
+    script.play(f"100 a:invoke {f} lease=A; 900 done a fail error={error}")
+    check = check_history(parse_history(script.to_bytes().split(b"\n")), Path("history.jsonl"))
+    assert bool(check.violations) == is_violation

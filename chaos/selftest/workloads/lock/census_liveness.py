@@ -28,11 +28,11 @@ CLOCK_RATE_MIN = 0.75
 CLOCK_SAMPLES_MIN = 10
 
 
-def check_liveness(evidence: Evidence, *, is_strict: bool) -> None:
-    """Run all checks. With `is_strict`, a shard that answers promptly must also expire a lease within 500 ms."""
+def check_liveness(evidence: Evidence) -> None:
+    """Run all checks. With strict timing, a shard that answers promptly must also expire a lease within 500 ms."""
     for censuses in evidence.censuses.values():
         written = [census for census in censuses if not census.is_final]
-        _check_deadlines(evidence, written, is_strict)
+        _check_deadlines(evidence, written)
         _check_delays(evidence, written)
         _check_clock(evidence, written)
         _check_final_state(evidence, censuses)
@@ -48,7 +48,7 @@ def _outlasts_pulses(overdue: Sequence[Census]) -> bool:
     return len(counted) > OVERDUE_CENSUSES_MAX and not overdue[0].is_throttled
 
 
-def _check_deadlines(evidence: Evidence, censuses: Sequence[Census], is_strict: bool) -> None:
+def _check_deadlines(evidence: Evidence, censuses: Sequence[Census]) -> None:
     """Check that a lease or a wait with no time left ends at the shard's next pulses."""
     sightings: dict[Claim, list[Census]] = defaultdict(list)
     for census in censuses:
@@ -61,7 +61,7 @@ def _check_deadlines(evidence: Evidence, censuses: Sequence[Census], is_strict: 
         is_prompt = all(
             census.done_ns - census.started_ns < PROMPT_CENSUS_NS and not census.is_throttled for census in overdue
         )
-        if _outlasts_pulses(overdue) or (is_strict and is_prompt and late_ms >= FREED_WITHIN_MS):
+        if _outlasts_pulses(overdue) or (evidence.is_strict and is_prompt and late_ms >= FREED_WITHIN_MS):
             state = "held the lock" if claim.token else "waited"
             text = f"still {state} {late_ms:,} ms after its time was up, while shard {call.shard} kept committing"
             evidence.report_claim(Invariant.LATE if claim.token else Invariant.QUEUE, claim, text, call)

@@ -36,7 +36,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIO
 from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
 from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
 from tenfold.chaos.selftest.workloads.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
-from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant
+from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
 from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles, expiry_section
 from tenfold.chaos.selftest.workloads.lock.story import to_witness
@@ -92,6 +92,8 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     """
     findings = check_invariants(history)
     operations = [operation for operation in history.operations if operation.f not in BACKGROUND_OPERATIONS]
+    if not findings.evidence.is_strict:
+        operations = [operation for operation in operations if not is_unanswered_end(operation)]
     faults = [event for event in history.faults if event.type == "invoke" and event.f in COUNTED_FAULTS]
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
@@ -150,7 +152,7 @@ def _undecided_reasons(findings: Findings, has_feed: bool) -> list[tuple[Invaria
     if shards := ", ".join(map(str, unfinished_shards(findings.evidence))):
         reasons.append((Invariant.LATE, f"the run ended before all locks were seen to be free, in shards {shards}"))
     for orphan in findings.orphaned_locks:
-        if orphan.is_inconclusive:
+        if orphan.is_inconclusive and findings.evidence.is_strict:
             subject = f"{orphan.name} of killed holder {orphan.holder}"
             problem = f"{subject} was still held {orphan.release_delay_ms:g} ms after its TTL"
             reasons.append((Invariant.LATE, blame_machine(problem)))

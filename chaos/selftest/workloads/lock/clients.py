@@ -35,7 +35,7 @@ from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER, BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import Register
-from tenfold.chaos.selftest.workloads.lock.holds import CONFIRM, HOLDER, REMOTE
+from tenfold.chaos.selftest.workloads.lock.holds import CONFIRM, HOLDER, LONG_TTL_MS, REMOTE, TOO_SLOW
 from tenfold.chaos.selftest.workloads.lock.names import LANES_PER_SHARD, Lane, Resource
 from tenfold.chaos.selftest.workloads.lock.recording import (
     RecordCompletion,
@@ -56,6 +56,7 @@ LEASE_ID_BITS = 63
 CANCEL_AFTER_MEAN_S = 0.02
 CANCELLED_BY_CALLER = "LEFT"
 """The error that the history records for an acquire that its caller cancelled, or gave up with its group."""
+SLOW_SHARD_PHRASES = ("too slowly to keep a lease", "the lease renewal in time", "the result of the wait in time")
 
 TURN_JITTER_RANGE = (0.5, 1.5)  # factors of the mean interval between turns
 WRITES_PER_HOLD_RANGE = (1, 4)
@@ -162,7 +163,7 @@ class LockClients(BaseWorkload):
             next_turn_at = max(next_turn_at + interval_s * rng.uniform(*TURN_JITTER_RANGE), loop.time())
 
 
-def _recorded_error(error: Exception, lock_name: str) -> str:
+def _recorded_error(error: Exception, lock_name: str, request: LockFacts) -> str:
     """Return the error that the history records for one lock of a failed acquire.
 
     A wait that the shard ended has the same code as a request that never reached it, so the message tells them apart.
@@ -171,6 +172,9 @@ def _recorded_error(error: Exception, lock_name: str) -> str:
         return CANCELLED_BY_CALLER
     if error.message.startswith("timed out waiting for lock"):
         return "TIMED_OUT" if repr(lock_name) in error.message else CANCELLED_BY_CALLER
+    has_short_deadline = request.ttl_ms < LONG_TTL_MS or 0 < request.wait_ms < LONG_TTL_MS
+    if has_short_deadline and any(phrase in error.message for phrase in SLOW_SHARD_PHRASES):
+        return TOO_SLOW
     return error.code.name
 
 
@@ -325,7 +329,7 @@ class Turn:
         except (TimeoutError, TenfoldError) as error:
             for name, complete in completions.items():
                 reply = self._calls.pop_first_reply(name, request.attempt)
-                code = _recorded_error(error, name)
+                code = _recorded_error(error, name, request)
                 complete("fail", error=code, lock=msgspec.structs.replace(reply, cycle=describe_deadlock(error)))
             return False
         until_ns = self._trusted_until_ns(held)

@@ -58,6 +58,8 @@ class Evidence:
 
     def __init__(self, history: History, drift: float) -> None:
         self.drift = drift
+        self.is_strict: bool = history.header.options.get("strict_timing", True)
+        """Whether limits in real time count. They do in the simulator and up to 0.6.0, which lack the option."""
         self.violations: list[Violation] = []
         self.undecided: list[tuple[Invariant, str]] = []
         self.censuses = read_censuses(history)

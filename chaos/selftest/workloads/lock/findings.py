@@ -48,9 +48,7 @@ def check_invariants(history: History) -> Findings:
     options = history.header.options
     drift = float(options.get("lease_drift_percent", DEFAULT_DRIFT_PERCENT)) / 100
     evidence = Evidence(history, drift)
-    # The simulator and releases up to 0.6.0 do not write this option. Both apply the limits in real time.
-    is_strict = options.get("strict_timing", True)
-    check_liveness(evidence, is_strict=is_strict)
+    check_liveness(evidence)
     invariants.check_semaphores(evidence)
     invariants.check_leases(evidence)
     invariants.check_deadlocks(evidence)

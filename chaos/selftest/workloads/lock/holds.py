@@ -46,11 +46,25 @@ REMOTE = ""
 HOLDER_FAULTS = frozenset({"kill-holder", "pause-holder", "cut-holder"})
 """The faults of holder processes. A clean exit is none."""
 
+TIMEOUTS = ("DEADLINE_PASSED", "DEADLINE_EXCEEDED", "NOT_LEADER", "UNREACHABLE", "SHUTTING_DOWN")
+"""The errors of a request that ran out of time. The client retries the last three until then."""
+TOO_SLOW = "TOO_SLOW"
+"""The recorded error of an acquire that the shard answered too slowly for its short TTL or its short wait."""
 LONG_TTL_MS = 10_000
 """The client's default TTL. Such a lease must survive rolling restarts on any host."""
 
 UNKNOWN_LOWER_BOUND = 0
 """Stands for a log index or a time that a lower bound does not know. It contradicts no upper bound."""
+
+
+def is_unanswered_end(operation: Operation) -> bool:
+    """Return whether a request to end a lease ran out of time. It gets only the TTL, and no caller sees it fail."""
+    return operation.f == "end" and (operation.type == "info" or operation.error in TIMEOUTS)
+
+
+def missed_short_deadline(operation: Operation) -> bool:
+    """Return whether an operation failed only by a deadline that the workload's short TTLs and waits impose."""
+    return operation.error == TOO_SLOW or is_unanswered_end(operation)
 
 
 class Invariant(StrEnum):

@@ -12,7 +12,8 @@ The limit is also extended by what the history cannot know: when during its call
 the observer's own process lagged, and the clock drift if the run skews clocks. A lock that needs this allowance is
 counted as excused. Only exclusive holds whose renewals are all known are checked.
 
-A lock that exceeds the limit is a violation, unless an overloaded test machine may be the cause (see
+The limit counts for the verdict only with `--strict-timing`; `census_liveness.py` checks expiry on any host. A lock
+that exceeds it is then a violation, unless an overloaded test machine may be the cause (see
 `OrphanedLock.is_inconclusive`). Then the verdict is unknown, never ok. An early release is a violation in any run.
 """
 
@@ -174,7 +175,7 @@ class _KilledHolderCheck:
         if orphan.release_delay_ms < -(EARLY_TOLERANCE_MS + drift_ms):
             text = f"{subject} was free {-delay_ms:.1f} ms before its TTL of {ttl_ms} ms ended"
             self._evidence.report(Invariant.EARLY, hold.name, text, hold.call)
-        if orphan.is_late:
+        if orphan.is_late and self._evidence.is_strict:
             if orphan.had_stable_leader:
                 leaders = "and no leader changed"
             else:

@@ -26,6 +26,7 @@ from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_
 from tenfold.client.lock.lease import USABLE_TTL_FRACTION_MIN
 
 GRANT_DELAY_MS_MAX = 1500.0
+"""The limit with strict timing. Otherwise a grant may take as long as an event of the feed."""
 RECONNECT_NS = 2 * SECOND_NS
 """How long a holder process may take to reach the nodes again after a fault of its own."""
 
@@ -43,6 +44,7 @@ def check_notifications(evidence: Evidence, history: History) -> None:
     """Report grants and feed events that reached a healthy client late."""
     if not any(event.f == "leads" for event in history.watch):
         return
+    grant_limit_ms = GRANT_DELAY_MS_MAX if evidence.is_strict else FEED_DELAY_MS_MAX
     outages = ShardOutages(history)
     lags_of = cache(partial(lag_intervals, history))
     excuses = Excuses(history, RECONNECT_NS)
@@ -60,7 +62,7 @@ def check_notifications(evidence: Evidence, history: History) -> None:
             continue
         holder = holder_process_of(call)
         for start_ns, end_ns in _silences(evidence, grant):
-            if not is_late(call.shard or 0, start_ns, end_ns, GRANT_DELAY_MS_MAX, holder):
+            if not is_late(call.shard or 0, start_ns, end_ns, grant_limit_ms, holder):
                 continue
             delay_ms = (end_ns - start_ns) / 1e6
             text = f"lease {call.lock_request.lease:x} kept waiting for {delay_ms:.0f} ms after it was granted the lock"

@@ -3,6 +3,8 @@
 The workload lets leases expire on purpose, and the client repeats a renewal that fails, so neither is a fault by
 itself. A holder has lost its lock through the cluster if it began to renew in time, was still trying when its lease ran
 out, and no renewal succeeded in between.
+
+A short lease does not outlast a stall of the host. Without strict timing, it counts only if a renewal was refused.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from functools import cache, partial
 from tenfold.chaos.selftest.checkers.leaders import clip_intervals, covered_ms, lag_intervals
 from tenfold.chaos.selftest.history import History, Operation
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.holds import Hold, Invariant, Renewal
+from tenfold.chaos.selftest.workloads.lock.holds import LONG_TTL_MS, TIMEOUTS, Hold, Invariant, Renewal
 from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.client.lock.lease import RENEWAL_TTL_FRACTION
 
@@ -29,12 +31,16 @@ def check_renewing_holders(evidence: Evidence, history: History) -> None:
         lapsed_ns = _first_lapse_ns(hold, renewals)
         if lapsed_ns > min(hold.given_up_ns, history.end_ns):
             continue
-        # The client gives each renewal this long, so a healthy cluster answers within it.
+        # The client gives each renewal at least this long, so a healthy cluster answers within it.
         patience_ns = hold.request.ttl_ms * 1e6 * RENEWAL_TTL_FRACTION
         attempts = _unanswered_renewals(renewals, lapsed_ns)
         began_in_time = any(call.invoked_ns <= lapsed_ns - patience_ns for call in attempts)
         kept_trying = any(call.done_ns >= lapsed_ns - patience_ns for call in attempts)
         if not (began_in_time and kept_trying):
+            continue
+        is_long = hold.request.ttl_ms >= LONG_TTL_MS
+        was_only_slow = all(call.type != "fail" or call.error in (*TIMEOUTS, *LATE_ERRORS) for call in attempts)
+        if was_only_slow and not is_long and not evidence.is_strict:
             continue
         start_ns = attempts[0].invoked_ns
         tried_ms = (lapsed_ns - start_ns) / 1e6
@@ -46,7 +52,7 @@ def check_renewing_holders(evidence: Evidence, history: History) -> None:
         # The nodes' own lag is not recorded. If any test process lagged, a node may have missed these short deadlines.
         was_refused = any(_was_refused(call, patience_ns) for call in attempts)
         was_busy = clip_intervals(all_lags, lapsed_ns - hold.request.ttl_ms * 1_000_000, lapsed_ns)
-        if was_stalled or (was_busy and not was_refused):
+        if was_stalled or (was_busy and not was_refused and not is_long):
             evidence.report_undecided(Invariant.RESTART, f"{hold.name}: {text}")
         else:
             evidence.report(Invariant.RESTART, hold.name, text, hold.call, *attempts)

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from tenfold.chaos.selftest.history import FEED, NEMESIS, WATCH, LockFacts, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.workloads.lock.census import Census, Claim
 from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
 
 NAME = "seat"
@@ -132,6 +133,19 @@ class Script:
     def leads(self, node: str, term: int, before: str = "", seen_ms: int = 0) -> None:
         """Record a new leader. The previous one, `before`, was last seen leading at `seen_ms`."""
         self.record(WATCH, "ok", "leads", node=node, version=term, note=before or None, until_ns=seen_ms * 1_000_000)
+
+    def census(self, *claims: str, time_ms: int = 0, leader: str = "n1", final: bool = False) -> None:
+        """Record a listing. The claim `A/5/300` is lease A with token 5, or 0 if it waits, and 300 ms left."""
+        now_ns = self.now_ms * 1_000_000
+        fields = (map(self._evaluate, claim.split("/")) for claim in claims)
+        listed = [Claim(NAME, lease, 1, *numbers) for lease, *numbers in fields]
+        census = Census(1, leader, self.now_ms, time_ms or self.now_ms, now_ns, now_ns, now_ns, listed, is_final=final)
+        self.record(WATCH, "ok", "census", census=census)
+
+    def censuses(self, count: int, *claims: str, **options: Any) -> None:
+        for _ in range(count):
+            self.now_ms += 250
+            self.census(*claims, **options)
 
     def heard(self, node: str) -> None:
         self.record(WATCH, "ok", "heard", node=node)
