@@ -12,12 +12,9 @@ import pytest
 
 from tenfold import LocalCluster
 from tenfold.chaos.base.run_directory import RUNS, create_run_directory
-from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import Verdict
-from tenfold.chaos.selftest.experiment import HISTORY, Options, keep_logs, run_on
-from tenfold.chaos.selftest.history import read_history
+from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
-from tests.process.busy_machine import is_undecided_only_by_lag
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
@@ -106,15 +103,12 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
     results = {"kv": result} if workloads == "kv" else result.loads
     verdicts = {workload: results[workload].verdict for workload in options.workloads}
     print("verdicts:", *(f"{workload}={verdict}" for workload, verdict in verdicts.items()))
-    history = read_history(evidence / HISTORY)
-    is_undecided = Verdict.UNKNOWN in verdicts.values() and Verdict.VIOLATION not in verdicts.values()
-    if is_undecided and was_starved(history, 0, history.end_ns):
-        pytest.xfail(f"no violation, but the machine was too busy for most of the run to tell; see {evidence}")
     assert outcome.recovery_error == ""
     assert runs_the_release() == [False] * 3
-    if is_undecided_only_by_lag(verdicts, outcome.check.undecided):  # A lease of 500 ms does not outlast a stall.
-        pytest.xfail(f"no violation, but the machine lagged at moments that the checker cannot judge; see {evidence}")
     assert verdicts == dict.fromkeys(verdicts, Verdict.OK), [*outcome.check.violations, *outcome.check.undecided]
+    if "lock" in options.workloads:
+        held = {row.name for row in outcome.check.guarantees if row.result == "held"}
+        assert held >= {"lock-expires", "lock-never-early", "lock-fenced"}
     shutil.rmtree(evidence)
 
 
