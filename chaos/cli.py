@@ -469,6 +469,8 @@ def _register_preset(preset: Preset) -> None:
     """Add a command that calls `run` with the preset's defaults and offers only its visible options."""
     defaults: dict[str, Any] = {"name": "" if preset.name == "any" else preset.name, **dict(preset.defaults)}
     hidden = {"name", *preset.hidden_options.split()}
+    if "fencing" in hidden:  # Both concern only locks.
+        hidden.add("strict_timing")
 
     async def run_preset(**arguments: Any) -> int:
         return await run(**(defaults | arguments))

@@ -237,6 +237,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         undecided=undecided,
         low_confidence_reasons=low_confidence_reasons,
         sections=sections,
+        page_sections=lambda page: [part for check in checks.values() for part in check.page_sections(page)],
         witnesses=witnesses,
         lost_writes=[write for check in checks.values() for write in check.lost_writes],
         guarantees=list(assessments_by_name.values()),

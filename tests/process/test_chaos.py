@@ -209,7 +209,9 @@ def test_locks_survive_faults_of_nodes_and_holders(tmp_path):
     """Nodes and holders are killed, paused and partitioned, and clocks are skewed."""
     out = tmp_path / "run"
     result, history = run_experiment(out, "lock", "--nodes", 3, "--shards", 2, "--duration", "6s", "--seed", 18)
-    assert (result["overlaps"], result["stale_tokens_accepted"], result["freed_late"]) == (0, 0, 0)
+    assert (result["overlaps"], result["stale_tokens_accepted"]) == (0, 0)
+    held = {row["name"]: row["occasions"] for row in result["guarantees"] if row["result"] == "held"}
+    assert held["lock-expires"] == result["expired"] > 0 and held["lock-fenced"] > 0
     assert result["acquisitions"] > 10 and result["faults"] >= 3 and result["fault_kinds"]["kill-holder"] >= 1
     assert {event.f for event in history.faults} & set(FAULTS_BY_KIND["cut"]), (
         "this seed starts with a kill, a pause and a cut"

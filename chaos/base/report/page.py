@@ -120,6 +120,9 @@ class LaneChart(msgspec.Struct, tag="lanes", rename="camel", omit_defaults=True)
     """What the legend says about the marks."""
     step_times: list[float] = []
     """If set, the axis has evenly spaced steps instead of seconds, and this is the time of each step."""
+    start: float | None = None
+    end: float | None = None
+    """If set, the axis covers only this part of the run."""
 
 
 class Heading(NamedTuple):

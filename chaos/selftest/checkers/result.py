@@ -18,6 +18,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import Html
+from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.selftest.checkers.availability import injected_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
@@ -117,6 +119,8 @@ class CheckResult:
     low_confidence_reasons: Sequence[str] = ()
     sections: Sections = lambda directory, progress: ()
     """Returns the checker's own sections of the report. By default there are none."""
+    page_sections: Callable[[Page], Iterable[Html]] = lambda page: ()
+    """The same for the HTML report."""
     faults_not_run: Sequence[str] = ()
     """Kinds of faults that were requested and never injected."""
     witnesses: Callable[[], Iterable[Witness]] = lambda: ()

@@ -66,6 +66,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         guarantees_section(check.guarantees),
         lost_writes_section(page, check.lost_writes, faults),
         _violations_section(page, check, witnesses, faults),
+        *check.page_sections(page),
         section(
             "Throughput and latency",
             "As the clients saw them. A shaded band is a fault.",

@@ -103,7 +103,7 @@ def _check_final_state(evidence: Evidence, censuses: Sequence[Census]) -> None:
     if len(final) < FINAL_CENSUSES_MAX:
         return
     waited_s = (final[-1].started_ns - final[0].done_ns) / 1e9
-    text = f"was still there {waited_s:.0f} s after all clients had stopped, on a healthy cluster"
+    text = f"was still there {waited_s:.0f} s after all clients had stopped, although its shard answered"
     for claim, call in evidence.with_calls(final[-1].claims):
         evidence.report_claim(Invariant.LATE, claim, text, call)
     for name in final[-1].delays_ms:

@@ -30,7 +30,7 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, ROLL
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
 from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
@@ -38,13 +38,14 @@ from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invar
 from tenfold.chaos.selftest.workloads.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
 from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
+from tenfold.chaos.selftest.workloads.lock.picture import draw_locks
 from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles, expiry_section
 from tenfold.chaos.selftest.workloads.lock.story import to_witness
 from tenfold.cluster.renamed import standard_fault_name
 
 GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"
 NODE_FAULTS = frozenset(fault for faults in FAULTS_BY_KIND.values() for fault in faults)
-COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS
+COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS | {ROLL}
 ACQUISITIONS_MIN = 300
 """A run with fewer acquisitions gives low confidence."""
 
@@ -58,7 +59,7 @@ class LockResult(Result):
     overlaps: int
     """The number of violations in which conflicting holds existed at the same time."""
     expiry_ms: DelayQuantiles | None
-    """The delays from the end of a TTL until the change feed showed the expiry, or None if no lease expired."""
+    """The delays from the end of a TTL until the expiry was first seen, or None if no lease expired."""
     expired: int
     """The number of holds that ended because their lease expired."""
     commit_ms: DelayQuantiles | None
@@ -127,6 +128,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         undecided=undecided,
         low_confidence_reasons=low_confidence,
         sections=report_section,
+        page_sections=partial(draw_locks, findings, history),
         witnesses=lambda: [*witnesses, *(witness._replace(guarantee=FENCED.name) for witness in registers.witnesses())],
         guarantees=_assess(findings, [*witnesses, *register_violations], questions),
     )
@@ -212,7 +214,7 @@ def _build_result(common: Result, findings: Findings, faults: Sequence[Event], h
 
 def _summary_rows(result: LockResult) -> list[tuple[str, object]]:
     """Return the labelled figures about locks for the printed summary."""
-    acquisitions = f"{result.acquisitions} of {result.names_checked} locks, {result.waiters_checked} after waiting"
+    acquisitions = f"{result.acquisitions} of {result.names_checked} locks; {result.waiters_checked} requests waited"
     faults = [f"{standard_fault_name(kind)} {count}" for kind, count in result.fault_kinds.items()]
     killed = f"{result.holder_kills} holding {result.deaths_checked} locks"
     rows: list[tuple[str, object]] = [

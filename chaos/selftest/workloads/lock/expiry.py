@@ -6,7 +6,8 @@ violation on any host. A late one is a violation only with `--strict-timing`.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.leaders import ShardOutages, lag_intervals
@@ -31,9 +32,25 @@ class Expiry(NamedTuple):
         return self.renewed_ns + self.hold.request.ttl_ms * 1_000_000
 
 
+def _first_proof_ns(evidence: Evidence, shard: int, log_index: int) -> int:
+    """Return when a reply or a census first showed that an index was committed. On a busy host, the feed is slower."""
+    censuses = evidence.censuses.get(shard, [])
+    position = bisect_left(censuses, log_index, key=lambda census: census.index)
+    listed_ns = censuses[position].done_ns if position < len(censuses) else NEVER_NS
+    return min(listed_ns, evidence.committed_by_ns(shard, log_index))
+
+
+def find_start_ns(evidence: Evidence, hold: Hold) -> int:
+    """Return when a hold was first known to be granted."""
+    return min(hold.granted_by_ns, _first_proof_ns(evidence, hold.shard, hold.grant_index))
+
+
 def find_end_ns(evidence: Evidence, hold: Hold) -> int:
     """Return when a hold was first seen to be over, or NEVER_NS."""
     end_ns = min((end.ns for end in hold.upper_bounds if end.invariant != Invariant.DELAY), default=NEVER_NS)
+    for end in hold.upper_bounds:
+        if end.is_end_in_feed:
+            end_ns = min(end_ns, _first_proof_ns(evidence, hold.shard, end.log_index))
     for census in evidence.censuses_between(hold.shard, hold.granted_by_ns, end_ns):
         is_listed = any(claim.token == hold.token and claim.name == hold.name for claim in census.claims)
         if census.is_complete and not is_listed:
@@ -55,6 +72,15 @@ def find_expiries(evidence: Evidence) -> list[Expiry]:
         for hold, end_ns in ends
         if end_ns < hold.given_up_ns
     ]
+
+
+def expiry_delays_ms(evidence: Evidence, expiries: Sequence[Expiry]) -> Iterator[float]:
+    """Yield how long after its TTL each exclusive hold was over, if the feed and its last renewal are known."""
+    for hold, _, ended_ns in expiries:
+        is_in_feed = hold.is_exclusive and any(end.is_end_in_feed for end in hold.upper_bounds)
+        renewal = evidence.decisive_renewal(hold, ended_ns)
+        if is_in_feed and renewal is not None and not hold.request.lacks_renewals:
+            yield (ended_ns - renewal.expires_ns) / 1e6
 
 
 def check_not_early(evidence: Evidence, expiries: Sequence[Expiry]) -> None:

@@ -9,7 +9,13 @@ from tenfold.chaos.selftest.workloads.lock import invariants
 from tenfold.chaos.selftest.workloads.lock.census_liveness import check_liveness
 from tenfold.chaos.selftest.workloads.lock.census_safety import check_censuses
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.expiry import Expiry, check_not_early, check_promptness, find_expiries
+from tenfold.chaos.selftest.workloads.lock.expiry import (
+    Expiry,
+    check_not_early,
+    check_promptness,
+    expiry_delays_ms,
+    find_expiries,
+)
 from tenfold.chaos.selftest.workloads.lock.holder_checks import check_holders
 from tenfold.chaos.selftest.workloads.lock.holds import Violation
 from tenfold.chaos.selftest.workloads.lock.killed_holders import OrphanedLock, check_killed_holders
@@ -29,7 +35,7 @@ class Findings(NamedTuple):
     waiters_checked: int
     """The number of requests that are known to have waited in a lock's queue."""
     expiry_delays_ms: list[float]
-    """For each exclusive hold that expired, the time from the end of its TTL until the change feed showed that."""
+    """For each exclusive hold that expired, the time from the end of its TTL until that was first seen."""
     orphaned_locks: list[OrphanedLock]
     """The locks that holders had when their processes were killed."""
     expiries: list[Expiry]
@@ -69,5 +75,5 @@ def check_invariants(history: History) -> Findings:
             check_not_early(evidence, expiries)
         if options.get("strict_timing"):
             check_promptness(evidence, history, expiries, drift_ratio)
-    delays_ms = sorted(invariants.expiry_delays_ms(evidence))
+    delays_ms = sorted(expiry_delays_ms(evidence, expiries))
     return Findings(evidence, stale_writes, waiters_checked, delays_ms, orphans, expiries)

@@ -135,18 +135,6 @@ def _check_expiry_report(evidence: Evidence, failure: Operation) -> None:
         evidence.report(Invariant.EARLY, failure.key, text, last_renewal.call, failure)
 
 
-def expiry_delays_ms(evidence: Evidence) -> Iterator[float]:
-    """Yield, for each exclusive hold that expired, the time from the end of its TTL until the feed reported that."""
-    for hold in evidence.all_holds():
-        if not hold.is_exclusive or hold.request.lacks_renewals:
-            continue
-        for end in hold.upper_bounds:
-            if end.is_end_in_feed and end.ns < hold.given_up_ns:
-                renewal = evidence.decisive_renewal(hold, end.ns)
-                if renewal is not None:
-                    yield (end.ns - renewal.expires_ns) / 1e6
-
-
 # Fencing in shards other than the lock's own
 
 

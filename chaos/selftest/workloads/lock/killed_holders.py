@@ -33,21 +33,21 @@ EARLY_TOLERANCE_MS = 1.0
 
 
 class OrphanedLock(msgspec.Struct, frozen=True):
-    """One lock of a killed holder. The report has a column for each field, under its encoded name."""
+    """One lock of a killed holder. The report has a column for each field."""
 
     holder: str
     name: str
     """The name of the lock."""
     ttl_ms: int
-    release_delay_ms: float = msgspec.field(name="ms")
+    release_delay_ms: float
     """The time from the end of the TTL until the lock was free."""
-    had_stable_leader: bool = msgspec.field(name="served")
+    had_stable_leader: bool
     """Whether the shard had the same leader all the time, with no fault injected on it."""
-    leaderless_ms: float = msgspec.field(name="away_ms")
+    leaderless_ms: float
     """The time for which the shard had no leader that could serve, and the allowance for injected delays."""
     lag_ms: float
     """The time for which the observer's process lagged."""
-    renewal_latency_ms: float = msgspec.field(name="under_way_ms")
+    renewal_latency_ms: float
     """The latency of the last renewal."""
     allowed_ms: float
     """The limit on `release_delay_ms`, with all allowances."""

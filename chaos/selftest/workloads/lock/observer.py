@@ -23,6 +23,8 @@ DRILL_PAUSE_S = 0.5
 class Observer(LockClients):
     """Adds the recordings, the drills and the final reads to the random turns. They all use the first client."""
 
+    reads_back_unhealed = True
+
     def __init__(self, context: WorkloadContext, options: Options) -> None:
         super().__init__(context, options)
         self._slot = context.slots[0]

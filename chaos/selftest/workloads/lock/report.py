@@ -18,6 +18,8 @@ from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS
 
 PLOT_FILE = "expiry.svg"
 LISTED_LOCKS_MAX = 20
+COLUMNS = ("holder", "lock", "TTL", "delay", "same leader", "no leader", "observer's lag", "last renewal took", "limit")
+"""The headings for the fields of `OrphanedLock`."""
 
 
 class DelayQuantiles(msgspec.Struct):
@@ -56,21 +58,16 @@ def expiry_section(
         warn(NO_PLOT)
     yield from ["", "## Expired leases", ""]
     yield "The delay is the time from the end of the last TTL until the lock was free or had a new holder."
-    yield f"For killed holders the limit is {FREED_WITHIN_MS:g} ms, plus any time in which the shard had no leader."
+    yield f"With --strict-timing the limit is {FREED_WITHIN_MS:g} ms, plus any time without a leader."
     if has_plot:
         yield f"[{PLOT_FILE}]({PLOT_FILE}) plots the distribution."
     rows = [
         (group, len(delays), DelayQuantiles.from_samples(delays) or "") for group, delays in delays_by_group.items()
     ]
     yield from ["", *markdown_table(("locks", "count", "delay"), rows)]
-    yield from [
-        "",
-        "The longest delays of killed holders follow. `away_ms` is the time without a leader and `lag_ms` is the "
-        "observer's lag; where they overlap, the time counts once. `under_way_ms` is the latency of the last renewal.",
-        "",
-    ]
+    yield from ["", "The longest delays of killed holders follow, with times in milliseconds.", ""]
     slowest = sorted(orphans, key=lambda orphan: -orphan.release_delay_ms)[:LISTED_LOCKS_MAX]
-    yield from markdown_table(OrphanedLock.__struct_encode_fields__, map(msgspec.structs.astuple, slowest))
+    yield from markdown_table(COLUMNS, map(msgspec.structs.astuple, slowest))
 
 
 def _plot_delays(path: Path, delays_by_group: Mapping[str, Sequence[float]]) -> bool:

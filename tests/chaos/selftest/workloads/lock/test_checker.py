@@ -18,9 +18,8 @@ from tenfold.chaos.selftest.workloads.lock.report import expiry_section
 from tenfold.client.cli.output import run_app
 from tests.chaos.selftest.workloads.lock.script import Script
 
-LOCK_FIELDS = (
-    "acquisitions stale_tokens_accepted overlaps expiry_ms names_checked waiters_checked violations holder_kills"
-)
+LOCK_FIELDS = "acquisitions stale_tokens_accepted overlaps expiry_ms expired commit_ms read_ms names_checked"
+LOCK_FIELDS += " waiters_checked violations holder_kills"
 LOCK_FIELDS += " deaths_checked freed_late freed_excused late_ms fault_kinds skipped"
 TWO_HOLDS = "take A 5; release A 6; free 6; take B 9; release B 10; free 10; fault invoke pause-holder holder-1;"
 VALID = f"{TWO_HOLDS} write 5 20; write 9 21; read 9.21 21"

@@ -11,6 +11,7 @@ import sys
 from asyncio.subprocess import PIPE
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
 
 import psutil
 import pytest
@@ -33,7 +34,7 @@ async def holders(tmp_path: Path) -> AsyncIterator[HolderProcesses]:
     """Yield a pool of two idle processes."""
     with Recorder(tmp_path / "h.jsonl", make_header(1, {}, {})) as recorder:
         holders = HolderProcesses(
-            WorkloadContext(recorder, [], 1, 1, 0, ProcessContext({}, tmp_path, 0, ("pause", "cut")))
+            WorkloadContext(recorder, [MagicMock()], 1, 1, 0, ProcessContext({}, tmp_path, 0, ("pause", "cut")))
         )
         for name in ("holder-one", "holder-two"):
             process = await asyncio.create_subprocess_exec(*IDLE_PROCESS, stdin=PIPE, stdout=PIPE)
@@ -130,6 +131,7 @@ async def test_a_holder_that_reaches_no_node_is_reported(
 ) -> None:
     monkeypatch.setattr("tenfold.chaos.selftest.workloads.generic.workers.READY_TIMEOUT_S", 0.01)
     monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.holders.HOLDER_COUNT", 0)
+    monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.observer.Observer.open", AsyncMock())
     with pytest.raises(RecoveryError, match="one could not reach any node"):
         await holders.open()
     await holders.close()

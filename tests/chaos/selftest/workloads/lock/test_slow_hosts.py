@@ -13,7 +13,7 @@ GRANTED = "100 b:ask B wait_ms=30000; 200 held B 7;"
 @pytest.mark.parametrize(
     ("slow", "faulty", "invariant"),
     [
-        (f"{KILLED} 1200 census A/5/0; 3000 free 7", f"{KILLED} 1200 censuses 4 A/5/0; 3000 free 7", "late"),
+        (f"{KILLED} 1200 census A/5/0; 3000 free 3000", f"{KILLED} 1200 censuses 4 A/5/0; 3000 free 3000", "late"),
         (
             f"100 take A 5; 400 {RENEWAL} 1200 free 7; done r info",
             f"100 take A 5 ttl_ms=10000; 3400 {RENEWAL} 3500 lag 30; 11000 free 7; done r info",
