@@ -111,6 +111,8 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """Until when the holder relies on its lease, or when a leader was last seen to lead, on the history's clock."""
     cycle: str = ""
     """The cycle that was reported with a deadlock."""
+    since_ms: int = 0
+    """In the change feed: the shard time of the grant. `ttl_ms` is then what was left of the lease."""
     census: Json = None
     """A listing of a shard's locks; see `workloads/lock/census.py`."""
     reentrant: bool = False

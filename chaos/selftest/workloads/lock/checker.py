@@ -142,7 +142,7 @@ def _assess(
     assessments = []
     for guarantee, (count, text) in count_occasions(findings).items():
         undecided = [question for invariant, question in questions if GUARANTEE_OF[invariant] is guarantee]
-        assessments.append(guarantee.assess(count, f"{count:,} {text}", witnesses, undecided))
+        assessments.append(guarantee.assess(count, text, witnesses, undecided))
     return assessments
 
 

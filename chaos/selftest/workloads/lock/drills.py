@@ -33,6 +33,8 @@ STEP_S = 0.1
 WORK_S = 0.4
 """Long enough that a census lists the holder."""
 STALE_WRITE_EVERY_S = 2.0
+RENEWALS_AFTER_CANCELLING = 10
+"""More than the checker allows a leftover, plus the round trips of two censuses."""
 READER = LockOptions("shared")
 
 
@@ -45,7 +47,6 @@ class Actor(Turn):
         super().__init__(clients, slot, calls, random.Random(0))
         self._ttl_ms = ttl_ms
         self._session = self._lock.session(ttl_ms) if in_session else None
-        self.cancels_acquires = False
 
     @property
     def held(self) -> Held:
@@ -57,8 +58,22 @@ class Actor(Turn):
     async def _call_acquire(
         self, names: list[str], session: LockSession | None, wait_ms: int, how: LockOptions
     ) -> Held:
-        async with asyncio.timeout(STEP_S if self.cancels_acquires else None):
+        async with asyncio.timeout(None) as self._acquire_timeout:
             return await super()._call_acquire(names, session, wait_ms, how)
+
+    async def cancel_wait_for(self, resource: Resource) -> None:
+        """Ask for a lock that is taken, and cancel the call once the shard has queued it."""
+        waiting = asyncio.create_task(self.take(resource), name="wait to be cancelled")
+        try:
+            with suppress(TenfoldError):
+                while not (await self._lock.check(resource.lock_name)).waiters_count and not waiting.done():
+                    await asyncio.sleep(STEP_S)
+            await asyncio.sleep(STEP_S)
+            if not waiting.done():
+                self._acquire_timeout.reschedule(0)
+            await waiting
+        finally:
+            waiting.cancel()
 
     async def take(self, resource: Resource, how: LockOptions = DEFAULT_LOCK_OPTIONS, wait_ms: int = WAIT_MS) -> bool:
         """Acquire a lock and return whether that succeeded. If it is lost later, a `lapse` is recorded."""
@@ -237,12 +252,13 @@ class Drill:
 
     async def cancel(self) -> None:
         """A session cancels a wait and lives on. The lock is then released, and must not stay with the session."""
-        holder, session = self._actor(), self._actor(SHORT_TTL_MS, in_session=True)
+        holder, session = self._actor(), self._actor(in_session=True)
         if await holder.take(self._lock) and await session.take(self._neighbour):
-            session.cancels_acquires = True
-            await session.take(self._lock)
+            await session.cancel_wait_for(self._lock)
             await holder.leave()
-            await self._clients.wait_for_stop(2 * SHORT_TTL_MS / 1000)
+            for _ in range(RENEWALS_AFTER_CANCELLING):
+                await session.held.renew()
+                await asyncio.sleep(STEP_S)
 
 
 Script = Callable[[Drill], Awaitable[None]]

@@ -1,6 +1,6 @@
-"""Finds the holds that ended because their lease expired, and checks them by the clients' clock.
+"""Finds the holds that ended because their lease expired, and checks when they did.
 
-That clock is independent of the shard's. A slow host can only make an expiry appear later, so an early one is a
+The clients' clock is independent of the shard's. A slow host can only make an expiry appear later, so an early one is a
 violation on any host. A late one is a violation only with `--strict-timing`.
 """
 
@@ -11,9 +11,9 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.leaders import ShardOutages, lag_intervals
-from tenfold.chaos.selftest.history import NEVER_NS, History
+from tenfold.chaos.selftest.history import NEVER_NS, History, LockFacts
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.holds import Hold, Invariant
+from tenfold.chaos.selftest.workloads.lock.holds import EXCLUSIVE, Hold, Invariant
 from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS
 
 EARLY_TOLERANCE = 0.01
@@ -91,6 +91,28 @@ def check_not_early(evidence: Evidence, expiries: Sequence[Expiry]) -> None:
         if early_ms > hold.request.ttl_ms * EARLY_TOLERANCE:
             text = f"{hold} was over {early_ms:.0f} ms before its TTL of {hold.request.ttl_ms} ms ended"
             evidence.report(Invariant.EARLY, hold.name, text, hold.call)
+
+
+def check_handovers(evidence: Evidence, history: History) -> None:
+    """Check, by the shard times in the feed, that no grant precedes the end of an exclusive lease or of its delay."""
+    last_holders: dict[str, LockFacts] = {}
+    for event in history.feed:
+        name, holder = event.key or "", event.lock
+        if holder is None or not holder.since_ms:
+            continue
+        former = last_holders.get(name, holder)
+        last_holders[name] = holder
+        calls = evidence.acquires.get(name, {}).get((former.lease, former.attempt))
+        if former.token == holder.token or not calls or evidence.may_be_given_up(calls[0], event.time):
+            continue
+        request = calls[0].lock_request
+        gap_ms = holder.since_ms - (former.since_ms + former.ttl_ms)  # Any renewal makes the true gap shorter.
+        if request.mode == EXCLUSIVE and gap_ms < 0:
+            text = f"token {holder.token} was granted {-gap_ms} ms before the lease of token {former.token} ended"
+            evidence.report(Invariant.EARLY, name, text, calls[0])
+        elif 0 <= gap_ms < request.delay_ms:
+            text = f"token {holder.token} was granted at most {gap_ms} ms into a lock-delay of {request.delay_ms} ms"
+            evidence.report(Invariant.DELAY, name, text, calls[0])
 
 
 def check_promptness(evidence: Evidence, history: History, expiries: Sequence[Expiry], drift_ratio: float) -> None:

@@ -11,6 +11,7 @@ from tenfold.chaos.selftest.workloads.lock.census_safety import check_censuses
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.expiry import (
     Expiry,
+    check_handovers,
     check_not_early,
     check_promptness,
     expiry_delays_ms,
@@ -66,6 +67,7 @@ def check_invariants(history: History) -> Findings:
     waiters_checked = invariants.check_waiters(evidence)
     drift_ratio = drift if options.get("lying_clocks") else 0.0  # Only a run with clock faults has drift.
     orphans = check_killed_holders(evidence, history, drift_ratio)
+    check_handovers(evidence, history)
     expiries = find_expiries(evidence)
     if evidence.censuses:
         has_exact_clocks = options.get("lying_clocks") is False  # The simulator's clocks always drift.

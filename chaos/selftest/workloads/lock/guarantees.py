@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.history import NEVER_NS, Operation
 from tenfold.chaos.selftest.workloads.lock.census_safety import find_successor
 from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.expiry import find_end_ns
 from tenfold.chaos.selftest.workloads.lock.findings import Findings
 from tenfold.chaos.selftest.workloads.lock.holds import SAME_SHARD_MODES, Invariant
 from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles
@@ -104,14 +106,14 @@ NOT_CHECKED = (
 
 
 def count_occasions(findings: Findings) -> dict[Guarantee, tuple[int, str]]:
-    """Return the number of each guarantee's occasions, and the words that follow that number if it held."""
+    """Return the number of each guarantee's occasions, and the sentence that describes them if it held."""
     evidence = findings.evidence
     expiries = findings.expiries
     holds = list(evidence.all_holds())
     acquires = [call for call in evidence.operations if call.f == "acquire"]
     refused = [call for call in evidence.operations if call.f == "put" and call.error == "STALE_TOKEN"]
     remote = sum(write.lock_request.mode not in SAME_SHARD_MODES for write in refused)
-    released = [hold for hold in holds if hold.given_up_ns < NEVER_NS]
+    released = [hold for hold in holds if hold.given_up_ns <= find_end_ns(evidence, hold) < NEVER_NS]
     renewed = sum(
         renewals[-1].invoked_ns - hold.granted_by_ns > hold.request.ttl_ms * 1e6
         for hold in holds
@@ -121,29 +123,36 @@ def count_occasions(findings: Findings) -> dict[Guarantee, tuple[int, str]]:
     deadlocks = sum(call.error == "DEADLOCK" for call in acquires)
     cancelled = sum(call.error == "LEFT" and call.lock_reply.queued > 0 for call in acquires if evidence.censuses)
     survivors = list(_survivors_by_failover(evidence))
+    changes = format_count(len(survivors), "change")
     return {
-        EXCLUSIVE: (findings.waiters_checked, f"requests had to wait, and none of {len(holds):,} grants conflicted"),
+        EXCLUSIVE: _tally(
+            findings.waiters_checked, "request", f"had to wait, and none of {len(holds):,} grants conflicted"
+        ),
         EXPIRES: _count_expiries(findings),
-        NEVER_EARLY: (len(expiries), "leases expired, none before its TTL"),
-        FENCED: (len(refused), f"writes with an old token were refused, {remote:,} of them in another shard"),
-        RENEWED: (renewed, "holders kept a lock beyond its TTL by renewing it"),
-        FAIR: (_count_queued_behind_others(acquires), "waiters were queued behind another, and served in order"),
-        DELAYED: (delayed, "locks stayed unavailable for their delay"),
-        DEADLOCK: (deadlocks, "deadlocks were reported, all of them real"),
-        FAILOVER: (sum(survivors), f"holders and waiters outlived a change of leader ({len(survivors):,} changes)"),
-        RELEASED: (len(released), "holds were given up or taken away"),
-        NO_LEFTOVER: (cancelled, "cancelled acquires left nothing held"),
+        NEVER_EARLY: _tally(len(expiries), "expired lease", "had lasted for the whole TTL"),
+        FENCED: _tally(len(refused), "write", f"with an old token got refused, {remote:,} of them in another shard"),
+        RENEWED: _tally(renewed, "holder", "kept a lock beyond its TTL by renewing it"),
+        FAIR: _tally(_count_queued_behind_others(acquires), "waiter", "queued behind another, and kept that order"),
+        DELAYED: _tally(delayed, "lock", "stayed unavailable for the requested delay"),
+        DEADLOCK: _tally(deadlocks, "reported deadlock", "really existed"),
+        FAILOVER: (sum(survivors), f"holders and waiters outlived {changes} of leader, {sum(survivors):,} in all"),
+        RELEASED: _tally(len(released), "hold", "ended by a release, a confirm or force"),
+        NO_LEFTOVER: _tally(cancelled, "cancelled acquire", "left nothing held"),
     }
+
+
+def _tally(count: int, noun: str, predicate: str) -> tuple[int, str]:
+    return count, f"{format_count(count, noun)} {predicate}"
 
 
 def _count_expiries(findings: Findings) -> tuple[int, str]:
     if not findings.evidence.censuses:  # Only these are checked in a history of 0.6.0 or earlier.
-        return len(findings.orphaned_locks), "locks of killed holders became free"
+        return _tally(len(findings.orphaned_locks), "lock", "of killed holders became free")
     shared = sum(not expiry.hold.is_exclusive for expiry in findings.expiries)
-    text = f"abandoned leases ended ({shared:,} shared)"
+    text = f"ended ({shared:,} shared)"
     if delay := DelayQuantiles.from_samples(findings.expiry_delays_ms):
-        text += f", a median of {delay.p50:.0f} ms and at most {delay.max:.0f} ms after their TTL"
-    return len(findings.expiries), text
+        text += f", a median of {delay.p50:.0f} ms and at most {delay.max:.0f} ms after the TTL"
+    return _tally(len(findings.expiries), "abandoned lease", text)
 
 
 def _survivors_by_failover(evidence: Evidence) -> Iterator[int]:

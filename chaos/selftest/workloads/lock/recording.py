@@ -257,4 +257,6 @@ class FeedRecorder:
             facts.lease = history_lease_id(event.holder.owner)
             facts.attempt = int(event.holder.metadata)
             facts.token = event.holder.token
+            facts.since_ms = event.holder.since_ms
+            facts.ttl_ms = event.holder.remaining_ms
         self._recorder.record(FEED, "ok", "holder" if facts.lease else "free", key=event.name, shard=shard, lock=facts)

@@ -10,6 +10,8 @@ READER = "100 take A 5 mode=shared; 200 census A/5/900;"
 WAITING = f"{HELD} ask B; 300 census A/5/800 B/0/4900/200/6;"
 PERMIT = "mode=semaphore capacity=2"
 CANCELLED = "100 b:ask B; done b fail error=LEFT; 200 renew B; renew B; renew B;"
+HANDOVER = """ask A delay_ms=500; record feed ok holder lease=A attempt=1 token=5 index=5 since_ms=100 ttl_ms=1000
+    9000 record feed ok holder lease=B attempt=1 token=7 index=7 since_ms={}"""
 CASES = {
     "a reader expires": (READER + "1100 censuses {} A/5/0", "3", "4", "late"),
     "a failover stops the clock": (HELD + "1100 censuses 6 A/5/0 time_ms={}", "1100", "0", "late"),
@@ -17,6 +19,8 @@ CASES = {
     "all locks become free": (HELD + "censuses {} A/5/900 time_ms=200 final=yes", "63", "64", "late"),
     "a lease lasts in shard time": (READER + "2000 census time_ms={}", "1100", "1099", "early"),
     "a lease lasts in real time": (HELD + "{} free 1000", "1100", "1020", "early"),
+    "a lease lasts in the feed": (HANDOVER, "1600", "1099", "early"),
+    "a delay lasts in the feed": (HANDOVER, "1600", "1599", "delay"),
     "a lease has at most its TTL": ("100 take A 5; 101 census A/5/{}", "1000", "1001", "late"),
     "only a renewal extends": (HELD + "300 {}; 400 census A/5/900", "renew A", "", "late"),
     "a renewal extends": (
