@@ -87,6 +87,13 @@ def test_the_readme_has_something_to_run():
     assert "README.md" in runnable()
 
 
+def test_the_readme_quotes_its_guarantees_from_the_generated_reference():
+    rows = re.findall(r"^\| `\w+-[\w-]+` \|.*", tree.read("README.md"), re.MULTILINE)
+    reference = tree.read("docs/reference/guarantees.md")
+    assert rows
+    assert [row for row in rows if row not in reference] == []
+
+
 def test_no_marked_block_is_overlooked():
     for name in tree.markdown_files():
         blocks, text = runnable().get(name, []), tree.read(name)
