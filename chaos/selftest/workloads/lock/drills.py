@@ -159,7 +159,7 @@ class Drill:
         holder = self._actor()
         if await holder.take(self._lock):
             for _ in range(3):
-                await self._queue_visitor()
+                await self._queue_visitor(wait_ms=int(KEEP_S * 1000) + WAIT_MS)
             await self._clients.wait_for_stop(KEEP_S)
             await holder.write_both()
 
