@@ -36,7 +36,7 @@ def test_power_cuts_of_all_nodes_a_majority_and_one_node_lose_nothing(tmp_path):
 @pytest.mark.extended
 @pytest.mark.alone
 def test_killing_all_nodes_loses_nothing_even_without_syncs(tmp_path):
-    exit_code, result, _ = run_chaos(tmp_path, "--faults kill-all --no-sync --rounds 2 --require kv-durable")
+    exit_code, result, _ = run_chaos(tmp_path, "--workload kv,memcached --faults kill-all --no-sync --rounds 2")
     assert (exit_code, result["faults"]) == (0, 2)
 
 

@@ -75,6 +75,15 @@ class MemcachedWorkload(RegisterWorkload):
         self._threads.shutdown(wait=False, cancel_futures=True)
         self._client.close()
 
+    async def read_back(self) -> None:
+        """Read the keys that were added. An outage leaves many others, whose reads would only repeat its error."""
+        not_added = {
+            key for key, add in self._additions.items() if not add.done() or add.cancelled() or add.exception()
+        }
+        for lane in self.lanes:
+            lane.used_keys = [key for key in lane.used_keys if key not in not_added]
+        await super().read_back()
+
     async def _call(self, method: Callable[..., T], key: str, *args: bytes) -> T:
         """Call a method of the client on a thread, and raise its errors as UNAVAILABLE.
 
