@@ -399,9 +399,9 @@ CLUSTER_PRESETS = (
         """Load every service at once under every infrastructure fault, and give one verdict.
 
         Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
-        them are killed at once, and lose power. Meanwhile,
-        Tenfold's own client and the third-party clients use keys, locks, documents, SQS, S3, Kinesis, Kafka, Redis,
-        Postgres, Elasticsearch, Memcached, graphs, MongoDB, Cassandra, ZooKeeper and the edge.
+        them are killed at once, and lose power. Meanwhile, Tenfold's own client and the third-party clients use keys,
+        locks, documents, SQS, S3, Kinesis, Kafka, Redis, Postgres, Elasticsearch, Memcached, graphs, MongoDB,
+        Cassandra, ZooKeeper and the edge.
         """,
         defaults=(("load", ALL_SERVICES), ("faults", ALL_INFRASTRUCTURE_FAULTS), ("nodes", 3), ("shards", 4)),
         hidden_options="load faults rounds fencing",
