@@ -64,6 +64,8 @@ class ChunkInspector:
         self._recorder = recorder
         self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
         self._blob = client.blob
+        self.original_bytes: dict[tuple[str, str], tuple[int, int]] = {}
+        """For each node and file that was corrupted, the offset and the former value of the changed byte."""
 
     def folder(self, node: str) -> Path:
         """Return the directory of a node's chunk files. The cluster must be local."""
@@ -139,10 +141,16 @@ class ChunkInspector:
     def _is_intact_on_disk(self, node: str, name: str) -> bool:
         """Read a whole file from a local node's folder, and return whether it exists and has valid checksums."""
         files = ChunkFiles(_ReadOnlyFolder(self.folder(node)))
+        # The checksums are the node's own code, so a known corruption is also looked for directly.
+        offset, original = self.original_bytes.get((node, name), (-1, 0))
         block_number = 0
         try:
             while blocks := files.read_blocks(name, block_number, BLOCKS_PER_READ):
                 block_number += len(blocks)
+                data = b"".join(blocks)
+                if 0 <= offset < len(data) and data[offset] != original:
+                    return False
+                offset -= len(data)
         except (FileNotFoundError, Damaged):
             return False
         return True
@@ -233,5 +241,6 @@ class ChunkDamage(FaultRounds):
                 size = file.seek(0, SEEK_END)
                 offset = file.seek(self._random.randrange(size))
                 (byte,) = file.read(1)
+                self._chunks.original_bytes[node, name] = (offset, byte)
                 file.seek(offset)
                 file.write(bytes([byte ^ (1 << self._random.randrange(8))]))

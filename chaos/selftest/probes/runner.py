@@ -51,7 +51,8 @@ class ProbeRunner(BaseWorkload):
             shard = self._fixed_shards.get(probe.name, failover.shards[0])
             if shard in failover.shards and (failover.is_pause or not probe.asks_deposed):
                 prefix = f"probe-{self._seed}-{len(self._trials)}"
-                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, probe.asks_deposed)
+                asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
+                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed)
                 self._trials.append(start_task(self._run_trial(probe, trial, shard), probe.name))
         await failover.prepared.wait()
 

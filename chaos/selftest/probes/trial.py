@@ -52,6 +52,8 @@ class Probe(NamedTuple):
     """What a successful trial shows. The evidence adds the number of failovers."""
     asks_deposed: bool = False
     """Whether it needs a paused leader. Only its trials then count as occasions, whatever a checker has seen."""
+    may_ask_deposed: bool = False
+    """Whether it asks the deposed leader if the fault is a pause, and otherwise does without."""
     routing_key: bytes | None = None
     """Selects the shard, if the probe's data cannot be placed in any shard."""
     unless_fault: str = ""
@@ -69,6 +71,7 @@ class Trial:
         self, client: Client, failover: Failover, shard: int, prefix: str, faults: Collection[str], asks_deposed: bool
     ) -> None:
         self.client = client
+        self.asks_deposed = asks_deposed
         self.faults = faults
         """The kinds of faults of the whole run."""
         self._failover = failover
@@ -134,19 +137,23 @@ class Trial:
             raise NoOccasion("the new leader did not answer before the old one was resumed")
         asyncio.get_running_loop().call_later(SEND_S, self._asked.set)
 
-    async def ask_deposed_leader(self, read: Callable[[], Awaitable[R]], *, insist: bool = False) -> R:
-        """Make a read whose first attempt goes to the deposed leader, or with `insist` every attempt."""
+    async def ask_deposed_leader(self, read: Callable[[], Awaitable[R]]) -> R:
+        """Make a read whose first attempt goes to the deposed leader.
+
+        Any replica may get a stale read, so all attempts of one go there, until it has stepped down and answers.
+        """
         deposed = self.client._router.channel(self._failover.node)
         assert isinstance(deposed, _InterceptedChannel)
         replies = 0
 
         async def misdirect(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
             nonlocal replies
-            if replies and not insist:
+            is_stale = all(part.consistency == node_pb2.STALE for part in request.requests)
+            if replies and not is_stale:
                 return await _call(channel, request, timeout_s)
             reply = await _call(deposed.inner, request, STEP_TIMEOUT_S + timeout_s)
             replies += 1
-            if not insist:
+            if not is_stale:
                 self._answered.set()
             return reply
 

@@ -113,6 +113,8 @@ async def list_after_changes(trial: Trial) -> None:
     await expect_keys("a", "b")
     await blob.delete(bucket, "a")
     await expect_keys("b")
+    if trial.asks_deposed:
+        await trial.ask_deposed_leader(partial(expect_keys, "b"))
 
 
 async def write_conditionally(trial: Trial) -> None:
@@ -135,6 +137,6 @@ PROBES = (
     Probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept"),
     Probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader refused a read", asks_deposed=True),
     Probe(WHOLE, abandon_uploads, "abandoned uploads left no object, and a complete one had every byte"),
-    Probe(LISTED, list_after_changes, "listings showed each change at once"),
+    Probe(LISTED, list_after_changes, "listings showed each change at once", may_ask_deposed=True),
     Probe(CONDITIONAL, write_conditionally, "writes with an outdated condition were refused"),
 )

@@ -111,7 +111,7 @@ async def read_from_outdated_replica(trial: Trial) -> None:
     overwritten_at = time.monotonic()
     await asyncio.sleep(scenarios.SHORT_TIMER_S / 2)
     outdated_s = time.monotonic() - overwritten_at
-    entry = await trial.ask_deposed_leader(lambda: kv.get(key, consistency="stale"), insist=True)
+    entry = await trial.ask_deposed_leader(lambda: kv.get(key, consistency="stale"))
     if entry is None or entry.value != b"old" or not trial.is_deposed_leader_cut_off:
         raise NoOccasion("the replica did not answer while it was cut off")
     if entry.stale_ms / 1000 < CLOCK_RATIO * outdated_s - TIMING_SLACK_S:

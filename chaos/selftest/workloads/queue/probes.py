@@ -1,10 +1,11 @@
-"""The guarantees of queues that the delivery checker cannot see, each with its probe."""
+"""The guarantees of queues, each with the probe that exercises it across a failover."""
 
 from __future__ import annotations
 
 import asyncio
 from functools import partial
 
+from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.probes import scenarios
 from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
@@ -13,6 +14,7 @@ from tenfold.client.queue.operations import Message
 
 queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)
 
+DURABLE = delivery.DURABLE._replace(bug="commits-alone", service="queue")
 IN_FLIGHT = queue_guarantee(
     "in-flight",
     "A message in flight stays hidden across a failover, and its worker can still acknowledge it.",
@@ -71,12 +73,23 @@ async def _receive(trial: Trial, queue: str, visibility_s: float = ENDLESS_S) ->
 
 async def _receive_all(trial: Trial, queue: str) -> list[str]:
     return [
-        message.body.decode() for message in await trial.client.queue.receive(queue, count=10, visibility=ENDLESS_S)
+        message.body.decode() for message in await trial.client.queue.receive(queue, count=100, visibility=ENDLESS_S)
     ]
 
 
 async def _delivers(trial: Trial, queue: str) -> bool:
     return bool(await _receive_all(trial, queue))
+
+
+async def send_to_doomed_leader(trial: Trial) -> None:
+    queue = trial.new_name()
+    accepted = await scenarios.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
+    delivered: set[str] = set()
+    while not delivered.issuperset(accepted) and (bodies := await _receive_all(trial, queue)):
+        if delivered.issuperset(bodies):
+            raise NoOccasion(f"{queue} keeps delivering the same messages")
+        delivered.update(bodies)
+    scenarios.require_all(accepted, delivered)
 
 
 async def hold_message(trial: Trial) -> None:
@@ -172,6 +185,7 @@ async def move_dead_letter(trial: Trial) -> None:
 
 
 PROBES = (
+    Probe(DURABLE, send_to_doomed_leader, "the messages that a failing leader accepted were delivered"),
     Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
     Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
     Probe(DELAYED, delay_messages, "delayed messages arrived, and none early"),

@@ -97,7 +97,7 @@ def _build_ack(lane: str, message: QueueMessage) -> TxnOp:
 
 
 GUARANTEES = (
-    delivery.DURABLE._replace(bug="commits-alone"),
+    delivery.DURABLE,
     delivery.NOT_REPEATED._replace(bug="queues-keep-what-is-deleted"),
     delivery.EXCLUSIVE._replace(bug="queues-hide-nothing"),
     delivery.ORDERED._replace(bug="queues-lock-no-group"),

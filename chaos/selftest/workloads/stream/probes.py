@@ -7,7 +7,9 @@ from collections.abc import Iterable
 from contextlib import aclosing
 from functools import partial
 
+from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.probes import scenarios
 from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS
 from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, Violated, expect
 from tenfold.client.stream.topics import GroupStoreClient
@@ -17,6 +19,7 @@ from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupTopic
 
 stream_guarantee = partial(Guarantee, service="stream", advice=ADD_FAILOVERS)
 
+DURABLE = delivery.DURABLE._replace(bug="commits-alone", service="stream")
 PRODUCED_ONCE = stream_guarantee(
     "produced-once",
     "A partition stores the records of one client once, in the order of its `produce` calls.",
@@ -80,10 +83,25 @@ async def _first_offset(trial: Trial, topic: str, group: str) -> int:
         return (await anext(records)).offset
 
 
+async def _read_all(trial: Trial, topic: str) -> list[str]:
+    values: list[str] = []
+    offset = 0
+    while records := await trial.client.stream.read(topic, 0, offset):
+        values += [(record.value or b"").decode() for record in records]
+        offset = max(record.offset for record in records) + 1
+    return values
+
+
+async def produce_to_doomed_leader(trial: Trial) -> None:
+    topic = await _new_topic(trial)
+    accepted = await scenarios.write_through_failover(trial, [partial(trial.client.stream.produce, topic)])
+    scenarios.require_all(accepted, set(await _read_all(trial, topic)))
+
+
 async def retry_batch(trial: Trial) -> None:
     topic = await _new_topic(trial)
     await trial.lose_reply_in_failover(_produce(trial, topic, range(RECORDS, 2 * RECORDS)))
-    numbers = [int(record.value or b"") for record in await trial.client.stream.read(topic, 0, 0)]
+    numbers = list(map(int, await _read_all(trial, topic)))
     expect(numbers, list(range(2 * RECORDS)), f"the content of {topic}")
 
 
@@ -154,6 +172,7 @@ async def continue_windows(trial: Trial) -> None:
 
 
 PROBES = (
+    Probe(DURABLE, produce_to_doomed_leader, "the records that a failing leader accepted were kept"),
     Probe(PRODUCED_ONCE, retry_batch, "a batch whose reply was lost was stored once and in order"),
     Probe(CONDITIONAL, append_twice, "appends that expected an old offset were refused"),
     Probe(OFFSETS, resume_group, "a new member continued at the committed offset"),

@@ -211,7 +211,7 @@ def _to_records(items: Sequence[str]) -> list[RecordFields]:
 
 
 GUARANTEES = (
-    delivery.DURABLE._replace(bug="groups-skip-one"),
+    delivery.DURABLE,
     delivery.NOT_REPEATED._replace(bug="groups-forget-offsets"),
     delivery.EXCLUSIVE._replace(bug="groups-wait-for-nobody"),
     delivery.ORDERED._replace(bug="streams-read-backwards"),
