@@ -35,7 +35,7 @@ def replicate(state: State) -> None:
 
 
 def send_deferred(state: State) -> None:
-    """Send the appends that were deferred for followers outside the front. This runs on every tick."""
+    """Send the appends that were deferred for followers outside the front, on a tick or for an overdue commit."""
     if not state.front:
         return
     last_index = state.log.last_index

@@ -285,6 +285,15 @@ class RaftCore(State):
             quiescence.wake(self)
             replication.probe_after_reconnect(self, replica)
 
+    def commit_overdue(self, index: int) -> None:
+        """Handle the hint that the entry at `index` should be committed by now.
+
+        If a follower holds it up, the leader stops deferring appends to the others (see `thrift.py`).
+        """
+        thrift.suspect_front(self, index)
+        if self.suspects:
+            appends.send_deferred(self)
+
     def note_congestion(self, ticks: int) -> None:
         """Handle the hint that large frames delay heartbeats. It lasts for `ticks` and one more election timeout.
 

@@ -107,6 +107,7 @@ class State:
     round_due: bool = False  # every follower gets something in the next Ready, a heartbeat if nothing else
     order: tuple[int, ...] = ()  # followers in order of preference (see `thrift.py`)
     front: tuple[int, ...] = ()  # the followers that get appends at once; all of them if this is empty
+    suspects: tuple[int, ...] = ()  # the members of the front that held up a commit and have won no race since
     demoted: tuple[int, ...] = ()  # the followers moved to the end of `order` since the driver last cleared this
     appends_since_race: int = 0  # appends since the last fair race
     race_index: int = 0  # the entry that decides the current race, or 0 if there is none
@@ -283,6 +284,7 @@ def leave_leadership(state: State) -> None:
     state.replicate_due = False
     state.round_due = False
     state.front = ()
+    state.suspects = ()
     state.race_index = 0
     state.transferring = NOBODY
     state.transfer_sent = False

@@ -9,6 +9,11 @@ next tick, so they cost little and lag by one tick. An empty front means that no
 once, which is a fair race. The deferred append on a tick is an unfair race, because the front had a head start. A front
 member that is not among the first to answer loses. After LOST_MAX losses without a fair win, or at once if its
 connection breaks, it moves to the end of the order.
+
+Races alone would take a hundred commits to find a slow follower. So the driver reports a commit that is overdue, and
+the front members that lack its entry become "suspects". The deferred appends then leave at once, as a hedged request
+(Dean and Barroso, "The Tail at Scale", 2013). A suspect that loses this unfair race is replaced. Otherwise nothing is
+deferred, and one fair race follows another, until it has won one or has lost LOST_MAX.
 """
 
 from __future__ import annotations
@@ -36,6 +41,7 @@ def choose_front(state: State) -> None:
     ]
     followers_needed = quorum.majority(len(configuration.voters)) - 1  # The leader is part of the quorum.
     state.front = tuple(healthy[:followers_needed])
+    state.suspects = tuple(peer for peer in state.suspects if peer in state.front)
 
 
 def _is_healthy(state: State, progress: Progress) -> bool:
@@ -49,12 +55,17 @@ def stop_deferring(state: State) -> None:
     state.replicate_due = True
 
 
+def suspect_front(state: State, index: int) -> None:
+    """Suspect the members of the front that have not acknowledged the overdue entry at `index`."""
+    state.suspects = tuple(peer for peer in state.front if state.progress[peer].match < index)
+
+
 def is_deferred(state: State, peer: int, progress: Progress) -> bool:
     """Return whether this follower's missing entries wait for the next tick.
 
     They wait only if they fit in one append and are well within what the log retains.
     """
-    if not state.front or peer in state.front:
+    if not state.front or peer in state.front or state.suspects:
         return False
     log = state.log
     settings = state.settings
@@ -70,7 +81,7 @@ def is_deferred(state: State, peer: int, progress: Progress) -> bool:
 
 
 def maybe_begin_fair_race(state: State) -> bool:
-    """Count the append about to be sent, and make every RACE_EVERY-th one a fair race.
+    """Count the append about to be sent, and make every RACE_EVERY-th one a fair race, or each if there is a suspect.
 
     Return whether a race began, in which case the caller must send to all followers. Appends are not counted while a
     race is running.
@@ -81,7 +92,7 @@ def maybe_begin_fair_race(state: State) -> bool:
     if state.progress[state.front[0]].next > last_index:
         return False  # There is nothing new to send.
     state.appends_since_race += 1
-    if state.appends_since_race < RACE_EVERY:
+    if state.appends_since_race < RACE_EVERY and not state.suspects:
         return False
     state.appends_since_race = 0
     state.race_index = last_index
@@ -124,10 +135,14 @@ def score_race(state: State) -> None:
         progress = state.progress[peer]
         if progress.match < race_index:
             progress.races_lost += 1
-            if progress.races_lost >= LOST_MAX:
+            was_overtaken = peer in state.suspects and not state.race_fair
+            if was_overtaken or progress.races_lost >= LOST_MAX:
                 move_to_back(state, peer)
         elif state.race_fair:
             progress.races_lost = 0
+            state.suspects = tuple(suspect for suspect in state.suspects if suspect != peer)
+    if state.suspects and not state.front:
+        choose_front(state)  # On a busy host, suspects are too frequent to send to everyone until the next tick.
 
 
 def move_to_back(state: State, peer: int) -> None:

@@ -28,6 +28,7 @@ from tenfold.cluster.raft.state import APPEND, LEADER, NEVER
 from tenfold.cluster.ring.shard_map import voters
 from tenfold.cluster.types import META_SHARD, EntryKind
 from tenfold.node.replication.catch_up import CatchUpThrottle
+from tenfold.node.replication.commit_timer import CommitTimer
 from tenfold.node.replication.elections import ELECTION_KINDS, ElectionHistory
 from tenfold.node.replication.executor import RUN_SLICES, LeaderExecutor
 from tenfold.node.replication.freshness import Freshness
@@ -93,6 +94,7 @@ class Replica:
         self.throttle = CatchUpThrottle(core, limits, now)  # Slows writes while a follower catches up.
         self.proposals = ProposalQueue(core, self.clock, self.executor, self.resends, self.throttle, limits)
         self.reads = ReadQueue(core, applier, limits, now, self.mark_dirty)
+        self.commit_timer = CommitTimer(core, self.mark_dirty)
         self.freshness = Freshness(core, limits)
         self.to_apply: deque[Entry] = deque()  # Committed, but not applied yet.
         self.watches = Watches()
@@ -179,6 +181,7 @@ class Replica:
         self._pulse_due = False
         self._pulse_proposed = False
         self.executor.reset()
+        self.commit_timer.reset()
         if was_leading:
             self._fail_all_requests(Code.NOT_LEADER)
         self.throttle.reset()
@@ -325,6 +328,7 @@ class Replica:
         self.elections.observe(now)
         self._handle_role_change()
         if self.leading:
+            self.commit_timer.check(now)
             self.clock.wall_ms = wall_ms
             if self.proposals.queued:
                 self.proposals.propose_queued(now)
@@ -334,6 +338,7 @@ class Replica:
                 self._propose_pulse()
             if self.reads.queued:
                 self.reads.request_read_index()
+            self.commit_timer.watch(now)
         ready = core.ready() if core.has_ready() else None
         for observer in self.observers:
             observer.on_stepped(ready)

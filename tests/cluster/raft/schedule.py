@@ -129,6 +129,8 @@ def reverse(cluster, a, b):
 
 
 def hint(cluster, a, b):
+    for replica in cluster.up():
+        replica.core.commit_overdue(replica.core.commit_index + 1)
     for replica in live(cluster, a):
         if b % 2:
             replica.core.peer_disconnected(replica.core.leader)

@@ -137,3 +137,36 @@ def test_nothing_is_deferred_during_reconfiguration_or_transfer():
     solo.core.propose_configuration(Configuration((1, 2, 4), (), (1, 2, 3), 2))
     tick(solo)
     assert {2, 3} <= set(immediate_receivers(solo))
+
+
+def report_overdue(solo):
+    """Report that the last entry is overdue, and return the followers that get an append because of that."""
+    solo.core.commit_overdue(solo.core.log.last_index)
+    return [message.receiver for message in of(solo.sync(), MessageKind.APPEND)]
+
+
+def test_suspect_that_is_overtaken_is_replaced_at_once():
+    solo = led(3, 2)
+    immediate_receivers(solo)
+    assert report_overdue(solo) == [2]
+    solo.acknowledge(2)
+    assert immediate_receivers(solo) == [2]
+
+
+@pytest.mark.parametrize(("races", "front"), [([(2, 3), (3, 2)], [3]), ([(2, 3)] * LOST_MAX, [2])])
+def test_nothing_is_deferred_until_a_suspect_has_won_a_fair_race_or_lost_enough(races, front):
+    solo = led(3, 2)
+    immediate_receivers(solo)
+    report_overdue(solo)
+    solo.acknowledge(3, 2)
+    for answering in races:
+        assert immediate_receivers(solo) == [2, 3]
+        solo.acknowledge(*answering)
+    assert immediate_receivers(solo) == front
+
+
+def test_follower_that_has_the_overdue_entry_is_not_suspected():
+    solo = led(3, 2)
+    immediate_receivers(solo)
+    solo.acknowledge(3)
+    assert report_overdue(solo) == [] and immediate_receivers(solo) == [3]
