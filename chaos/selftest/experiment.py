@@ -54,13 +54,13 @@ from tenfold.chaos.selftest.history import (
     read_history,
 )
 from tenfold.chaos.selftest.planted_node import wrapper_for
-from tenfold.chaos.selftest.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client

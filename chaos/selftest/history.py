@@ -38,7 +38,7 @@ FEED = "feed"
 WATCH = "watch"
 """The process that records leader changes, and delays of the event loop from which it observes them."""
 PROBE = "probe"
-"""The process that records what the probes observed. `probes/findings.py` describes its events."""
+"""The process that records what the probes observed. `workloads/probes/findings.py` describes its events."""
 
 ABORTED_BY_CALLER = "ABORTED_BY_CALLER"
 """The error of an operation whose transaction the workload aborted on purpose."""

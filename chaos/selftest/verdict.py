@@ -34,10 +34,10 @@ from tenfold.chaos.selftest.checkers.result import (
     verdict_for,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
-from tenfold.chaos.selftest.probes.findings import add_probe_findings
-from tenfold.chaos.selftest.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.holds import missed_short_deadline
+from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
+from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.cluster.renamed import standard_fault_name
 

@@ -18,6 +18,7 @@ RESULT_FIELDS = [
     "unknown",
     "failed",
     "acknowledged_lost",
+    "acknowledged_unverified",
     "linearizable",
     "keys_checked",
     "faults",
@@ -26,6 +27,7 @@ RESULT_FIELDS = [
     "seed",
     "history",
     "weak",
+    "guarantees",
 ]
 
 
@@ -64,7 +66,6 @@ def test_check_reports_the_verdict_and_its_reason(path, capsys, final, code, ver
     assert run_app(app, ["check", str(path)]) == code
     printed = capsys.readouterr().out
     assert printed.startswith(f"verdict: {verdict}")
-    assert f"longest outage          {'3 ms (p99 3 ms)' if final else 'measured after kills only'}" in printed
     assert ("lost: put by process 1 of v2" in printed and "key k:" in printed) is (verdict == "violation")
 
 

@@ -24,7 +24,6 @@ from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.selftest.faults.rounds import FaultRounds
 from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
 from tenfold.chaos.selftest.history import PROBE, Recorder
-from tenfold.chaos.selftest.workloads.blob import repairs
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.state import Object
@@ -37,6 +36,8 @@ from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
 
+REPAIR_EVENT = "blob-repaired"
+"""The name of the outcomes of repairs in the history. In a successful one, `version` counts the restored files."""
 CORRUPTED_FILES = 100
 """How many files of a node get a flipped bit."""
 POLL_S = 1.0
@@ -77,7 +78,7 @@ class ChunkInspector:
 
         The outcome is recorded for the guarantee of repairs. Raises RecoveryError if they stall or take too long.
         """
-        record = partial(self._recorder.record, PROBE, f=repairs.EVENT)
+        record = partial(self._recorder.record, PROBE, f=REPAIR_EVENT)
         fruitless_polls = 0
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):

@@ -1,6 +1,6 @@
 """Stages a failover, so that probes can act just before it and just after it.
 
-A probe is a short scenario that checks one guarantee (see the package `probes`). A random fault rarely falls
+A probe is a short scenario that checks one guarantee (see the package `workloads/probes`). A random fault rarely falls
 between two chosen requests, so the fault and the probes wait for each other:
 
 1. The probes prepare their data in a shard that the victim leads.
@@ -58,6 +58,9 @@ class Failover:
         self.answered = Rendezvous()
         self.ended = asyncio.Event()
         self.moved_shards: Collection[int] = ()
+        self.resumed = asyncio.Event()
+        self.claimed_shards: Collection[int] = ()
+        """The shards that the victim still claimed to lead after it had resumed."""
 
     async def follow_leader(self, cluster: ClusterHandle) -> None:
         """Aim at the present leader of the probes' shard. A node that has just recovered takes its shards back."""
@@ -80,6 +83,17 @@ class Failover:
                     await asyncio.sleep(POLL_S)
                     moved_shards.update(shard for shard, node in (await cluster.leaders()).items() if node != self.node)
         self.end(moved_shards.intersection(self.shards))
+
+    async def wait_for_answers(self, cluster: ClusterHandle) -> None:
+        """Note what the resumed victim claims to lead, and wait until it has answered the probes.
+
+        Their reads reached it before this request. A victim that has stepped down first refuses them, faulty or not.
+        """
+        for status in await cluster.status():
+            if status.node == self.node and status.reply is not None:
+                self.claimed_shards = [replica.shard for replica in status.reply.replicas if replica.role == "leader"]
+        self.resumed.set()
+        await self.answered.wait()
 
     def end(self, moved_shards: Collection[int]) -> None:
         """Let the probes go on. `moved_shards` are those whose leadership is known to have ended."""

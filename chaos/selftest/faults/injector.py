@@ -80,7 +80,7 @@ UNDO_STEPS = {Kind.PARTITION: "join", Kind.DISK_FULL: "make-room", Kind.LATENCY:
 DEPOSING_FAULTS = frozenset({"kill", "pause", "pause-both", *PARTITION_DIRECTIONS})
 STAGED_EVERY = 3
 """The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
-REPEATED_FAILOVERS_MAX = 2
+REPEATED_FAILOVERS_MAX = 3
 CUT_OFF_BEFORE_KILL_S = 0.5
 """Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""
 
@@ -294,7 +294,9 @@ class FaultInjector:
     async def _kill(self, node: str) -> None:
         if node in self._failovers:
             await self._cut_off(node)
-            await asyncio.sleep(CUT_OFF_BEFORE_KILL_S)
+            await asyncio.gather(
+                asyncio.sleep(CUT_OFF_BEFORE_KILL_S), self._failovers[node].confirm_leader(self._cluster)
+            )
         await self._cluster.kill(node)
 
     async def _restart(self, node: str) -> None:
@@ -309,7 +311,7 @@ class FaultInjector:
     async def _resume(self, node: str) -> None:
         await self._cluster.resume(node)
         if node in self._failovers:
-            await self._failovers[node].answered.wait()
+            await self._failovers[node].wait_for_answers(self._cluster)
         await self._remove_rule(node)
 
     async def _cut_off(self, node: str) -> None:
@@ -318,8 +320,6 @@ class FaultInjector:
             await self._add_rule(node, Rule(Kind.PARTITION, (node,), direction=Direction.BOTH))
         except TenfoldError:  # A cluster that refuses rules can still have its nodes killed.
             failover.end(moved_shards=())
-        else:
-            await failover.confirm_leader(self._cluster)
 
     def _pause_worker(self, draw: float) -> Callable[[], None] | None:
         """Pause the worker that `draw`, in [0, 1), selects among those of all workloads.

@@ -9,9 +9,9 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.probes import scenarios
-from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
-from tenfold.chaos.selftest.probes.trial import Probe, Trial, Violated, expect
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.workloads.probes.trial import Probe, Trial, Violated, expect
 from tenfold.client.blob.state import s3_error_name
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES

@@ -7,6 +7,7 @@ from dataclasses import replace
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.faults.chunks import REPAIR_EVENT
 from tenfold.chaos.selftest.history import History
 
 REPAIRED = Guarantee(
@@ -18,13 +19,11 @@ REPAIRED = Guarantee(
     faults="damage",
     service="blob",
 )
-EVENT = REPAIRED.full_name("blob")
-"""The name of the events of the process `PROBE`. In a successful one, `version` counts the restored files."""
 
 
 def with_repairs(check: CheckResult, history: History) -> CheckResult:
     """Return the result of a blob workload with the guarantee of repairs."""
-    events = [event for event in history.probes if event.f == EVENT]
+    events = [event for event in history.probes if event.f == REPAIR_EVENT]
     files = sum(event.version or 0 for event in events if event.type == "ok")
     violations = [Witness(event.note or "", guarantee=REPAIRED.name) for event in events if event.type == "fail"]
     undecided = [event.note or "" for event in events if event.type == "info"]

@@ -11,10 +11,10 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.probes import scenarios
-from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
-from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
@@ -174,6 +174,7 @@ async def read_from_deposed_leader(trial: Trial) -> None:
         await run_together([*map(read, connections[:CONNECTIONS]), _leave_after_resumption(trial)])
     if not late_replies:
         raise NoOccasion("no connection led to the deposed leader")
+    await trial.require_unaware_leader()
 
 
 async def _first_to_answer(connections: list[Connection]) -> Connection:

@@ -17,8 +17,8 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder
-from tenfold.chaos.selftest.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
+from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
 
 

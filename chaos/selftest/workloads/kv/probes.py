@@ -12,9 +12,9 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.probes import scenarios
-from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
-from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, Violated, expect
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent

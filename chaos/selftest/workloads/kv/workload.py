@@ -12,14 +12,14 @@ from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.history import PROBE, Operation
-from tenfold.chaos.selftest.probes.scenarios import eventually
-from tenfold.chaos.selftest.probes.trial import Violated
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, keys_in_shard
 from tenfold.chaos.selftest.workloads.kv.probes import DURABLE, NOT_CHECKED, PROBES, WATCHED
 from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks
 from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
+from tenfold.chaos.selftest.workloads.probes.scenarios import eventually
+from tenfold.chaos.selftest.workloads.probes.trial import Violated
 from tenfold.cluster.errors import TenfoldError
 
 SIDE_CHECKS = ("count", "expire", "pair", "look_at_pairs")

@@ -7,9 +7,9 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.probes import scenarios
-from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
-from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.client.queue.operations import Message
 
 queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)

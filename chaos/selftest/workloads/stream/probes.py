@@ -9,9 +9,9 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
-from tenfold.chaos.selftest.probes import scenarios
-from tenfold.chaos.selftest.probes.scenarios import ADD_FAILOVERS
-from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, Violated, expect
+from tenfold.chaos.selftest.workloads.probes import scenarios
+from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.errors import Code, TenfoldError

@@ -160,6 +160,12 @@ class Trial:
         self.resume_deposed_leader()
         return await self._intercepting(misdirect, read())
 
+    async def require_unaware_leader(self) -> None:
+        """Raise NoOccasion unless the deposed leader still took itself for the leader when it was asked."""
+        await self._failover.resumed.wait()
+        if self._shard not in self._failover.claimed_shards:
+            raise NoOccasion("the old leader had stepped down before it was asked")
+
     @property
     def is_deposed_leader_cut_off(self) -> bool:
         return not self._failover.answered.has_passed

@@ -7,8 +7,8 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 
-from tenfold.chaos.selftest.probes.trial import Trial, Violated
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.chaos.selftest.workloads.probes.trial import Trial, Violated
 from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.1
@@ -118,3 +118,4 @@ async def check_deposed_read(trial: Trial, write: Write, read: Callable[[], Awai
     value = await trial.ask_deposed_leader(read)
     if value != b"new":
         raise Violated(f"a read that was sent to a deposed leader returned {value!r} after b'new' was acknowledged")
+    await trial.require_unaware_leader()

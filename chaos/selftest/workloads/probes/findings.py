@@ -19,7 +19,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResu
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History
-from tenfold.chaos.selftest.probes.trial import Probe
+from tenfold.chaos.selftest.workloads.probes.trial import Probe
 
 _WITHOUT_FINDING = (GuaranteeResult.HELD, GuaranteeResult.NOT_EXERCISED)
 _PRECEDENCE = (GuaranteeResult.VIOLATED, GuaranteeResult.UNDECIDED, *_WITHOUT_FINDING)

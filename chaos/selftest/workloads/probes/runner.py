@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Sequence
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.faults.failovers import Failover
 from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
-from tenfold.chaos.selftest.probes.trial import NoOccasion, Probe, Trial, Violated
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ring.ring import shard_of
@@ -92,6 +92,7 @@ class ProbeRunner(BaseWorkload):
         await self.stopping.wait()
         for failover in self._failovers:  # A run that ends early leaves its last failover unfinished.
             failover.end(moved_shards=())
+            failover.resumed.set()
 
     async def read_back(self) -> None:
         await asyncio.gather(*self._trials)
