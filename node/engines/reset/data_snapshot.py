@@ -156,8 +156,12 @@ async def _restore_tables(replica: Replica, batches: list[TableRows]) -> None:
     steps = [*(Txn(step=Txn.RESTORE, restored=rows) for rows in batches), Txn(step=Txn.RESTORE)]
     # Small tables share a log entry.
     for group in in_batches((step, step.restored.rows) for step in steps):
-        command = TxnCommand(ops=[step for step, _ in group])
-        results = TxnResults.FromString(await commit_as_leader(replica, replica.core.term, DATABASE_SERVICE, command))
-        for result in results.ops:
-            if result.code:
-                raise TenfoldError(Code(result.code), result.message)
+        remaining = [step for step, _ in group]
+        while remaining:
+            reply = await commit_as_leader(replica, replica.core.term, DATABASE_SERVICE, TxnCommand(ops=remaining))
+            results = TxnResults.FromString(reply).ops
+            for result in results:
+                if result.code:
+                    raise TenfoldError(Code(result.code), result.message)
+            # The leader runs a command only until its time is up, and leaves the other steps to the caller.
+            remaining = remaining[len(results) :]
