@@ -146,6 +146,46 @@ Require = Annotated[
         "Default: none.",
     ),
 ]
+Rounds = Annotated[
+    int,
+    typer.Option(
+        help="Run this many rounds of each fault that runs in rounds. 0 runs as many as start within --duration.",
+        min=0,
+    ),
+]
+Replicas = Annotated[
+    int | None,
+    typer.Option(help="Keep this many replicas of each shard. Default: 3, or the number of nodes if there are fewer."),
+]
+Fencing = Annotated[
+    bool,
+    typer.Option(
+        help="Check fencing tokens on writes under a lock. Turn this off to see the stale writes that fencing prevents."
+    ),
+]
+StrictTiming = Annotated[
+    bool,
+    typer.Option(
+        "--strict-timing",
+        help="Also report a lock that is freed over 500 ms late, or a short lease that a rolling restart costs. "
+        "This needs a quiet host.",
+    ),
+]
+PlantedBug = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME",
+        help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
+        "names one for each guarantee. Default: none.",
+    ),
+]
+Sync = Annotated[
+    bool,
+    typer.Option(
+        help="Sync the log before acknowledging a write. Turn this off in a temporary cluster to see what "
+        "--faults power then loses."
+    ),
+]
 RunningCluster = Annotated[
     Path | None,
     typer.Option(
@@ -227,55 +267,18 @@ async def run(
     faults: Faults = "kill",
     nodes: Annotated[int, typer.Option(help="Start this many nodes.")] = 5,
     duration: Duration = "60s",
-    rounds: Annotated[
-        int,
-        typer.Option(
-            help="Run this many rounds of each fault that runs in rounds. 0 runs as many as start within --duration.",
-            min=0,
-        ),
-    ] = 0,
+    rounds: Rounds = 0,
     seed: Seed = None,
     out: Out = None,
-    replicas: Annotated[
-        int | None,
-        typer.Option(
-            help="Keep this many replicas of each shard. Default: 3, or the number of nodes if there are fewer."
-        ),
-    ] = None,
+    replicas: Replicas = None,
     shards: Annotated[int, typer.Option(help="Split the data into this many shards.")] = 12,
-    fencing: Annotated[
-        bool,
-        typer.Option(
-            help="Check fencing tokens on writes under a lock. Turn this off to see the stale writes that fencing "
-            "prevents."
-        ),
-    ] = True,
-    strict_timing: Annotated[
-        bool,
-        typer.Option(
-            "--strict-timing",
-            help="Also report a lock that is freed over 500 ms late, or a short lease that a rolling restart costs. "
-            "This needs a quiet host.",
-        ),
-    ] = False,
+    fencing: Fencing = True,
+    strict_timing: StrictTiming = False,
     directory: RunningCluster = None,
     zones: Zones = None,
     require: Require = None,
-    bug: Annotated[
-        str | None,
-        typer.Option(
-            metavar="NAME",
-            help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
-            "names one for each guarantee. Default: none.",
-        ),
-    ] = None,
-    sync: Annotated[
-        bool,
-        typer.Option(
-            help="Sync the log before acknowledging a write. Turn this off in a temporary cluster to see what "
-            "--faults power then loses."
-        ),
-    ] = True,
+    bug: PlantedBug = None,
+    sync: Sync = True,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 

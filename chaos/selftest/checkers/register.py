@@ -87,15 +87,9 @@ def check_registers(
     rollbacks = (find_rolled_back_writes(history, by_key[finding.key]) for finding in violations)
     lost = list({loss.write.invoked: loss for loss in chain(durability.lost, *rollbacks)}.values())
     losses = _describe_losses(lost, wiped, [by_key[key] for key in destroyed_keys])
-    excuses = Excuses(history)
-    refusals = []
     present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
-    for cas in chain.from_iterable(map(model.find_wrong_refusals, present)):
-        text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
-        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns)):
-            refusals.append(Witness(text, [cas]))
-        elif not excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns):
-            undecided.append(blame_machine(text))
+    refusals, undecided_refusals = _check_refusals(history, present, faults_abort_cas=faults_abort_cas)
+    undecided += undecided_refusals
     linearizable: bool | None
     if violations or refusals:
         linearizable = False
@@ -137,6 +131,22 @@ def check_registers(
         witnesses=lambda: [*losses[:1], *map(_to_witness, counterexamples()), *losses[1:], *refusals],
         lost_writes=[loss.operations[0] for loss in losses],
     )
+
+
+def _check_refusals(
+    history: History, keys: Iterable[list[Operation]], *, faults_abort_cas: bool
+) -> tuple[list[Witness], list[str]]:
+    """Return the compare-and-sets that were wrongly refused, and those that only the host's lag could excuse."""
+    excuses = Excuses(history)
+    refusals = []
+    undecided = []
+    for cas in chain.from_iterable(map(model.find_wrong_refusals, keys)):
+        text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
+        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns)):
+            refusals.append(Witness(text, [cas]))
+        elif not excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns):
+            undecided.append(blame_machine(text))
+    return refusals, undecided
 
 
 def _describe_losses(

@@ -15,7 +15,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
-from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
+from tenfold.client.cache.connection import REPLY_TIMEOUT_S, Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
 
@@ -179,10 +179,15 @@ async def read_from_deposed_leader(trial: Trial) -> None:
 
 async def _first_to_answer(connections: list[Connection]) -> Connection:
     """Return a connection to a node that is running. The others cannot be used afterwards."""
-    pings = {asyncio.create_task(connection.execute(_command("PING"))): connection for connection in connections}
+    answered: asyncio.Queue[Connection] = asyncio.Queue()
+
+    async def send_ping(connection: Connection) -> None:
+        await connection.execute(_command("PING"))
+        answered.put_nowait(connection)
+
+    pings = [asyncio.create_task(send_ping(connection)) for connection in connections]
     try:
-        answered, _ = await asyncio.wait(pings, return_when=asyncio.FIRST_COMPLETED)
-        return pings[answered.pop()]
+        return await asyncio.wait_for(answered.get(), REPLY_TIMEOUT_S)
     finally:
         for ping in pings:
             ping.cancel()

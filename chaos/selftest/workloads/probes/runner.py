@@ -62,8 +62,9 @@ class ProbeRunner(BaseWorkload):
         def is_any_missing() -> bool:
             return any(probe not in self._exercised for probe in self._probes if is_pause or not probe.asks_deposed)
 
-        while is_any_missing() and (running := [trial for trial in self._trials if not trial.done()]):
-            await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+        for trial in self._trials:
+            if is_any_missing():
+                await asyncio.shield(trial)
         return is_any_missing()
 
     async def _run_trial(self, probe: Probe, trial: Trial, shard: int) -> None:

@@ -36,11 +36,10 @@ def test_a_server_that_restarts_stays_out_of_reach(covers_folder):
         return {"True\n": True, "False\n": False}[client.stdout.readline()]
 
     def wait_until_covered():
-        for _ in range(100):  # fewer than the server's backlog
-            if not reaches(path):
-                return
+        deadline = time.monotonic() + 10  # The attempts until then are fewer than the server's backlog.
+        while reaches(path):
+            assert time.monotonic() < deadline, "the new socket is reachable"
             time.sleep(0.1)
-        pytest.fail("the new socket is reachable")
 
     with tempfile.TemporaryDirectory() as root:
         path, other = Path(root, "server/socket"), Path(root, "other")

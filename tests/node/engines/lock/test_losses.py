@@ -19,7 +19,9 @@ async def test_a_flood_of_expiries_is_counted_and_waiters_are_left_out():
     losses = LossLog()
     with capture_logs() as lines:
         losses.add(1, map(expiry, range(9)))
-        await asyncio.sleep(WINDOW_S + 1)
+        async with asyncio.timeout(WINDOW_S + 1):
+            while "count" not in lines[-1]:
+                await asyncio.sleep(0.05)
         losses.add(1, [expiry(20)])
     assert [line.get("fencing_token") for line in lines] == [1, 2, 3, 4, 5, None, 20]
     assert lines[5]["count"] == 3
