@@ -29,7 +29,7 @@ from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.state import Object
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, fragment_names
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, fragment_names, parse_fragment_name
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
@@ -46,6 +46,8 @@ FRUITLESS_POLLS_MAX = 45
 """If no file is restored during this many polls, each of which requests every bad copy, none will be.
 
 A node looks for such files every 5 s, and repeats a failed fetch after 30 s. A slow host also slows the polls."""
+LOSS_CHECK_AT_POLL = 2
+"""After this many polls without a repair, all nodes are searched once for a copy to repair from."""
 HEALTH_TIMEOUT_S = 10.0
 BLOCKS_PER_READ = 16
 
@@ -85,7 +87,13 @@ class ChunkInspector:
                 names = await self._unrepaired(await self._referenced_files())
                 while names and fruitless_polls < FRUITLESS_POLLS_MAX:
                     await asyncio.sleep(POLL_S)
+                    # This comes before the listing, so that a file which has just become garbage does not count.
+                    without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
                     needed = names & await self._referenced_files()
+                    if lost := needed & without_copy:
+                        problem = f"no node has an intact copy of {len(lost)} blob files, such as {min(lost)}"
+                        record("fail", note=problem)
+                        raise RecoveryError(problem)
                     names = await self._unrepaired(needed)
                     fruitless_polls += 1
                     if names != needed:
@@ -100,6 +108,17 @@ class ChunkInspector:
             problem = f"{len(names)} missing or corrupt blob files were not restored, such as {min(names)}"
             record("fail", note=f"{problem}, although each was requested {FRUITLESS_POLLS_MAX} times")
             raise RecoveryError(problem)
+
+    def _without_any_copy(self, names: set[str]) -> set[str]:
+        """Return the files that no local node has intact, except fragments, which the other fragments may restore.
+
+        The nodes are searched twice, in case a file moves to one that has already been searched.
+        """
+        if self._layout is None:
+            return set()
+        nodes = self._cluster.nodes * 2
+        replicated = (name for name in names if parse_fragment_name(name) is None)
+        return {name for name in replicated if not any(self._is_intact_on_disk(node, name) for node in nodes)}
 
     async def _referenced_files(self) -> set[str]:
         """Return the chunk files of all versions of all objects."""
