@@ -60,6 +60,7 @@ from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.register import RegisterWorkload
 from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
 from tenfold.client.client import Client
@@ -330,7 +331,7 @@ class _Experiment:
             worker_pools=[workload for workload in workloads if isinstance(workload, PausableWorkers)],
             probes=self._probes,
         )
-        faults = self._inject_faults(injector, recorder)
+        faults = self._inject_faults(injector, recorder, workloads)
         try:
             await run_under_load(self._cluster, workloads, recorder, injector, faults, self._progress)
             repairs = ChunkInspector(self._cluster, client, recorder).wait_until_intact()
@@ -342,7 +343,9 @@ class _Experiment:
             recorder.record_fault("fail", INTERRUPTED)
             raise
 
-    async def _inject_faults(self, injector: FaultInjector, recorder: Recorder) -> None:
+    async def _inject_faults(
+        self, injector: FaultInjector, recorder: Recorder, workloads: Sequence[BaseWorkload]
+    ) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
         options = self._options
         scheduled_kinds = [kind for kind in options.faults if kind in FAULTS_BY_KIND]
@@ -362,6 +365,10 @@ class _Experiment:
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
             rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
             rounds.probes = self._probes
+            if kind == POWER:
+                await run_together(
+                    workload.leave_finished_keys() for workload in workloads if isinstance(workload, RegisterWorkload)
+                )
             await rounds.run(rounds.weight * phase_s, options.rounds)
 
 

@@ -25,6 +25,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.health import changing_shards, voters_by_shard
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.ring.zones import ZONE_PREFIX
+from tenfold.cluster.types import META_SHARD
 
 NODES_ADDED = 2
 """A round of membership changes removes two nodes, so it adds two first."""
@@ -116,14 +117,16 @@ class RollingRestarts(FaultRounds):
 
 
 class DiskLosses(FaultRounds):
-    """Kills a node, deletes its data, restarts it empty, and waits until its replicas are rebuilt."""
+    """Kills a node that has data, deletes it, restarts it empty, and waits until its replicas are rebuilt."""
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
         await asyncio.sleep(LEAD_IN_S)
         await super().run(duration_s - LEAD_IN_S, rounds)
 
     async def run_round(self) -> None:
-        node = self._random.choice(self._cluster.nodes)
+        voters = voters_by_shard(await self._cluster.shard_map())
+        holders = {node for shard, nodes in voters.items() if shard != META_SHARD for node in nodes}
+        node = self._random.choice([node for node in self._cluster.nodes if node in holders])
         self._keep_log(node)
         await self._steps.run("kill", node, self._cluster.destroy(node), note="its disk is deleted")
         await self._steps.run("restart", node, self._cluster.restart(node))

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
 from typing import NamedTuple, Protocol
@@ -44,6 +45,9 @@ LATEST_VERSION_SHARE = 0.8
 FINAL_READERS = 16
 """The number of tasks that make the final reads, which read every key once more after the faults have ended."""
 FINAL_ATTEMPTS = 3
+FINISHED_KEYS_PER_LANE = 4
+FINISHED_KEYS_TIMEOUT_S = 20.0
+POLL_S = 0.02
 
 PAUSE_JITTER_RANGE = (0.5, 1.5)
 """The pause between two operations is the mean pause times a factor from this range."""
@@ -171,6 +175,24 @@ class RegisterWorkload(BaseWorkload):
             start = self._starts[index % len(self._starts)]
             tasks.append(start(self._run_register_client(lane, number, store, mean_pause_s), "register"))
         await self.run_clients(tasks)
+
+    async def leave_finished_keys(self) -> None:
+        """Make the running clients write a few keys of each shard and move on from them.
+
+        What a later fault does to those keys shows in the final reads. An active key would be overwritten first.
+        """
+
+        async def finish_keys(lane: Lane) -> None:
+            finished: set[str] = set()
+            while len(finished) < FINISHED_KEYS_PER_LANE:
+                if lane.latest_version != ABSENT_VERSION:
+                    finished.add(lane.used_keys[-1])
+                    lane.retire(lane.used_keys[-1])
+                await asyncio.sleep(POLL_S)
+
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FINISHED_KEYS_TIMEOUT_S):
+                await run_together(map(finish_keys, self.lanes))
 
     async def read_back(self) -> None:
         """Read every key that was used, through the first store."""
