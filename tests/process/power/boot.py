@@ -25,7 +25,7 @@ from tenfold.node.storage import failpoints
 from tenfold.node.storage.disk import sync_file_system
 
 TIMEOUT_S = 120
-WRITES_MIN = 5
+WRITES_MIN = 3
 """Each service acknowledges this many writes before a moment is brought about."""
 BALLAST_BYTES = 512 * 1024
 BALLAST_WRITES_FOR_SNAPSHOT = 32

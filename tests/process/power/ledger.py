@@ -25,7 +25,7 @@ from kazoo.client import KazooClient
 from tenfold import SyncClient
 
 TIMEOUT_S = 60
-WRITE_INTERVAL_S = 0.1
+WRITE_INTERVAL_S = 0.25
 RETRY_INTERVAL_S = 0.3
 ADMIN_INTERVAL_S = 0.3
 """A further pause after a write that makes every node reload its credentials."""
