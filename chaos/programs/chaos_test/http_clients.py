@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.load_generator import LoadGenerator
-from tenfold.chaos.programs.chaos_test.load_routes import expected_statuses
+from tenfold.chaos.programs.chaos_test.load_routes import has_expected_status
 from tenfold.chaos.programs.chaos_test.load_session import SessionError
 from tenfold.chaos.programs.chaos_test.request_log import RequestLog
 from tenfold.chaos.programs.runtime.experiment import Experiment
@@ -71,10 +71,10 @@ class HttpClients:
         if not self._proxies:
             return None
         shortfalls = (generator.offer.shortfall for generator in self._generators)
-        expected = expected_statuses(self._experiment.load)
+        load = self._experiment.load
         return HttpResult(
             self._experiment,
-            [row._replace(error="") if (row.route, row.status) in expected else row for row in self.log.records],
+            [row._replace(error="") if has_expected_status(row, load) else row for row in self.log.records],
             fault_periods,
             shortfall=next(filter(None, shortfalls), None),
             login_error=self.login_error,

@@ -10,7 +10,7 @@ from functools import cached_property
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.programs.chaos_test.expectations import Comparison, Result, compare
-from tenfold.chaos.programs.chaos_test.load_routes import describe_unproven_routes, expected_statuses
+from tenfold.chaos.programs.chaos_test.load_routes import describe_unproven_routes, has_expected_status
 from tenfold.chaos.programs.chaos_test.measurement import Measurement
 from tenfold.chaos.programs.chaos_test.request_log import HttpRecord
 from tenfold.chaos.programs.runtime.experiment import Experiment
@@ -87,12 +87,8 @@ class HttpResult:
         load = self.experiment.load
         return list(dict.fromkeys(describe_unproven_routes(load, self.records, self.experiment.env))) if load else []
 
-    @cached_property
-    def _expected_statuses(self) -> set[tuple[str, int]]:
-        return expected_statuses(self.experiment.load)
-
     def _is_unexpected_refusal(self, record: HttpRecord) -> bool:
-        return record.is_refused and (record.route, record.status) not in self._expected_statuses
+        return record.is_refused and not has_expected_status(record, self.experiment.load)
 
     def has_outage_between(self, start_s: float, end_s: float) -> bool:
         """Return whether an outage began in a period. One that was already going on has another cause."""

@@ -99,6 +99,8 @@ class LoadGenerator:
         try:
             with suppress(TimeoutError):  # The proxy's observers have seen it end without a reply.
                 async with asyncio.timeout(self._load.timeout_s):
-                    await self._proxy.send(call, route=template.route, due_s=time.time() - lateness_s)
+                    await self._proxy.send(
+                        call, route=template.route, due_s=time.time() - lateness_s, load_position=position
+                    )
         finally:
             self._in_flight -= 1

@@ -16,19 +16,30 @@ SUCCESSFUL_STATUSES = frozenset((*range(200, 300), HTTPStatus.NOT_MODIFIED))
 """A redirect is not among them, because it may lead to a login page."""
 
 
-def expected_statuses(load: Load | None) -> set[tuple[str, int]]:
-    """Return each route with each status that the file expects of it."""
-    return {(request.route, status) for request in load.requests for status in request.statuses} if load else set()
+def has_expected_status(record: HttpRecord, load: Load | None) -> bool:
+    """Return whether the file expects the status that a request got."""
+    requests = enumerate(load.requests if load else ())
+    return any(
+        record.status in request.statuses and _matches(record, request, position) for position, request in requests
+    )
+
+
+def _matches(record: HttpRecord, request: RequestTemplate, position: int) -> bool:
+    return record.route == request.route and record.load_position in (position, None)
 
 
 def describe_unproven_routes(load: Load, records: Sequence[HttpRecord], env: Collection[str]) -> Iterator[str]:
     """Yield a clause for each request of the load that never got a status that is expected of it."""
     defined = {*env, *(name for request in load.login for name in request.kept)}
     for server in load.servers:
-        for request in load.requests:
-            statuses = Counter(row.status for row in records if row.route == request.route and row.server == server)
+        for position, request in enumerate(load.requests):
+            statuses = Counter(
+                row.status for row in records if _matches(row, request, position) and row.server == server
+            )
             if statuses.keys().isdisjoint(request.statuses or SUCCESSFUL_STATUSES):
-                yield f"{request.route} to {server} {_describe(request, statuses, defined)}"
+                is_shared = sum(other.route == request.route for other in load.requests) > 1
+                name = f"{request.route} (request {position + 1})" if is_shared else request.route
+                yield f"{name} to {server} {_describe(request, statuses, defined)}"
 
 
 def _describe(request: RequestTemplate, statuses: Counter[int], defined: set[str]) -> str:

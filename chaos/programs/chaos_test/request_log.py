@@ -43,6 +43,7 @@ class HttpRecord(NamedTuple):
     """How it failed, if it got no reply or a status from 500 on. A 4xx is the server's valid answer."""
     lateness_s: float = 0.0
     """How long after its start it was sent. This part of its latency is not the server's doing."""
+    load_position: int | None = None
 
     @property
     def latency_s(self) -> float:
@@ -90,7 +91,14 @@ class RequestLog:
         reply = exchange.reply
         error = str(exchange.failure) if reply is None else _describe_error(reply)
         record = HttpRecord(
-            exchange.process, exchange.route, exchange.start_s, exchange.end_s, exchange.status, error, lateness_s
+            exchange.process,
+            exchange.route,
+            exchange.start_s,
+            exchange.end_s,
+            exchange.status,
+            error,
+            lateness_s,
+            exchange.load_position,
         )
         self.records.append(record)
         if reply is not None and reply.status in ACKNOWLEDGING_STATUSES and exchange.call.method not in SAFE_METHODS:

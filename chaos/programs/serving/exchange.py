@@ -32,6 +32,8 @@ class Exchange:
     end_s: float | None = None
     reply: Reply | None = None
     failure: NoReply | None = None
+    load_position: int | None = None
+    """Which of a load's requests it is. Several of them may share a route."""
 
     @property
     def status(self) -> int:

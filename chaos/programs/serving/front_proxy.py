@@ -53,7 +53,13 @@ class FrontProxy(HttpServer):
         return list(self.backends)
 
     async def send(
-        self, call: Call, replica: str | None = None, *, route: str | None = None, due_s: float | None = None
+        self,
+        call: Call,
+        replica: str | None = None,
+        *,
+        route: str | None = None,
+        due_s: float | None = None,
+        load_position: int | None = None,
     ) -> Exchange:
         """Send a request to a replica, by default the next ready one, and return the ended exchange.
 
@@ -70,6 +76,7 @@ class FrontProxy(HttpServer):
             route=route or route_of(call.method, call.path),
             replica=backend.name if backend else "",
             start_s=due_s or time.time(),
+            load_position=load_position,
         )
         for observer in self.observers:
             observer.on_begin(exchange)
