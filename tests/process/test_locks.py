@@ -53,11 +53,12 @@ def test_two_processes_and_one_lock(cluster_dir):
 
 
 def test_watch_prints_when_and_why_a_lock_became_free(cluster_dir):
-    with start_command("lock", "watch", "watched", "--dir", cluster_dir) as watch:
-        assert read_line(watch).startswith("free\t")
+    with start_command("lock", "watch", "watched", "--events", 3, "--dir", cluster_dir) as watch:
+        assert read_line(watch).strip() == "free"
         token = run_text(cluster_dir, "lock", "acquire", "watched", "--ttl", 2)
         assert read_line(watch).startswith(f"{token}\t")
-        assert re.match(r"free\t\t[\d:.]{12}\tthe previous holder's lease expired", read_line(watch))
+        assert read_line(watch).strip() == "free"
+        assert re.search(r"[\d:.]{12}\s+the previous holder's lease expired", watch.stderr.read().decode())
 
 
 @pytest.mark.parametrize(

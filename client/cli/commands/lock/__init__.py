@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+import sys
 from datetime import datetime
 from itertools import count
 from json import dumps
@@ -154,21 +155,27 @@ async def watch(
     """Print a lock's holder now and whenever it changes.
 
     Each line has the fencing token and the owner, or the word `free`. The time follows, and why the previous holder
-    left. Tabs separate the fields.
+    left. Tabs separate the fields. If stdout is not a terminal, the time and the cause go to stderr instead.
     """
     async with client.lock.watch(name) as changes:
         note("watching")
         for _ in range(events) if events else count():
-            print(_format_change(await anext(changes), json), flush=True)
+            _print_change(await anext(changes), json)
 
 
-def _format_change(change: LockChange, json: bool) -> str:
-    """Format a change of holder as JSON, or as a line with the holder or "free", the local time and the cause."""
+def _print_change(change: LockChange, json: bool) -> None:
+    """Print a change of holder as JSON, or as the holder or "free" with the local time and the cause."""
     if json:
-        return dumps(to_document(change), ensure_ascii=False)
-    holder = f"{change.holder.token}\t{change.holder.owner}" if change.holder is not None else "free\t"
+        print(dumps(to_document(change), ensure_ascii=False), flush=True)
+        return
+    holder = f"{change.holder.token}\t{change.holder.owner}" if change.holder is not None else "free"
     time = datetime.fromtimestamp(change.time_ms / 1000).astimezone().time().isoformat("milliseconds")
-    return f"{holder}\t{time}\t{CAUSES.get(change.cause, change.cause)}".rstrip()
+    circumstances = f"{time}\t{CAUSES.get(change.cause, change.cause)}".rstrip()
+    if sys.stdout.isatty():
+        print(f"{holder}\t{circumstances}", flush=True)
+    else:  # Scripts compare whole lines with `free`.
+        print(holder, flush=True)
+        note(circumstances)
 
 
 @command(app, context_settings={"ignore_unknown_options": True})
