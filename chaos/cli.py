@@ -297,6 +297,8 @@ async def run(
     if "replicas" in kinds and replicas == nodes:
         raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
     workloads = parse_names("load", load, load_modules("workload"))
+    if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
+        raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
     options = experiment.Options(
         nodes=nodes,
         replicas=replicas,

@@ -44,7 +44,7 @@ def find_rolled_back_writes(history: History, operations: Sequence[Operation]) -
 
 
 def explain_loss(history: History, lost_writes: int) -> str:
-    """Return why the run's own settings led to its loss, or "" if nothing was lost or they do not explain it."""
+    """Return why the run's own settings led to its loss, or could not show one. Return "" if neither applies."""
     options = history.header.options
     steps = {event.f for event in history.faults}
     shards = destroyed_shards(history)
@@ -58,4 +58,6 @@ def explain_loss(history: History, lost_writes: int) -> str:
             f"This was to be expected: with --no-sync, a write is acknowledged {WRITEBACK_S:g} s before it is on disk. "
             "Replicas do not help if all of them lose power at once."
         )
+    if not lost_writes and options.get("sync") is False and POWER not in steps:
+        return "A killed node's unsynced writes stay in the page cache. Add --faults power to see what --no-sync loses."
     return ""

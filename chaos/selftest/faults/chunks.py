@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import math
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -42,8 +43,9 @@ CORRUPTED_FILES = 100
 """How many files of a node get a flipped bit."""
 POLL_S = 1.0
 REPAIR_TIMEOUT_S = 240.0
-FRUITLESS_POLLS_MAX = 45
-"""If no file is restored during this many polls, each of which requests every bad copy, none will be.
+FRUITLESS_S_MIN = 50.0
+FRUITLESS_POLLS_MIN = 8
+"""If no file is restored for that long and in that many polls, each of which requests every bad copy, none will be.
 
 A node looks for such files every 5 s, and repeats a failed fetch after 30 s. A slow host also slows the polls."""
 LOSS_CHECK_AT_POLL = 2
@@ -85,7 +87,8 @@ class ChunkInspector:
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
                 names = await self._unrepaired(await self._referenced_files())
-                while names and fruitless_polls < FRUITLESS_POLLS_MAX:
+                give_up_at = time.monotonic() + FRUITLESS_S_MIN
+                while names and (fruitless_polls < FRUITLESS_POLLS_MIN or time.monotonic() < give_up_at):
                     await asyncio.sleep(POLL_S)
                     # This comes before the listing, so that a file which has just become garbage does not count.
                     without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
@@ -99,6 +102,7 @@ class ChunkInspector:
                     if names != needed:
                         record("ok", version=len(needed - names))
                         fruitless_polls = 0
+                        give_up_at = time.monotonic() + FRUITLESS_S_MIN
         except TimeoutError:
             problem = f"the blob files were not all intact after {REPAIR_TIMEOUT_S:g} s"
             record("info", note=problem)
@@ -106,7 +110,7 @@ class ChunkInspector:
         if names:
             await wait_until_converged(self._cluster, HEALTH_TIMEOUT_S)  # A node that is down cannot repair anything.
             problem = f"{len(names)} missing or corrupt blob files were not restored, such as {min(names)}"
-            record("fail", note=f"{problem}, although each was requested {FRUITLESS_POLLS_MAX} times")
+            record("fail", note=f"{problem}, although each was requested {fruitless_polls} times")
             raise RecoveryError(problem)
 
     def _without_any_copy(self, names: set[str]) -> set[str]:

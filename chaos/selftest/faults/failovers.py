@@ -15,6 +15,7 @@ injector then stages another fault at the end of its schedule.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import Protocol
@@ -49,10 +50,12 @@ class Rendezvous:
 class Failover:
     """One staged fault of `node`, which leads the data shards `shards`."""
 
-    def __init__(self, node: str, shards: Sequence[int], *, is_pause: bool = False) -> None:
+    def __init__(self, node: str, shards: Sequence[int], *, is_pause: bool = False, is_clean: bool = False) -> None:
         self.node = node
         self.shards = shards
         self.is_pause = is_pause
+        self.is_clean = is_clean
+        self.injected_at = math.inf
         self.prepared = Rendezvous()
         self.asked = Rendezvous()
         self.answered = Rendezvous()
@@ -107,6 +110,8 @@ class FailoverObserver(Protocol):
 
     wanted_shards: Collection[int]
     """The shards whose leaders are the best victims."""
+    wants_unconfirmed_writes: bool
+    """Whether a leader that is to be killed should lose its inbound traffic before its outbound traffic."""
 
     async def prepare(self, failover: Failover) -> None:
         """Start the probes, and return when they are ready for the fault."""
@@ -116,12 +121,12 @@ class FailoverObserver(Protocol):
 
 
 async def stage_failover(
-    cluster: ClusterHandle, node: str, probes: FailoverObserver, *, is_pause: bool = False
+    cluster: ClusterHandle, node: str, probes: FailoverObserver, *, is_pause: bool = False, is_clean: bool = False
 ) -> Failover:
     """Prepare the probes for a fault of `node`, if it leads a data shard."""
     shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
     shards.sort(key=lambda shard: shard not in probes.wanted_shards)  # The probes use the first.
-    failover = Failover(node, shards, is_pause=is_pause)
+    failover = Failover(node, shards, is_pause=is_pause, is_clean=is_clean)
     if shards:
         await probes.prepare(failover)
     return failover

@@ -28,6 +28,7 @@ due, such as the peers of a node, so that the schedule depends on the seed alone
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -132,7 +133,7 @@ class FaultInjector:
         self._replica_sets: ReplicaSets = {}
         self._down: set[str] = set()
         self._active_faults: dict[str, _ActiveFault] = {}  # by node
-        self._rule_handles: dict[str, Handle] = {}  # by node
+        self._rule_handles: dict[str, list[Handle]] = {}  # by node
         self._recoveries: dict[str, asyncio.Task[None]] = {}  # by node
         self._recovery_ended = asyncio.Event()
         self.injected: Counter[str] = Counter()
@@ -290,9 +291,14 @@ class FaultInjector:
             active = _ActiveFault(UNDO_STEPS[rule.kind], partial(self._remove_rule, node))
         self._active_faults[node] = active
         await self._steps.run(fault, node, work, note=note)
+        if node in self._failovers:
+            self._failovers[node].injected_at = time.monotonic()
 
     async def _kill(self, node: str) -> None:
         if node in self._failovers:
+            if self._probes is not None and self._probes.wants_unconfirmed_writes:
+                await self._cut_off(node, Direction.IN)
+                await asyncio.sleep(POLL_S)
             await self._cut_off(node)
             await asyncio.gather(
                 asyncio.sleep(CUT_OFF_BEFORE_KILL_S), self._failovers[node].confirm_leader(self._cluster)
@@ -314,10 +320,10 @@ class FaultInjector:
             await self._failovers[node].wait_for_answers(self._cluster)
         await self._remove_rule(node)
 
-    async def _cut_off(self, node: str) -> None:
+    async def _cut_off(self, node: str, direction: Direction = Direction.BOTH) -> None:
         failover = self._failovers[node]
         try:
-            await self._add_rule(node, Rule(Kind.PARTITION, (node,), direction=Direction.BOTH))
+            await self._add_rule(node, Rule(Kind.PARTITION, (node,), direction=direction))
         except TenfoldError:  # A cluster that refuses rules can still have its nodes killed.
             failover.end(moved_shards=())
 
@@ -351,13 +357,14 @@ class FaultInjector:
         return ", ".join(f"{source} > {target}" for source, target in links if rule.affects_link(source, target))
 
     async def _add_rule(self, node: str, rule: Rule) -> None:
-        self._rule_handles[node] = await self._cluster.faults.add(rule)
+        handle = await self._cluster.faults.add(rule)
+        self._rule_handles.setdefault(node, []).append(handle)
 
     async def _remove_rule(self, node: str) -> None:
-        """Remove the node's rule. There is none if adding it was interrupted."""
-        if node in self._rule_handles:
-            await self._rule_handles[node].remove()
-            del self._rule_handles[node]
+        """Remove the node's rules. There is none if adding it was interrupted."""
+        while handles := self._rule_handles.get(node):
+            await handles[-1].remove()
+            handles.pop()
 
     async def _inject_clock_jump(self, planned: PlannedFault) -> None:
         """Set one node's wall clock up to `JUMP_S_MAX` ahead of or behind the real time, if any clock can jump."""

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections.abc import Callable
 
 from tenfold.chaos.base.convergence import wait_until_converged
@@ -107,8 +108,9 @@ class RollingRestarts(FaultRounds):
         for node in self._cluster.nodes:
             failover = None
             if self.probes is not None:
-                failover = await stage_failover(self._cluster, node, self.probes)
+                failover = await stage_failover(self._cluster, node, self.probes, is_clean=True)
                 await failover.confirm_leader(self._cluster)
+                failover.injected_at = time.monotonic()
             restart = await self._steps.run(ROLL, node, self._cluster.rolling_restart(node), within_s=STEP_TIMEOUT_S)
             if failover is not None:
                 failover.end(failover.shards)  # No leadership outlasts a restart.

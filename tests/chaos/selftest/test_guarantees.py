@@ -11,7 +11,9 @@ from tenfold.chaos.selftest import planted_node
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
 from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.verdict import guarantees_of, probes_by_workload
+from tenfold.chaos.selftest.workloads.probes.runner import is_outage
 from tenfold.client.cli.output import run_app
+from tenfold.cluster.errors import Code, TenfoldError
 
 
 @pytest.fixture
@@ -103,3 +105,17 @@ def test_a_node_that_would_outlive_its_parent_refuses_a_planted_bug(tmp_path):
         planted_node.main(
             [*planted_node.wrapper_for("commits-alone")[2:], "-m", "tenfold.node", "--dir", str(tmp_path)]
         )
+
+
+@pytest.mark.parametrize(
+    ("code", "message", "is_excused"),
+    [
+        (Code.DEADLINE_EXCEEDED, "", True),
+        (Code.INVALID_ARGUMENT, "cache: CLUSTERDOWN no leader", True),
+        (Code.INVALID_ARGUMENT, "cache: ERR no such key", False),
+        (Code.INVALID_CURSOR, "", False),
+        (Code.INTERNAL, "", False),
+    ],
+)
+def test_only_an_outage_excuses_the_error_of_a_probe(code, message, is_excused):
+    assert is_outage(TenfoldError(code, message)) == is_excused

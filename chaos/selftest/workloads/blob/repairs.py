@@ -8,7 +8,8 @@ from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.faults.chunks import REPAIR_EVENT
-from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
+from tenfold.chaos.selftest.history import NEVER_NS, History
 
 REPAIRED = Guarantee(
     "repaired",
@@ -24,7 +25,9 @@ REPAIRED = Guarantee(
 def with_repairs(check: CheckResult, history: History) -> CheckResult:
     """Return the result of a blob workload with the guarantee of repairs."""
     events = [event for event in history.probes if event.f == REPAIR_EVENT]
-    files = sum(event.version or 0 for event in events if event.type == "ok")
+    # Before any damage, a copy is missing only because it is still being uploaded.
+    damaged_ns = min((event.time for event in history.faults if event.f in (*CHUNK_FAULTS, "refill")), default=NEVER_NS)
+    files = sum(event.version or 0 for event in events if event.type == "ok" and event.time > damaged_ns)
     violations = [Witness(event.note or "", guarantee=REPAIRED.name) for event in events if event.type == "fail"]
     undecided = [event.note or "" for event in events if event.type == "info"]
     row = REPAIRED.assess(

@@ -45,7 +45,7 @@ LINEARIZABLE = cache_guarantee(
 APPLIED_ONCE = cache_guarantee(
     "applied-once",
     "A command that a node repeats at the new leader takes effect once.",
-    "Commands are in flight when the leader fails.",
+    "Commands are in flight when the leader stops hearing its followers, just before it is killed.",
     bug="cache-forgets-receipts",
 )
 ATOMIC = cache_guarantee(
@@ -278,9 +278,13 @@ async def change_cached_key(trial: Trial) -> None:
 
 durable_probe = partial(Probe, routing_key=durable_key_prefix(DURABLE_DATABASE))
 PROBES = (
-    durable_probe(DURABLE, write_to_doomed_leader, "all data types and the writes to a failing leader were kept"),
+    durable_probe(
+        DURABLE, write_to_doomed_leader, "all data types and the writes to a failing leader were kept", needs_crash=True
+    ),
     durable_probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader returned no old value", asks_deposed=True),
-    durable_probe(APPLIED_ONCE, repeat_commands, "no command in flight ran twice"),
+    durable_probe(
+        APPLIED_ONCE, repeat_commands, "no command in flight ran twice", needs_crash=True, needs_unconfirmed_writes=True
+    ),
     durable_probe(ATOMIC, write_pairs, "no pair of keys was half written"),
     durable_probe(EXPIRES, expire_keys, "keys expired, and none early", unless_fault="clock"),
     Probe(INVALIDATED, change_cached_key, "the cache followed each write to the store"),

@@ -30,7 +30,7 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, ROLL
+from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
 from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
@@ -96,6 +96,9 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     if not findings.evidence.is_strict:
         operations = [operation for operation in operations if not is_unanswered_end(operation)]
     faults = [event for event in history.faults if event.type == "invoke" and event.f in COUNTED_FAULTS]
+    # A joint fault, such as a power cut, counts once instead of the kills of which it consists.
+    faults = [event for event in faults if event.value not in JOINT_FAULTS]
+    faults += [event for event in history.faults if event.f in JOINT_FAULTS]
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 
@@ -128,6 +131,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         undecided=undecided,
         low_confidence_reasons=low_confidence,
         sections=report_section,
+        lost_writes=registers.lost_writes,
         page_sections=partial(draw_locks, findings, history),
         witnesses=lambda: [*witnesses, *(witness._replace(guarantee=FENCED.name) for witness in registers.witnesses())],
         guarantees=_assess(findings, [*witnesses, *register_violations], questions),

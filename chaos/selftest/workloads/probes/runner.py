@@ -3,20 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable, Collection, Sequence
 
-from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.faults.failovers import Failover
 from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated
 from tenfold.client.client import Client
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ring.ring import shard_of
 
 CALL_DEADLINE_S = 60.0
 """The deadline of a probe's requests. One whose reply is withheld must outlast all steps of a failover."""
 TRIAL_TIMEOUT_S = 150.0
+REDIS_OUTAGE = re.compile(r"\b(CLUSTERDOWN|TRYAGAIN|LOADING)\b")
+"""The client reports every error reply of Redis with the same code, so only the text shows an outage."""
+
+
+def is_outage(error: TenfoldError) -> bool:
+    """Return whether a fault or a busy host can explain an error. Any other leaves the guarantee undecided."""
+    is_unavailable = Code.NOT_LEADER <= error.code < Code.INTERNAL or error.code is Code.TRANSACTION_ABORTED
+    return is_unavailable or REDIS_OUTAGE.search(error.message) is not None
 
 
 class ProbeRunner(BaseWorkload):
@@ -42,6 +50,7 @@ class ProbeRunner(BaseWorkload):
         self._trials: list[asyncio.Task[None]] = []
         self._failovers: list[Failover] = []
         self._fixed_shards = {probe.name: shard_of(probe.routing_key, shards) for probe in probes if probe.routing_key}
+        self.wants_unconfirmed_writes = any(probe.needs_unconfirmed_writes for probe in probes)
         self.wanted_shards: Collection[int] = set(self._fixed_shards.values()) or range(1, shards + 1)
 
     async def prepare(self, failover: Failover) -> None:
@@ -49,7 +58,10 @@ class ProbeRunner(BaseWorkload):
         self._failovers.append(failover)
         for probe in self._probes:
             shard = self._fixed_shards.get(probe.name, failover.shards[0])
-            if shard in failover.shards and (failover.is_pause or not probe.asks_deposed):
+            lacks_its_fault = (probe.asks_deposed and not failover.is_pause) or (
+                probe.needs_crash and failover.is_clean
+            )
+            if shard in failover.shards and not lacks_its_fault:
                 prefix = f"probe-{self._seed}-{len(self._trials)}"
                 asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
                 trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed)
@@ -73,17 +85,20 @@ class ProbeRunner(BaseWorkload):
                 self._exercised.add(probe)
             self.recorder.record(PROBE, outcome, probe.name, shard=shard, **fields)
 
+        limit = asyncio.timeout(TRIAL_TIMEOUT_S)
         try:
-            async with asyncio.timeout(TRIAL_TIMEOUT_S), trial.client:
+            async with limit, trial.client:
                 await probe.scenario(trial)
         except Violated as violation:
             record("fail", note=str(violation), version=violation.lost)
         except (NoOccasion, OSError) as obstacle:
-            record("info", note=str(obstacle) or "a request of the probe timed out")
+            if limit.expired():
+                record("info", note=f"the probe did not end within {TRIAL_TIMEOUT_S:g} s", error="TIMED_OUT")
+            else:
+                record("info", note=str(obstacle) or "a request of the probe timed out")
         except TenfoldError as error:
-            is_unavailable = error.code.name in SERVICE_ERRORS or not error.definite
             note = f"a request of the probe failed: {error.message}"
-            record("info", note=note, error=None if is_unavailable else error.code.name)
+            record("info", note=note, error=None if is_outage(error) else error.code.name)
         else:
             record("ok")
         finally:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.probes.trial import Trial, Violated
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial, Violated
 from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.1
@@ -22,7 +22,7 @@ only make a timer run longer."""
 TIMING_SLACK_S = 0.005
 """The tolerance of every comparison of times, which the nodes round to milliseconds."""
 SHORT_TIMER_S = 1.0
-SPANNING_TIMER_S = 4.0
+SPANNING_TIMER_S = 6.0
 ENDLESS_S = 3000.0
 """Longer than any trial, and shorter than the largest jump of a wall clock."""
 WRITE_PAUSE_S = 0.02
@@ -67,11 +67,14 @@ async def check_timers(
     started_at = time.monotonic()
     await start(spanning, SPANNING_TIMER_S)
     await run_together([observe(spanning, SPANNING_TIMER_S, started_at), trial.fail_over()])
+    has_spanned_fault = trial.fault_time < started_at + SPANNING_TIMER_S
     started_at = time.monotonic()
     await start(short, SHORT_TIMER_S)
     await observe(short, SHORT_TIMER_S, started_at)
     if await has_ended(endless):
         raise Violated(f"the {noun} of {ENDLESS_S:g} s of {endless} had ended right after a failover")
+    if not has_spanned_fault:
+        raise NoOccasion(f"the {noun} had ended before the fault")
 
 
 async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s: float = WRITE_PAUSE_S) -> list[str]:

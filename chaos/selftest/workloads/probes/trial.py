@@ -54,6 +54,10 @@ class Probe(NamedTuple):
     """Whether it needs a paused leader. Only its trials then count as occasions, whatever a checker has seen."""
     may_ask_deposed: bool = False
     """Whether it asks the deposed leader if the fault is a pause, and otherwise does without."""
+    needs_crash: bool = False
+    """Whether a clean restart is no occasion, because the leader then finishes its writes."""
+    needs_unconfirmed_writes: bool = False
+    """Whether the followers must get entries whose commit the old leader never learns of."""
     routing_key: bytes | None = None
     """Selects the shard, if the probe's data cannot be placed in any shard."""
     unless_fault: str = ""
@@ -89,6 +93,11 @@ class Trial:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
         shard_of = shard_of or (lambda name: self.client._router.shard_of(name.encode()))
         return next(name for name in self._names if shard_of(name) == self._shard)
+
+    @property
+    def fault_time(self) -> float:
+        """When the fault hit the leader, on the monotonic clock."""
+        return self._failover.injected_at
 
     @property
     def has_failed_over(self) -> bool:

@@ -185,7 +185,9 @@ async def move_dead_letter(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(DURABLE, send_to_doomed_leader, "the messages that a failing leader accepted were delivered"),
+    Probe(
+        DURABLE, send_to_doomed_leader, "the messages that a failing leader accepted were delivered", needs_crash=True
+    ),
     Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
     Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
     Probe(DELAYED, delay_messages, "delayed messages arrived, and none early"),
