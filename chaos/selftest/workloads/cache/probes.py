@@ -261,11 +261,8 @@ async def change_cached_key(trial: Trial) -> None:
     key = "{" + trial.new_name() + "}"
 
     async def change_in_store(value: bytes) -> None:
-        async def is_current() -> bool:
-            return bool(await _run(trial, f"GET {key}", BOUND_DATABASE) == value)
-
         await kv.put(settings.store + key, value)
-        await scenarios.eventually(is_current, f"the cache had not dropped its outdated copy of {key}")
+        expect(await _run(trial, f"GET {key}", BOUND_DATABASE), value, f"after a write to the store, the cached {key}")
 
     await trial.client.cache.run("SET", key, "cached", db=BOUND_DATABASE)
     stored = await kv.get(settings.store + key)
