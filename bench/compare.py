@@ -33,6 +33,7 @@ from tenfold.bench.comparisons import (
     zookeeper,
 )
 from tenfold.bench.guards import Comparison, Guard, Verdict
+from tenfold.bench.labels import label_of
 from tenfold.bench.options import parse_names
 from tenfold.bench.report import DEFAULT_OUT, Document, OutOption, QuickOption, publish
 from tenfold.client.cli.command import command
@@ -85,7 +86,7 @@ def render_results(entries: Sequence[Document]) -> str:
         verdict = f"skipped: {entry['skipped']}" if entry["skipped"] else entry["verdict"]
         if verdict == Verdict.REGRESSION:
             verdict = verdict.upper()
-        rows.append([entry["name"], figure, spread, entry["unit"], guard, verdict])
+        rows.append([label_of(entry["name"]), figure, spread, entry["unit"], guard, verdict])
     table = render_table(("measurement", "result", "spread", "unit", "guard", "verdict"), rows)
     if any(entry["verdict"] == Verdict.OPEN for entry in entries):
         return f"{table}\n\n{OPEN_ADVICE}"
@@ -94,7 +95,7 @@ def render_results(entries: Sequence[Document]) -> str:
 
 def describe_regressions(entries: Sequence[Document]) -> str:
     """Return a message naming the results that are worse than their guards, or "" if there are none."""
-    names = [entry["name"] for entry in entries if entry["verdict"] == Verdict.REGRESSION]
+    names = [label_of(entry["name"]) for entry in entries if entry["verdict"] == Verdict.REGRESSION]
     return f"worse than the guard against regression: {'; '.join(names)}" if names else ""
 
 
@@ -106,7 +107,7 @@ async def measure_guards(part: Part, rounds: int, window_s: float) -> list[Guard
     """
     bounds = read_bounds()
     guards = [Guard(comparison, bounds[comparison.name]) for comparison in await part(rounds, window_s)]
-    suspects = [guard.comparison.name for guard in guards if guard.is_suspect]
+    suspects = [label_of(guard.comparison.name) for guard in guards if guard.is_suspect]
     if not suspects:
         return guards
     further_rounds = max(FURTHER_ROUNDS_MIN, DECIDING_ROUNDS_MIN - rounds)

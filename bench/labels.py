@@ -1,4 +1,4 @@
-"""What each benchmark's result measures, in plain words, for the tables of the manual.
+"""What each benchmark's result measures, in plain words, for the terminal and the manual.
 
 The keys are the names of targets. Those cannot be improved, because programs find a target in `--json` by its name.
 A label names the service, the quantity, and the baseline by which Tenfold's figure is divided, if there is one.
@@ -176,3 +176,8 @@ LABELS: Mapping[str, str] = MappingProxyType(
         "reset after light use, median": "Fixture: median time of a reset after 40 writes",
     }
 )
+
+
+def label_of(name: str) -> str:
+    """Return the plain words for a target. A name without a label is plain already."""
+    return LABELS.get(name, name)

@@ -15,16 +15,16 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tenfold.bench.labels import LABELS
+from tenfold.bench.labels import LABELS, label_of
 from tenfold.bench.report import Document
 
 TARGET_COLUMNS = ("what was measured", "result", "lowest and highest round", "better if")
 BETTER_BY_BOUND = {"at least": "higher", "below": "lower"}
 TABLE_HEADER_LINES = 2
 """The headings of a Markdown table, and the rule below them."""
-MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "counts", "modes")
+MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "recovery", "counts", "modes")
 """The sections of the replication report that the manual quotes."""
-TOPICS_WITHOUT_TABLE = ("followers", "transport")
+TOPICS_WITHOUT_TABLE = ("transport",)
 """Of these, the conclusion is enough."""
 
 
@@ -76,7 +76,7 @@ def _render_introduction(report: Document) -> str:
 
 
 def _render_answer(section: Document) -> str:
-    """Return a section's question in bold, its first conclusion and its first table.
+    """Return a section's question in bold, its first conclusion and its main table.
 
     In the sections of the replication report, `findings` are conclusions in prose, not targets.
     """
@@ -84,7 +84,7 @@ def _render_answer(section: Document) -> str:
     answer = f"**{section['question']}**\n{conclusion}"
     if section["topic"] in TOPICS_WITHOUT_TABLE:
         return answer
-    table = section["tables"][0]
+    table = section["tables"][-1 if section["topic"] == "followers" else 0]
     headings = [table["title"], *table["columns"][1:]]  # The title replaces the first column's heading.
     return f"{answer}\n\n{_render_table(headings, list(map(_render_row, table['rows'])))}"
 
@@ -98,8 +98,7 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ())) or "-"
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            name: str = target["name"]
-            label = LABELS.get(name, name)
+            label = label_of(target["name"])
             rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
     ordered_labels = dict.fromkeys([*LABELS.values(), *rows])
     return _render_table(TARGET_COLUMNS, [rows[label] for label in ordered_labels if label in rows])

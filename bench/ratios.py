@@ -1,4 +1,4 @@
-"""The ratio between two series of paired measurements, with its confidence interval.
+"""The spread of a figure over its rounds, and the ratio between two series of paired rounds with its interval.
 
 The interval is that of the sign test. It assumes no distribution, so a few disturbed rounds hardly widen it.
 """
@@ -15,6 +15,28 @@ CONFIDENCE = 0.95
 PAIRS_MIN = 6
 """With fewer pairs, even the whole range of the ratios falls short of CONFIDENCE."""
 NARROW_WIDTH_SHARE = 0.1
+DIFFERENCE_SHARE_MIN = 0.05
+"""Two figures that are closer than this share count as equal, however steady they are."""
+
+
+class Figure(NamedTuple):
+    """The median of the rounds' results, and the lowest and the highest of them."""
+
+    median: float
+    low: float
+    high: float
+
+    @classmethod
+    def of(cls, values: Sequence[float]) -> Figure:
+        return cls(median(values), min(values), max(values))
+
+    def to_document(self) -> dict[str, float]:
+        return {name: round(value, 3) for name, value in self._asdict().items()}
+
+    def differs_from(self, other: Figure) -> bool:
+        """Return whether the two ranges of rounds do not overlap and the medians differ by more than a few percent."""
+        are_apart = self.low > other.high or other.low > self.high
+        return are_apart and abs(self.median - other.median) > DIFFERENCE_SHARE_MIN * other.median
 
 
 class Ratio(NamedTuple):
@@ -36,11 +58,18 @@ class Ratio(NamedTuple):
 
 def paired_ratio(values: Sequence[float], baselines: Sequence[float]) -> Ratio:
     """Compare each value with the baseline of its round. Raises ValueError for fewer than PAIRS_MIN pairs."""
-    ratios = sorted(value / baseline for value, baseline in zip(values, baselines, strict=True))
-    count = len(ratios)
+    ratios = [value / baseline for value, baseline in zip(values, baselines, strict=True)]
+    low, high = median_interval(ratios)
+    return Ratio(median(ratios), low, high, len(ratios))
+
+
+def median_interval(values: Sequence[float]) -> tuple[float, float]:
+    """Return the confidence interval of the median. Raises ValueError for fewer than PAIRS_MIN values."""
+    ordered = sorted(values)
+    count = len(ordered)
     if count < PAIRS_MIN:
         raise ValueError(f"a confidence interval needs {PAIRS_MIN} pairs, not {count}")
-    # The probabilities that at most 0, 1, 2, ... of the ratios lie below the true median.
+    # The probabilities that at most 0, 1, 2, ... of the values lie below the true median.
     tails = accumulate(comb(count, below) / 2**count for below in range(count))
     rank = sum(tail <= (1 - CONFIDENCE) / 2 for tail in tails)
-    return Ratio(median(ratios), ratios[rank - 1], ratios[-rank], count)
+    return ordered[rank - 1], ordered[-rank]

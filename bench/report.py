@@ -6,16 +6,20 @@ import json
 import math
 import os
 import platform
-from collections.abc import Mapping, Sequence
+import shutil
+from collections.abc import Sequence
+from datetime import datetime
+from importlib.metadata import version
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, NamedTuple
 
+import psutil
 import typer
 
+from tenfold.bench.runs.folders import POINTS_CSV, create_run_folder, write_points
+from tenfold.bench.runs.points import Document as Document
+from tenfold.bench.runs.points import list_points
 from tenfold.client.cli.output import Exit, Output, fail, note, render_table
-
-Document = Mapping[str, Any]
-"""A JSON object: a report, or one row of it."""
 
 
 def _refuse_nan(number: float) -> float:
@@ -67,15 +71,33 @@ def publish(
 ) -> None:
     """Write the report to NAME.json and NAME.txt in `directory`, and print it, or its `summary` if it has one.
 
-    `plots` are files that the caller has already written. If `failure` is not empty, the command fails with it.
+    `plots` are files that the caller has already written. The next run replaces all of these, so they are also copied
+    to a folder of this run, beside its points.csv. If `failure` is not empty, the command fails with it.
     """
-    document = {"benchmark": name, "machine": describe_machine(), **results}
     directory.mkdir(parents=True, exist_ok=True)
+    finished_at = datetime.now().astimezone()
+    folder = create_run_folder(directory, name, finished_at)
+    options = {option: value for option, value in output.options.items() if option != "--out"}
+    document = {
+        "benchmark": name,
+        "version": version("tenfold"),
+        "finished_at": finished_at.isoformat(timespec="seconds"),
+        "options": json.loads(json.dumps(options, default=str)),  # Some are paths.
+        "machine": describe_machine(),
+        "load_average": round(os.getloadavg()[0], 1),
+        "folder": str(folder),
+        **results,
+    }
     json_path = directory / f"{name}.json"
     json_path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
     text_path = directory / f"{name}.txt"
     text_path.write_text(text + "\n", encoding="utf-8")
-    note(f"bench: wrote {', '.join(str(path) for path in (json_path, text_path, *plots))}")
+    paths = (json_path, text_path, *plots)
+    for path in paths:
+        shutil.copy(path, folder)
+    write_points(folder / POINTS_CSV, list_points(json.loads(json_path.read_bytes())))
+    note(f"bench: wrote {', '.join(map(str, paths))}")
+    note(f"bench: this run is kept in {folder}; compare it with another by `tenfold bench diff`")
     output.result(document, summary or text)
     if failure:
         fail(Exit.FAILED, failure)
@@ -84,7 +106,16 @@ def publish(
 def describe_machine() -> dict[str, object]:
     """Return the facts about this host that the figures depend on."""
     return {
+        "host": platform.node(),
         "cpus": os.cpu_count(),
+        "processor": _name_processor(),
+        "memory_gib": round(psutil.virtual_memory().total / 2**30),
         "python": platform.python_version(),
         "system": f"{platform.system()} {platform.release()} {platform.machine()}",
     }
+
+
+def _name_processor() -> str:
+    """Return the processor's model, or its architecture where Linux names no model."""
+    lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
+    return next((line.partition(":")[2].strip() for line in lines if line.startswith("model name")), platform.machine())

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median
 
+from tenfold.bench.labels import label_of
 from tenfold.bench.load import Figures
 from tenfold.client.cli.output import render_table
 
@@ -58,7 +59,7 @@ class Target:
         """Return the cells of a table row: the name, the figure, its unit, the bound and the verdict."""
         figure = "-" if self.figure is None else f"{self.figure:.2f}"
         comparison = ">=" if self.at_least else "<"
-        return [self.name, figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
+        return [label_of(self.name), figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
 
 
 def ratio_at_least(
@@ -81,5 +82,5 @@ def render_targets(targets: Sequence[Target]) -> str:
 
 def describe_missed(targets: Sequence[Target]) -> str:
     """Return a message naming the targets that were neither met nor skipped, or "" if there are none."""
-    names = [target.name for target in targets if not target.met and not target.skip_reason]
+    names = [label_of(target.name) for target in targets if not target.met and not target.skip_reason]
     return f"targets not met: {'; '.join(names)}" if names else ""

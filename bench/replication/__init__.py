@@ -20,8 +20,8 @@ import typer
 from tenfold.bench.cluster import VALUE_BYTES
 from tenfold.bench.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
 from tenfold.bench.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
-from tenfold.bench.replication.page import build_sections, render_summary, render_text, write_page
-from tenfold.bench.replication.plan import GRID_CALLERS, SWEPT_TOPICS, Plan
+from tenfold.bench.replication.page import QUICK_CAUTION, build_sections, render_summary, render_text, write_page
+from tenfold.bench.replication.plan import GRID_CALLERS, SELECTABLE_TOPICS, SWEPT_TOPICS, Plan
 from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.replication.results import Results
 from tenfold.bench.replication.runner import run_plan
@@ -66,7 +66,6 @@ GRID_NOTE = (
     "The table above adds up the rounds of each case, and those below show the median round. Ratios with a "
     "confidence interval have longer rounds of their own. One case can therefore have several figures."
 )
-QUICK_CAUTION = "This was a short trial, so its figures are noisy. Leave out --quick for figures to quote."
 
 Replicas = Annotated[str, typer.Option("--replicas", help="Compare these replication factors. 3 is always included.")]
 Rtts = Annotated[str, typer.Option("--rtt", help="Add these round trips between nodes, in milliseconds.")]
@@ -100,7 +99,8 @@ SamplingSeconds = Annotated[
     ),
 ]
 Only = Annotated[
-    str, typer.Option("--only", help=f"Answer only these questions, separated by commas: {', '.join(SWEPT_TOPICS)}.")
+    str,
+    typer.Option("--only", help=f"Answer only these questions, separated by commas: {', '.join(SELECTABLE_TOPICS)}."),
 ]
 
 
@@ -127,8 +127,8 @@ async def replication(
 
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
     fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results
-    beside the theoretical minimum in replication.html. It also measures how soon followers return a write, and counts
-    what weaker modes lose in a failover. The default run takes about six minutes.
+    beside the theoretical minimum in replication.html. It also measures how soon followers return a write, how long
+    a lost replica takes to rebuild, and what weaker modes lose in a failover. A full run takes about seven minutes.
     """
     if seconds is not None and not 0 < seconds <= 60:
         raise invalid("--seconds", f"{seconds:g} must be above 0 and at most 60")
@@ -151,17 +151,18 @@ async def replication(
         seconds=seconds or (QUICK_SECONDS if quick else SECONDS),
         sampling_s=sampling_seconds or (0 if quick else SAMPLING_S),
         mixes=tuple(MIXES[name] for name in parse_names("--mix", mix, MIXES)),
-        only=tuple(parse_names("--only", only, SWEPT_TOPICS)) if only else (),
+        only=tuple(parse_names("--only", only, SELECTABLE_TOPICS)) if only else (),
+        is_quick=quick,
     )
     for topic in plan.only:
-        if topic not in plan.sweeps():
+        if topic in SWEPT_TOPICS and topic not in plan.sweeps():
             raise invalid("--only", f"{topic} has nothing to compare; give its setting at least two values")
     if len(plan.rates_per_s) < 2:
         raise invalid("--rate", "give at least two rates to compare, as in 200,2000")
     if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
         note(f"bench: {NO_PLOT}")
     out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
-    _write_report(output, out, await run_plan(plan), is_quick=quick)
+    _write_report(output, out, await run_plan(plan))
 
 
 def _with_baseline(baseline: Number, values: Iterable[Number]) -> tuple[Number, ...]:
@@ -198,7 +199,7 @@ def _list_ratios(results: Results, topic: str) -> list[Document]:
     ]
 
 
-def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool) -> None:
+def _write_report(output: Output, out: Path, results: Results) -> None:
     """Write the page, the plots, and the figures as JSON and text. Print a summary."""
     sections = build_sections(results)
     write_page(out / PAGE, results, sections)
@@ -211,7 +212,7 @@ def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool
     if cells:
         grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
         text = f"{grid}\n\n{GRID_NOTE}\n\n{text}"
-    caution = f"{QUICK_CAUTION}\n" if is_quick else ""
+    caution = f"{QUICK_CAUTION}\n" if results.plan.is_quick else ""
     summary = f"{render_summary(results, sections)}\n\n{caution}Open {out / PAGE} for the charts."
     document = {
         "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
@@ -230,6 +231,8 @@ def _write_report(output: Output, out: Path, results: Results, *, is_quick: bool
         ],
         "modes": [result.to_document() for result in results.modes],
         "freshness": [curve.to_document() for curve in results.freshness],
+        "follower_faults": [result._asdict() for result in results.follower_faults],
+        "recovery": [size.to_document() for size in results.recovery],
         "sections": [section.to_document() for section in sections],
         "page": str(out / PAGE),
     }

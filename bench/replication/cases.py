@@ -22,6 +22,7 @@ class Work(StrEnum):
     """A kind of request. The values are shown in reports."""
 
     PUT = "put"
+    LOCK = "lock and unlock"
     SEND = "queue send"
     PRODUCE = "stream produce"
     BLOB_COPIES = "blob put, copies"
@@ -36,7 +37,9 @@ class Work(StrEnum):
 
     @property
     def round_trips(self) -> int:
-        """The round trips between nodes that the request needs."""
+        """The round trips between nodes that the request needs. Acquiring and releasing a lock are two commits."""
+        if self is Work.LOCK:
+            return 2
         return 0 if self in (Work.GET_LEASE, Work.GET_STALE) else 1
 
     @property
@@ -48,11 +51,12 @@ class Work(StrEnum):
         """
         if self in READS.values():
             return 0
-        return 2 if self in (Work.BLOB_COPIES, Work.BLOB_CODED, Work.INSERT) else 1
+        return 2 if self in (Work.LOCK, Work.BLOB_COPIES, Work.BLOB_CODED, Work.INSERT) else 1
 
 
 WRITES_BY_SERVICE = {
     "keys": (Work.PUT,),
+    "locks": (Work.LOCK,),
     "queues": (Work.SEND,),
     "streams": (Work.PRODUCE,),
     "blobs": (Work.BLOB_COPIES, Work.BLOB_CODED),

@@ -4,6 +4,8 @@ Each topic has a fixed explanation of the mechanism, which is true of any run, a
 figures. A finding calls two figures different only if their rounds do not overlap, or if the confidence interval of
 their ratio excludes 1, so noise is not reported as a cost.
 
+A ratio is the quotient of the two figures as they are printed, so that a reader who divides them gets the same.
+
 `Setup()` is the baseline: three replicas over gRPC, without faults.
 
 A finding that quotes a single kind of write uses the plan's first, which is the put by default. The plan's other lists
@@ -16,7 +18,7 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from tenfold.bench.ratios import CONFIDENCE, Ratio
+from tenfold.bench.ratios import CONFIDENCE, Figure, Ratio
 from tenfold.bench.replication.cases import (
     BASE_REPLICAS,
     ERASURE_CODING_NODES_MIN,
@@ -28,18 +30,21 @@ from tenfold.bench.replication.cases import (
     Work,
     erasure_code,
 )
+from tenfold.bench.replication.follower_faults import SLOW_BY_MS
 from tenfold.bench.replication.freshness import WRITES_PER_S
 from tenfold.bench.replication.modes import DATABASES, LEVELS, Tally
 from tenfold.bench.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
-from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Figure, Results
+from tenfold.bench.replication.recovery import PAIR_BYTES, PUTS_PER_S
+from tenfold.bench.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Results
 from tenfold.bench.replication.testbed import BLOB_BYTES, READ_KEYS
-from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY
 
 NO_CLEAR_DIFFERENCE = "and the rounds show no clear difference"
 UNCONFIRMED = "but the rounds vary too much to confirm that difference"
 LARGE_RATIO = 1.25
 """Medians that are this far apart may well differ, even if their rounds overlap."""
 TOLERANCE = f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms"
+NOISY_SHARE = 0.025
+"""If a larger share of the puts is slow without a fault, the counts say nothing about the faults."""
 WAITED_SHARE_MIN = 0.25
 """A request has waited for a delayed node if it has become slower by at least this share of the delay."""
 
@@ -52,22 +57,31 @@ class Topic(NamedTuple):
     find: Callable[[Results], list[str]]
 
 
+def _decimals(milliseconds: float) -> int:
+    if milliseconds < 1:
+        return 2
+    return 1 if milliseconds < 100 else 0
+
+
 def format_ms(milliseconds: float) -> str:
     """Format a latency with its unit: two decimals below 1 ms, one below 100 ms, and none from there on."""
-    if milliseconds < 1:
-        decimals = 2
-    elif milliseconds < 100:
-        decimals = 1
-    else:
-        decimals = 0
-    return f"{milliseconds:,.{decimals}f} ms"
+    return f"{milliseconds:,.{_decimals(milliseconds)}f} ms"
+
+
+def divide_ms(milliseconds: float, baseline_ms: float) -> float:
+    """Return the ratio of two times as `format_ms` prints them."""
+    return round(milliseconds, _decimals(milliseconds)) / (round(baseline_ms, _decimals(baseline_ms)) or baseline_ms)
+
+
+def _divide_rates(rate: float, baseline: float) -> float:
+    return round(rate) / (round(baseline) or baseline)
 
 
 def compare_latencies(figure: Figure, baseline: Figure) -> str:
     """Return a phrase such as "3.0 ms instead of 2.0 ms (50% longer)"."""
     if not figure.differs_from(baseline):
         return f"{format_ms(figure.median)} against {format_ms(baseline.median)}, {_caveat(figure, baseline)}"
-    change = _describe_change(figure.median / baseline.median, "longer", "shorter", "as long")
+    change = _describe_change(divide_ms(figure.median, baseline.median), "longer", "shorter", "as long")
     return f"{format_ms(figure.median)} instead of {format_ms(baseline.median)} ({change})"
 
 
@@ -75,7 +89,7 @@ def compare_rates(figure: Figure, baseline: Figure, *, noun: str = "puts") -> st
     """Return a phrase such as "3,000 puts per second instead of 4,000 (25% fewer)"."""
     if not figure.differs_from(baseline):
         return f"{figure.median:,.0f} {noun} per second against {baseline.median:,.0f}, {_caveat(figure, baseline)}"
-    change = _describe_change(figure.median / baseline.median, "more", "fewer", "as many")
+    change = _describe_change(_divide_rates(figure.median, baseline.median), "more", "fewer", "as many")
     return f"{figure.median:,.0f} {noun} per second instead of {baseline.median:,.0f} ({change})"
 
 
@@ -98,18 +112,31 @@ def _describe_change(ratio: float, above: str, below: str, multiple: str) -> str
     return f"{1 - ratio:.0%} {below}"
 
 
-def _describe_ratio(ratio: Ratio, multiple: str) -> str:
-    """Return a phrase such as "1.25 times as long (95% confidence: 1.20 to 1.31, from 14 rounds)"."""
+def _describe_ratio(quotient: float, paired: Ratio, multiple: str) -> str:
+    """Return a phrase such as "1.25 times as long (95% confidence: 1.20 to 1.31, from 14 rounds)".
+
+    The quotient of two medians can lie outside the interval of the paired rounds, which is then widened to include it.
+    """
+    ratio = Ratio(quotient, min(paired.low, quotient), max(paired.high, quotient), paired.pairs)
     interval = f"{CONFIDENCE:.0%} confidence: {ratio.low:.2f} to {ratio.high:.2f}, from {ratio.pairs} rounds"
     phrase = f"{ratio.median:.2f} times {multiple} ({interval})"
     return phrase if ratio.is_significant else f"{phrase}, {NO_CLEAR_DIFFERENCE}"
 
 
-def _compare_paired_latencies(results: Results, topic: str, work: Work, setup: Setup) -> str:
-    """Return a phrase such as "4.4 ms against 3.8 ms, or 1.15 times as long (...)". The baseline is `Setup()`."""
-    latency, baseline = (format_ms(results.figure(Case(work, compared)).median) for compared in (setup, Setup()))
-    ratio = results.ratios(topic, Metric.P50)[Setup(), setup]
-    return f"{latency} against {baseline}, or {_describe_ratio(ratio, 'as long')}"
+def _compare_paired_latencies(results: Results, topic: str, work: Work, setup: Setup, baseline: Setup) -> str:
+    """Return a phrase such as "4.4 ms against 3.8 ms, or 1.16 times as long (...)"."""
+    after, before = (results.figure(Case(work, compared)).median for compared in (setup, baseline))
+    ratio = _describe_ratio(divide_ms(after, before), results.ratios(topic, Metric.P50)[baseline, setup], "as long")
+    return f"{format_ms(after)} against {format_ms(before)}, or {ratio}"
+
+
+def _compare_paired_rates(results: Results, topic: str, setup: Setup, baseline: Setup) -> str:
+    """Return a sentence that compares the puts per second of many callers."""
+    cases = (Case(Work.PUT, compared, MANY_CALLERS) for compared in (setup, baseline))
+    after, before = (results.figure(case, Metric.THROUGHPUT).median for case in cases)
+    paired = results.ratios(topic, Metric.THROUGHPUT)[baseline, setup]
+    ratio = _describe_ratio(_divide_rates(after, before), paired, "as many")
+    return f"{MANY_CALLERS} callers get {after:,.0f} puts per second against {before:,.0f}, or {ratio}."
 
 
 def describe_anomalies(mode: str, tally: Tally) -> str:
@@ -143,10 +170,10 @@ def _describe_slowed_writes(results: Results, setup: Setup, baseline: Setup, del
 
 
 def _findings_on_replicas(results: Results) -> list[str]:
-    """Return what each step up in replicas costs, the last step first, and how erasure coding compares with copies."""
+    """Return the latency at each replication factor, what each step up costs, and what erasure coding costs."""
     plan = results.plan
     steps = list(pairwise(plan.replicas))
-    findings = [_describe_more_replicas(results, fewer, more) for fewer, more in reversed(steps)]
+    findings = [_summarize_replicas(results), *(_describe_more_replicas(results, *step) for step in steps)]
     if plan.includes("rtt") and (rtt_ms := plan.rtts_ms[-1]):
         fewer, more = steps[-1]
         puts = _compare_setups(results, Work.PUT, Setup(more, rtt_ms=rtt_ms), Setup(fewer, rtt_ms=rtt_ms))
@@ -158,26 +185,32 @@ def _findings_on_replicas(results: Results) -> list[str]:
     return findings
 
 
-def summarize_replicas(results: Results) -> str:
-    """Return what the last step up in replicas does to latency, without the statistics."""
-    *_, fewer, more = results.plan.replicas
-    ratio = results.ratios("replicas", Metric.P50)[Setup(fewer), Setup(more)]
-    change = f"takes {ratio.median:.2f} times as long" if ratio.is_significant else "is not clearly slower or faster"
-    return (
-        f"With {more} replicas instead of {fewer}, a {results.plan.writes[0]} {change}. "
-        f"The number of nodes that may fail goes from {(fewer - 1) // 2} to {(more - 1) // 2}."
-    )
+def _summarize_replicas(results: Results) -> str:
+    """Return the latency of the first kind of write, and of a lock, at every replication factor."""
+    plan = results.plan
+    sentences = []
+    for work in plan.writes:
+        if work in (plan.writes[0], Work.LOCK):
+            latencies = [
+                f"{format_ms(results.figure(Case(work, Setup(replicas))).median)} with {format_replicas(replicas)}"
+                for replicas in plan.replicas
+            ]
+            sentences.append(f"A {work} takes {_join_with_and(latencies)}.")
+    tolerated = _join_with_and([str((replicas - 1) // 2) for replicas in plan.replicas])
+    return " ".join([*sentences, f"The number of nodes that may fail is {tolerated}."])
+
+
+def _join_with_and(parts: Sequence[str]) -> str:
+    return f"{', '.join(parts[:-1])} and {parts[-1]}"
 
 
 def _describe_more_replicas(results: Results, fewer: int, more: int) -> str:
     """Return how `more` replicas instead of `fewer` change latency, throughput, disk space and fault tolerance."""
     work = results.plan.writes[0]
-    latency = _describe_ratio(results.ratios("replicas", Metric.P50)[Setup(fewer), Setup(more)], "as long")
-    rate = _describe_ratio(
-        results.ratios("replicas", Metric.THROUGHPUT)[Setup(fewer), Setup(more)], "as many puts per second"
-    )
+    latency = _compare_paired_latencies(results, "replicas", work, Setup(more), Setup(fewer))
+    rates = _compare_paired_rates(results, "replicas", Setup(more), Setup(fewer))
     return (
-        f"With {more} replicas instead of {fewer}, a {work} takes {latency}. {MANY_CALLERS} callers get {rate}. "
+        f"With {more} replicas instead of {fewer}, a {work} takes {latency}. {rates} "
         f"The data takes {more / fewer:.1f} times the disk space, and the number of nodes that may fail goes from "
         f"{(fewer - 1) // 2} to {(more - 1) // 2}."
     )
@@ -245,13 +278,17 @@ def _findings_on_followers(results: Results) -> list[str]:
     slow = Setup(followers=Followers.ONE_SLOW)
     all_slow = results.figure(Case(work, Setup(followers=Followers.ALL_SLOW)))
     dead = Setup(followers=Followers.ONE_DEAD)
+    healthy, *faults = results.follower_faults
+    noise = f", so this host was {TOO_NOISY}" if healthy.slow_puts > NOISY_SHARE * healthy.puts else ""
     return [
-        "A commit needs only a majority, and the leader and the faster follower are two of three. "
+        f"From the moment at which one follower became {SLOW_FOLLOWER_MS:g} ms slower or was paused, at most "
+        f"{max(fault.slow_puts for fault in faults)} of the next {healthy.puts} puts were slow, meaning by "
+        f"{SLOW_BY_MS:g} ms or more. Without a fault, it was {healthy.slow_puts}{noise}. "
+        f"The p99 was at most {format_ms(max(fault.p99_ms for fault in faults))}, against {format_ms(healthy.p99_ms)}. "
+        f"With both followers slow, every majority includes a slow one, and a {work} takes "
+        f"{format_ms(all_slow.median)}.",
         f"With one follower's disk {SLOW_FOLLOWER_MS:g} ms slower, a {work} takes "
-        f"{_compare_paired_latencies(results, 'followers', work, slow)}. "
-        f"With both followers slow, every majority includes a slow one, and it takes {format_ms(all_slow.median)}. "
-        f"The leader may take about {LOST_MAX * RACE_EVERY} slow commits to notice one slow follower. "
-        "The figures leave those commits out.",
+        f"{_compare_paired_latencies(results, 'followers', work, slow, Setup())}.",
         _describe_slowed_writes(results, slow, Setup(), SLOW_FOLLOWER_MS, "one slow follower"),
         f"With one follower dead, a {work} takes {_compare_setups(results, work, dead, Setup())}.",
     ]
@@ -312,13 +349,21 @@ def _findings_on_open_loop(results: Results) -> list[str]:
 def _findings_on_transport(results: Results) -> list[str]:
     """Return how Unix sockets between the nodes change the latency and the throughput of puts, against gRPC."""
     socket = Setup(transport="socket")
-    latencies = _compare_paired_latencies(results, "transport", Work.PUT, socket)
-    cases = (Case(Work.PUT, setup, MANY_CALLERS) for setup in (socket, Setup()))
-    rate, baseline = (results.figure(case, Metric.THROUGHPUT).median for case in cases)
-    rate_ratio = _describe_ratio(results.ratios("transport", Metric.THROUGHPUT)[Setup(), socket], "as many")
+    latencies = _compare_paired_latencies(results, "transport", Work.PUT, socket, Setup())
+    rates = _compare_paired_rates(results, "transport", socket, Setup())
+    return [f"Over sockets instead of gRPC, a put takes {latencies}. {rates}"]
+
+
+def _findings_on_recovery(results: Results) -> list[str]:
+    """Return how the larger rebuild compares with a copy and with the smaller one, and what clients noticed."""
+    small, large = results.recovery
+    rebuild_ms, copy_ms, small_ms = large.rebuild_ms.median, large.copy_ms.median, small.rebuild_ms.median
     return [
-        f"Over sockets instead of gRPC, a put takes {latencies}. "
-        f"{MANY_CALLERS} callers get {rate:,.0f} puts per second against {baseline:,.0f}, or {rate_ratio}."
+        f"Rebuilding {large.data_mib} MiB takes {format_ms(rebuild_ms)}. That is {divide_ms(rebuild_ms, copy_ms):.1f} "
+        f"times the {format_ms(copy_ms)} of a plain copy, and {divide_ms(rebuild_ms, small_ms):.1f} times the "
+        f"{format_ms(small_ms)} for {small.data_mib} MiB. Meanwhile, the p99 of puts is "
+        f"{format_ms(large.rebuilding.latency_ms(0.99))} against {format_ms(large.healthy.latency_ms(0.99))} before, "
+        f"and {large.failures:,} of them failed."
     ]
 
 
@@ -366,7 +411,7 @@ def _findings_on_modes(results: Results) -> list[str]:
         strongest, *weaker = (by_mode[mode] for mode in modes)
         sentences = [f"In two failovers, “{strongest.mode}” {anomaly.format(strongest.anomalies)}."]
         for result in weaker:
-            share = result.p50_ms / strongest.p50_ms
+            share = divide_ms(result.p50_ms, strongest.p50_ms)
             sentences.append(f"“{result.mode}” has {share:.0%} of its latency, and {anomaly.format(result.anomalies)}.")
         findings.append(" ".join(sentences))
     return findings
@@ -425,10 +470,19 @@ TOPICS = {
     ),
     "followers": Topic(
         "What does a slow or dead follower cost?",
-        "The leader does not wait for the slowest replica. It sends to the followers that have answered first, and "
-        "the measurement starts after enough puts for it to find them. Erasure coding is the exception: a write needs "
+        "A commit needs only a majority, and the leader and the faster follower are two of three. The leader sends to "
+        "that follower first, and to the other as soon as a commit is overdue. The table of faults counts every put "
+        "after a fault, which each follower gets in turn. Erasure coding is the exception: a write needs "
         "every fragment, so it waits for a slow node, and falls back on copies while a node is dead.",
         _findings_on_followers,
+    ),
+    "recovery": Topic(
+        "How long does it take to rebuild a lost replica?",
+        "A follower loses its disk and starts again. The time counts from then until its new replica has caught up "
+        "and votes. The leader sends a snapshot key by key, and pauses often to serve its clients, which send "
+        f"{PUTS_PER_S} puts a second. A key and its value have {format_size(PAIR_BYTES)}. The plain copy sends as many "
+        "bytes from a file over TCP to another file, and syncs that.",
+        _findings_on_recovery,
     ),
     "fsync": Topic(
         "What does a slow disk cost?",

@@ -11,11 +11,19 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks, summarize_replicas
+from tenfold.bench.ratios import Figure
+from tenfold.bench.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
 from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.plan import Metric, Sweep
-from tenfold.bench.replication.results import Check, Figure, Results
-from tenfold.bench.replication.tables import Table, tabulate_counts, tabulate_freshness, tabulate_modes
+from tenfold.bench.replication.results import Check, Results
+from tenfold.bench.replication.tables import (
+    Table,
+    tabulate_counts,
+    tabulate_follower_faults,
+    tabulate_freshness,
+    tabulate_modes,
+    tabulate_recovery,
+)
 from tenfold.bench.report import describe_machine
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
@@ -23,12 +31,13 @@ from tenfold.client.cli.output import render_table
 
 HEADLINE_TOPICS = ("replicas", "rtt", "followers")
 SUMMARY_WIDTH = 100
+QUICK_CAUTION = "This was a quick trial, so its figures are noisy. Leave out --quick for figures to quote."
 CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
 NUMERIC_CHECK_COLUMNS = ("minimum", "without delay", "their sum", "measured")
 
 
 class Section(NamedTuple):
-    """The findings of one topic, and its tables. A topic with sweeps has one for each."""
+    """The findings of one topic, and its tables. A topic with sweeps starts with one for each."""
 
     topic: str
     question: str
@@ -45,6 +54,10 @@ def build_sections(results: Results) -> list[Section]:
         name: [_tabulate(results.for_topic(name), sweep) for sweep in sweeps]
         for name, sweeps in results.plan.sweeps().items()
     }
+    if results.follower_faults:
+        tables["followers"].append(tabulate_follower_faults(results))
+    if results.recovery:
+        tables["recovery"] = [tabulate_recovery(results)]
     if results.freshness:
         tables["freshness"] = [tabulate_freshness(results)]
     if results.counts:
@@ -91,7 +104,8 @@ def render_summary(results: Results, sections: Sequence[Section]) -> str:
     answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
     headlines = [part for part in sections if part.topic in (results.plan.only or HEADLINE_TOPICS)]
     blocks = [f"{part.question}\n{answer.fill(part.findings[0])}" for part in headlines]
-    blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
+    if results.checks():
+        blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
     if failures := results.count_failures():
         blocks.append(f"Failed requests: {failures:,}.")
     return "\n\n".join(blocks)
@@ -126,14 +140,14 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
     failures = results.count_failures()
     is_correct = not failures and not any(result.is_violation for result in results.modes)
     is_as_expected = is_correct and all(check.is_within for check in results.checks())
-    answers = {part.topic: part.findings[0] for part in sections if part.topic in HEADLINE_TOPICS}
-    if "replicas" in answers:
-        answers["replicas"] = summarize_replicas(results)
+    topics = results.plan.only or HEADLINE_TOPICS
+    answers = {part.topic: part.findings[0] for part in sections if part.topic in topics}
     warning = "Some results below are unexpected. If other programs were running, measure again without them."
+    subject = "Measured on this host, with one real process for each replica." if is_as_expected else warning
     return Heading(
-        subject="Measured on this host, with one real process for each replica." if is_as_expected else warning,
+        subject=f"{QUICK_CAUTION} {subject}" if results.plan.is_quick else subject,
         verdict="What replication costs",
-        tone="good" if is_as_expected else "warning",
+        tone="good" if is_as_expected and not results.plan.is_quick else "warning",
         sentence="A commit waits for the nearest majority and for an fsync.",
         notes=[(element("strong", TOPICS[topic].question), " ", answer) for topic, answer in answers.items()],
         figures=[
@@ -149,7 +163,7 @@ def _render_section(page: Page, results: Results, part: Section, sweeps: Sequenc
     """Return a topic's card: its answer, and folded below that its explanation, further findings and charts."""
     answer, *further_findings = part.findings
     figures = _render_figures(page, results, part, sweeps)
-    shown_count = 1 if part.topic in HEADLINE_TOPICS else 0  # The main questions show their first chart.
+    shown_count = 1 if part.topic in HEADLINE_TOPICS else 0  # The main questions show their first figure.
     folded = details(
         "Explanation, charts and figures",
         element("p.muted", TOPICS[part.topic].explanation),
@@ -160,12 +174,12 @@ def _render_section(page: Page, results: Results, part: Section, sweeps: Sequenc
 
 
 def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> list[Content]:
-    """Return a chart with a folded table for each sweep, or the tables of a topic without sweeps."""
+    """Return the tables that belong to no sweep, and a chart with a folded table for each sweep."""
+    tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables[len(sweeps) :]]
     if not sweeps:
-        tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables]
         chart = page.chart(_build_freshness_chart(results)) if part.topic == "freshness" else None
         return [chart, tables]
-    return [
+    charts = [
         element(
             "article",
             element("h3", sweep.title),
@@ -175,8 +189,9 @@ def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequenc
                 table(sweep_table.columns, sweep_table.rows, numbers=sweep.ticks),
             ),
         )
-        for sweep, sweep_table in zip(sweeps, part.tables, strict=True)
+        for sweep, sweep_table in zip(sweeps, part.tables, strict=False)
     ]
+    return [*tables, *charts]
 
 
 def _build_chart(results: Results, sweep: Sweep) -> CurveChart:

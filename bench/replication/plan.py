@@ -32,6 +32,7 @@ SWEPT_TOPICS = (
     "transport",
 )
 """The topics that have sweeps, in the order of the report."""
+SELECTABLE_TOPICS = (*SWEPT_TOPICS, "recovery")
 
 Line = TypeVar("Line")
 """What is fixed along one line of a chart, such as a setup."""
@@ -92,9 +93,12 @@ class Plan:
     """The time limit for narrowing the confidence intervals of `paired_series`."""
     mixes: tuple[Work, ...] = ()
     only: tuple[str, ...] = ()
-    """If not empty, only these of `SWEPT_TOPICS` are measured, without the grid and the topics that have no sweep."""
+    """If not empty, only these of `SELECTABLE_TOPICS` are measured, without the grid."""
+    is_quick: bool = False
 
     def includes(self, topic: str) -> bool:
+        if topic == "recovery" and self.is_quick:
+            return topic in self.only  # Even small rebuilds would double the time of a trial.
         return not self.only or topic in self.only
 
     @property
@@ -239,6 +243,8 @@ def _sweep_delays(title: str, works: Sequence[Work], setups: Mapping[float, Setu
     if any(setup.fsync_ms for setup in setups.values()) and any(work.fsyncs == 2 for work in works):
         # All kinds of write with two fsyncs have the same minimum, so an insert stands for them.
         minimums["minimum with two fsyncs"] = [Case(Work.INSERT, setup) for setup in setups.values()]
+    if any(setup.rtt_ms for setup in setups.values()) and Work.LOCK in works:
+        minimums["minimum with two commits"] = [Case(Work.LOCK, setup) for setup in setups.values()]
     return Sweep(title, ticks, lines, positions=list(setups), minimums=minimums)
 
 

@@ -5,36 +5,22 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from itertools import pairwise
-from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.load import Phase
-from tenfold.bench.ratios import Ratio, paired_ratio
+from tenfold.bench.ratios import Figure, Ratio, paired_ratio
 from tenfold.bench.replication.cases import Case, Setup, Work
 from tenfold.bench.replication.counts import Counts
+from tenfold.bench.replication.follower_faults import FaultResult
 from tenfold.bench.replication.freshness import FreshnessCurve
 from tenfold.bench.replication.modes import ModeResult
 from tenfold.bench.replication.plan import Metric, Plan, Series
+from tenfold.bench.replication.recovery import Recovery
 
 TOLERANCE_SHARE = 0.2
 TOLERANCE_MS = 3.0
 """A latency is as expected if it is within TOLERANCE_SHARE or TOLERANCE_MS of the expected one."""
-DIFFERENCE_SHARE_MIN = 0.05
-"""Two figures that are closer than this share count as equal, however steady they are."""
 TOO_NOISY = "too noisy to tell"
-
-
-class Figure(NamedTuple):
-    """The median of the rounds' results, and the lowest and the highest of them."""
-
-    median: float
-    low: float
-    high: float
-
-    def differs_from(self, other: Figure) -> bool:
-        """Return whether the two ranges of rounds do not overlap and the medians differ by more than a few percent."""
-        are_apart = self.low > other.high or other.low > self.high
-        return are_apart and abs(self.median - other.median) > DIFFERENCE_SHARE_MIN * other.median
 
 
 class Check(NamedTuple):
@@ -110,11 +96,12 @@ class Results:
     counts: Mapping[Case, Counts] = field(default_factory=dict)
     modes: Sequence[ModeResult] = ()
     freshness: Sequence[FreshnessCurve] = ()
+    follower_faults: Sequence[FaultResult] = ()
+    recovery: Sequence[Recovery] = ()
 
     def figure(self, case: Case, metric: Metric = Metric.P50) -> Figure:
         """Return a latency in milliseconds, or a throughput in operations per second."""
-        values = _values(self.rounds[case], metric)
-        return Figure(median(values), min(values), max(values))
+        return Figure.of(_values(self.rounds[case], metric))
 
     def for_topic(self, topic: str) -> Results:
         """Return the results that a topic's charts show: its paired rounds replace the other rounds of their cases."""
@@ -154,15 +141,15 @@ class Results:
     def count_failures(self) -> int:
         """Return the number of failed requests in all rounds of all cases."""
         all_rounds = [self.rounds, *self.paired_rounds.values()]
-        return sum(phase.failures.total() for rounds in all_rounds for phases in rounds.values() for phase in phases)
+        phases = [phase for rounds in all_rounds for case_rounds in rounds.values() for phase in case_rounds]
+        return sum(phase.failures.total() for phase in phases) + sum(size.failures for size in self.recovery)
 
     def to_row(self, case: Case) -> dict[str, object]:
-        """Return the JSON of one case: its settings, the totals of its rounds, and the spread of its median.
+        """Return the JSON of one case: its settings, the totals of its rounds, and their spread.
 
         `factor` is the number of replicas. `callers` is None for an open loop, `rate_per_s` for a closed one, and
         `value_bytes` for blobs, which have a fixed size.
         """
-        p50 = self.figure(case)
         settings = asdict(case.setup)
         is_blob = case.work in (Work.BLOB_COPIES, Work.BLOB_CODED)
         return {
@@ -174,5 +161,7 @@ class Results:
             "zipfian": case.is_zipfian,
             **settings,
             **Phase.total(self.rounds[case]).to_document(),
-            "rounds_p50_ms": {name: round(value, 3) for name, value in p50._asdict().items()},
+            "rounds_p50_ms": self.figure(case).to_document(),
+            "rounds_p99_ms": self.figure(case, Metric.P99).to_document(),
+            "rounds_operations_per_s": self.figure(case, Metric.THROUGHPUT).to_document(),
         }

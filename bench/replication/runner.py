@@ -24,18 +24,20 @@ from contextlib import AsyncExitStack
 from functools import partial
 from statistics import median
 
-from tenfold.bench.load import LoadGenerator, Phase, measure, measure_open_loop
+from tenfold.bench.load import LoadGenerator, Phase, measure_open_loop
 from tenfold.bench.ratios import PAIRS_MIN
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import count_per_write
+from tenfold.bench.replication.follower_faults import PUTS, QUICK_PUTS, FaultResult, measure_follower_faults
 from tenfold.bench.replication.freshness import measure_freshness
 from tenfold.bench.replication.modes import measure_modes
 from tenfold.bench.replication.plan import Plan, Series, format_callers, format_replicas
+from tenfold.bench.replication.recovery import QUICK_SIZES_MIB, SIZES_MIB, measure_recovery
 from tenfold.bench.replication.results import Results, compare_neighbours
 from tenfold.bench.replication.testbed import Testbed, open_testbed
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.raft.thrift import LOST_MAX, RACE_EVERY
+from tenfold.cluster.formats.counts import format_count
 
 SAMPLES_MIN = 5
 """A measurement lasts until it has this many latencies, even if its time is up."""
@@ -48,13 +50,6 @@ OPEN_LOOP_WINDOWS = 3
 """An open loop runs this many times longer than a closed one, so that a backlog can build up."""
 PAIRED_WINDOWS = 2
 """A paired round runs this many times longer than the others."""
-SETTLE_S = 0.5
-"""The time in which a busy leader notices a follower that is dead or far away. See cluster/raft/thrift.py."""
-SETTLE_PUTS = (LOST_MAX + 1) * RACE_EVERY
-"""How many puts a leader may need to notice a follower with a slow disk.
-
-That follower still answers within a tick. It may therefore be outrun only when an append goes to all followers at once.
-"""
 PROGRESS_STEP = 0.2
 """A line of progress is printed after this share of the measurements."""
 FSYNC_SAMPLES = 50
@@ -71,7 +66,8 @@ async def run_plan(plan: Plan) -> Results:
     total_measurements = sum(len(cases) for cases in steps)
     rounds: dict[Case, list[Phase]] = defaultdict(list)
     async with AsyncExitStack() as stack:
-        note(f"bench: starting {len(works_by_cluster)} clusters")
+        if works_by_cluster:
+            note(f"bench: starting {format_count(len(works_by_cluster), 'cluster')}")
         testbeds = {}
         for setup, works in works_by_cluster.items():
             testbeds[setup] = await stack.enter_async_context(open_testbed(setup, works))
@@ -96,8 +92,20 @@ async def run_plan(plan: Plan) -> Results:
             for case, phase in phases.items():
                 rounds[case].append(phase)
     modes = await measure_modes(plan.rounds, plan.seconds) if plan.includes("modes") else []
+    follower_faults = await _measure_follower_faults(plan) if plan.includes("followers") else []
+    sizes_mib = QUICK_SIZES_MIB if plan.is_quick else SIZES_MIB
+    recovery = await measure_recovery(sizes_mib, plan.rounds) if plan.includes("recovery") else []
     disk_fsync_ms = min(disk_fsync_ms, measure_disk_fsync_ms())  # A busy disk must not raise the theoretical minimum.
-    return Results(plan, dict(rounds), disk_fsync_ms, paired_rounds, counts, modes, freshness)
+    return Results(
+        plan, dict(rounds), disk_fsync_ms, paired_rounds, counts, modes, freshness, follower_faults, recovery
+    )
+
+
+async def _measure_follower_faults(plan: Plan) -> list[FaultResult]:
+    """Use a cluster of its own, in which pausing a follower cannot start a failover of Postgres."""
+    note("bench: puts from the moment at which a follower becomes slow")
+    async with open_testbed(Setup(), [Work.PUT]) as testbed:
+        return await measure_follower_faults(testbed, plan.rounds, QUICK_PUTS if plan.is_quick else PUTS)
 
 
 async def _sample_pairs(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[Series, dict[Case, list[Phase]]]:
@@ -108,9 +116,6 @@ async def _sample_pairs(plan: Plan, testbeds: Mapping[Setup, Testbed]) -> dict[S
 
     async def measure_case(series: Series, case: Case) -> Phase:
         testbed = testbeds[case.setup.without_faults]
-        if series.topic == "followers" and case.setup.followers is Followers.HEALTHY:
-            # The slow case gets this load first, so both must.
-            await _let_leader_find_fastest_follower(testbed, SETTLE_PUTS)
         return (await measure_setup(testbed, [case], PAIRED_WINDOWS * plan.seconds))[case]
 
     quoted_series = plan.paired_series()
@@ -188,9 +193,6 @@ async def measure_setup(testbed: Testbed, cases: Sequence[Case], seconds: float)
 
     The faults depend on which node leads, and the Postgres primary need not be the Raft leader. They are therefore
     injected once for each leader.
-
-    If the faults make the followers unequal, the leader first gets time to find the faster one. Postgres inserts do
-    not need that, because they are not replicated by Raft.
     """
     setup = cases[0].setup
     leaders = {work: await testbed.find_leader(work) for work in {case.work for case in cases}}
@@ -198,23 +200,9 @@ async def measure_setup(testbed: Testbed, cases: Sequence[Case], seconds: float)
     for leader in sorted(set(leaders.values())):
         led_cases = [case for case in cases if leaders[case.work] == leader]
         async with testbed.inject(setup, leader):
-            has_unequal_followers = setup.far_rtt_ms or setup.followers in (Followers.ONE_SLOW, Followers.ONE_DEAD)
-            if has_unequal_followers and any(case.work is not Work.INSERT for case in led_cases):
-                puts_min = SETTLE_PUTS if setup.followers is Followers.ONE_SLOW else 0
-                await _let_leader_find_fastest_follower(testbed, puts_min)
             for case in led_cases:
                 phases[case] = await _measure_case(testbed, case, seconds)
     return phases
-
-
-async def _let_leader_find_fastest_follower(testbed: Testbed, puts_min: int) -> None:
-    """Keep the leader busy for `SETTLE_S` and for at least `puts_min` puts. Their latencies are discarded."""
-    put = testbed.operation(Case(Work.PUT))
-    while True:
-        phase = await measure(put, 1, testbed.cluster.usage(), seconds=SETTLE_S, warmup_s=0.0)
-        puts_min -= phase.operations
-        if puts_min <= 0 or not phase.operations:  # The measurement itself reports a cluster that does not answer.
-            return
 
 
 async def _measure_case(testbed: Testbed, case: Case, seconds: float) -> Phase:
@@ -226,8 +214,10 @@ async def _measure_case(testbed: Testbed, case: Case, seconds: float) -> Phase:
         return await measure_open_loop(operation, case.rate_per_s, usage, seconds=open_seconds)
     generator = LoadGenerator(operation, case.callers, usage)
     try:
-        warm_up = await generator.start_phase("warm-up", WARMUP_SHARE * seconds)
-        await _wait_for_samples(case, warm_up, case.callers)
+        has_faulty_follower = case.setup.far_rtt_ms or case.setup.followers is not Followers.HEALTHY
+        if not has_faulty_follower:  # A warm-up would hide the requests before the leader notices the fault.
+            warm_up = await generator.start_phase("warm-up", WARMUP_SHARE * seconds)
+            await _wait_for_samples(case, warm_up, case.callers)
         phase = await generator.start_phase("measured", seconds)
         await _wait_for_samples(case, phase, max(SAMPLES_MIN, SAMPLES_PER_CALLER_MIN * case.callers))
         return phase

@@ -1,11 +1,11 @@
-"""The report's tables that belong to no sweep: the counts by replication factor, fresh reads, and the weaker modes."""
+"""The report's tables that belong to no sweep, such as the counts by replication factor and the weaker modes."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from tenfold.bench.replication.findings import describe_anomalies, format_ms
+from tenfold.bench.replication.findings import describe_anomalies, divide_ms, format_ms
 from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.modes import LeaderFault
 from tenfold.bench.replication.plan import format_callers, format_replicas
@@ -46,3 +46,29 @@ def tabulate_modes(results: Results) -> Table:
         for mode, p50_ms, tallies in results.modes
     ]
     return Table("Latency and anomalies by mode", ["", "median latency", *map(str, LeaderFault)], rows)
+
+
+def tabulate_follower_faults(results: Results) -> Table:
+    rows = [
+        [row.fault, f"{row.slow_puts} of {row.puts}", *map(format_ms, (row.p50_ms, row.p99_ms, row.max_ms))]
+        for row in results.follower_faults
+    ]
+    columns = ["", "slow in the worst trial", "median", "p99", "longest"]
+    return Table("Puts from the moment of one follower's fault", columns, rows)
+
+
+def tabulate_recovery(results: Results) -> Table:
+    rows = [
+        [
+            f"{size.data_mib} MiB",
+            format_ms(size.rebuild_ms.median),
+            format_ms(size.copy_ms.median),
+            f"{divide_ms(size.rebuild_ms.median, size.copy_ms.median):.1f}",
+            format_ms(size.healthy.latency_ms(0.99)),
+            *(format_ms(size.rebuilding.latency_ms(quantile)) for quantile in (0.99, 1.0)),
+            f"{size.failures:,}",
+        ]
+        for size in results.recovery
+    ]
+    columns = ["", "rebuild", "copy", "rebuild ÷ copy", "p99 before", "p99 meanwhile", "longest put", "failed puts"]
+    return Table("Data of the lost replica", columns, rows)

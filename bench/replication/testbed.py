@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, cast
 
 from tenfold.bench.cluster import BenchCluster, Pair, RandomData
 from tenfold.bench.load import Operation
+from tenfold.bench.lock import acquire_release_operation
 from tenfold.bench.replication.cases import (
     READ_SHARES,
     READS,
@@ -113,6 +114,7 @@ class Testbed:
         blob = os.urandom(BLOB_BYTES)
         requests: dict[Work, Callable[[], Awaitable[object]]] = {
             Work.PUT: lambda: client.kv.put(self._data.next_key(), value),
+            Work.LOCK: acquire_release_operation(client.lock),
             Work.SEND: partial(client.queue.send, "bench", value),
             Work.PRODUCE: partial(client.stream.produce, "bench", value),
             Work.BLOB_COPIES: partial(client.blob.put, "copies", "object", blob),

@@ -202,7 +202,9 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
             parsed["directory"] = default_directory(context.command_path)
         arguments = {name: value for name, value in parsed.items() if name in declared}
         if "output" in declared:
-            arguments["output"] = Output(parsed["json"])
+            spellings = _command_line_spellings(context)
+            options = {spellings.get(name, name): value for name, value in arguments.items()}
+            arguments["output"] = Output(parsed["json"], options)
         if "context" in declared:
             arguments["context"] = context
         if not inspect.iscoroutinefunction(function):

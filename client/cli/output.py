@@ -80,10 +80,12 @@ def note(message: str) -> None:
 class Output:
     """Prints a command's result to stdout: as JSON if `json_wanted`, and otherwise as text or a table.
 
-    A command has one result, so it may call only one of the methods, once.
+    A command has one result, so it may call only one of the methods, once. `options` has the values of the
+    command's options by their spelling, for a result that records how it was produced.
     """
 
-    def __init__(self, json_wanted: bool) -> None:
+    def __init__(self, json_wanted: bool, options: Mapping[str, object] | None = None) -> None:
+        self.options = options or {}
         self.json_wanted = json_wanted
         self._has_printed = False
 

@@ -8,9 +8,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tenfold import compose
-from tenfold.bench import report_size
+from tenfold.bench import compare, report_size
+from tenfold.bench.guards import Verdict
 from tenfold.bench.paired import command as paired
 from tenfold.bench.paired import probe
+from tenfold.bench.targets import Target, render_targets
 from tenfold.client.cli.output import run_app
 
 
@@ -21,7 +23,7 @@ def bench(tmp_path):
 
 def test_the_log_benchmark_leaves_only_its_report(bench, tmp_path):
     assert bench("wal --seconds 0.1") == 0
-    assert {path.name for path in tmp_path.iterdir()} == {"wal.json", "wal.txt"}
+    assert {path.name for path in tmp_path.rglob("*") if path.is_file()} == {"wal.json", "wal.txt", "points.csv"}
     assert json.loads((tmp_path / "wal.json").read_text())["rounds_per_s"] > 0
 
 
@@ -52,3 +54,10 @@ async def test_a_paired_window_in_which_no_request_ends_is_lengthened(monkeypatc
 def test_an_invalid_option_is_named(bench, line, capsys):
     assert bench(line) != 0
     assert line.split()[1] in capsys.readouterr().err
+
+
+def test_the_terminal_names_a_comparison_in_the_manuals_words():
+    target = Target("stream, those of a Kafka client against three files", "times", 1, at_least=True, figure=0.5)
+    entries = [target.to_document() | {"verdict": Verdict.REGRESSION}]
+    for text in (compare.render_results(entries), compare.describe_regressions(entries), render_targets([target])):
+        assert "Streams: records a second of one Kafka producer" in text and target.name not in text

@@ -15,17 +15,19 @@ import pytest
 from tenfold import compose
 from tenfold.bench import manual, replication
 from tenfold.bench.load import Phase
-from tenfold.bench.ratios import PAIRS_MIN, paired_ratio
+from tenfold.bench.ratios import PAIRS_MIN, Figure, paired_ratio
 from tenfold.bench.replication import runner
 from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.findings import NO_CLEAR_DIFFERENCE, UNCONFIRMED, compare_latencies
+from tenfold.bench.replication.follower_faults import FollowerFault, summarize_trials
 from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
 from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
 from tenfold.bench.replication.plan import SWEPT_TOPICS, Metric, Plan, Series
-from tenfold.bench.replication.results import Figure, Results, compare_neighbours
+from tenfold.bench.replication.recovery import Rebuild, Recovery
+from tenfold.bench.replication.results import Results, compare_neighbours
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.output import Exit, run_app
@@ -46,6 +48,11 @@ def model_results(plan, model, lossy_mode=""):
         return Phase("", latency_s, case.callers * case.batch, latencies=[latency_s])
 
     modes = [ModeResult(mode, 1.0, dict.fromkeys(LeaderFault, Tally(int(mode == lossy_mode), 9))) for mode in MODES]
+    trials = {fault: [[model(Case(Work.PUT))] * 200] for fault in FollowerFault}
+    recovery = [
+        Recovery(mib, [Rebuild(mib / 500, Phase(latencies=[0.004]), Phase("", 1 + mib / 50, latencies=[0.009]), 0)])
+        for mib in (10, 100)
+    ]
     return Results(
         plan,
         {case: [phase(case)] * plan.rounds for case in plan.cases()},
@@ -55,6 +62,8 @@ def model_results(plan, model, lossy_mode=""):
         },
         counts=dict.fromkeys(plan.counted_cases(), Counts(2, 300, 2)) if plan.includes("counts") else {},
         modes=modes if plan.includes("modes") else [],
+        follower_faults=summarize_trials(trials) if plan.includes("followers") else [],
+        recovery=recovery if plan.includes("recovery") else [],
     )
 
 
@@ -89,7 +98,7 @@ def findings(report, topic):
 @pytest.mark.parametrize("plots", [pytest.param(True, marks=pytest.mark.long), False])
 def test_the_report_is_json_text_a_page_and_plots_if_matplotlib_is_installed(run, plots, tmp_path):
     report = run(plots=plots)
-    written = {path.name: path for path in (tmp_path / "deep" / "er").iterdir()}
+    written = {path.name: path for path in (tmp_path / "deep" / "er").iterdir() if path.is_file()}
     assert json.loads(written.pop("replication.json").read_text()) == report
     assert report["benchmark"] == "replication" and report["machine"]["cpus"] and report["seconds_per_cell"]
     first_cell = {"factor": 1, "work": "put", "callers": 1, "operations_per_s": 1000, "p50_ms": 1, "failures": {}}
@@ -109,19 +118,23 @@ def test_the_terminal_gets_a_short_summary_and_the_text_file_every_table(tmp_pat
     arguments = ["bench", "replication", "--quick", "--service=keys", "--out", str(tmp_path)]
     assert run_app(compose(arguments), arguments) == 0
     summary = capsys.readouterr().out
-    assert len(summary.splitlines()) < 25 and "a put takes 1.67 times as long" in summary and "--quick" in summary
+    assert len(summary.splitlines()) < 25
+    heading = (tmp_path / "replication.html").read_text().partition("</header>")[0]
+    for text in (summary, heading):
+        assert "A put takes 1.0 ms with 1 replica, 3.0 ms with 3 replicas and 5.0 ms with 5" in text
+        assert "a quick trial" in text
     assert "Puts per second" not in summary and "Puts per second" in (tmp_path / "replication.txt").read_text()
 
 
 def test_the_sentences_answer_the_three_questions(run):
     report = run()
-    assert "instead of 3, a put takes 1.67 times as long (95% confidence: 1.67 to 1.67" in findings(report, "replicas")
-    assert "64 callers get 0.60 times as many" in findings(report, "replicas")
+    assert "of 3, a put takes 5.0 ms against 3.0 ms, or 1.67 times as long (95%" in findings(report, "replicas")
+    assert "12,800 puts per second against 21,333, or 0.60 times as many" in findings(report, "replicas")
     assert "a put takes 43.0 ms instead of 3.0 ms (14 times as long)" in findings(report, "rtt")
     assert "40 ms slower, a put takes 3.0 ms against 3.0 ms, or 1.00 times as long" in findings(report, "followers")
-    assert f"from 6 rounds), {NO_CLEAR_DIFFERENCE}. With both" in findings(report, "followers")
+    assert f"from 6 rounds), {NO_CLEAR_DIFFERENCE}." in findings(report, "followers")
     assert "no kind of write was clearly slower" in findings(report, "followers")
-    assert len(report["checks"]) == 24 and all(check["within"] for check in report["checks"])
+    assert len(report["checks"]) == 28 and all(check["within"] for check in report["checks"])
 
 
 def test_a_cost_of_hot_keys_is_reported_for_the_mix_that_has_it(run):
@@ -221,14 +234,30 @@ def test_an_anomaly_fails_the_run_only_in_a_mode_that_rules_it_out(run, mode, ex
     assert [row["mode"] for row in report["modes"] if row["kill"]["anomalies"]] == [mode]
 
 
-@pytest.mark.parametrize(("puts_per_window", "windows"), [(11, 15), (200, 1), (0, 1)])
-async def test_a_leader_gets_enough_puts_to_notice_a_slow_follower(monkeypatch, puts_per_window, windows):
-    measure = AsyncMock(return_value=Phase(operations=puts_per_window))
-    monkeypatch.setattr(runner, "measure", measure)
-    monkeypatch.setattr(runner, "_measure_case", AsyncMock())
-    testbed = MagicMock(find_leader=AsyncMock(return_value="n1"))
-    await runner.measure_setup(testbed, [Case(Work.PUT, Setup(followers=Followers.ONE_SLOW))], 1)
-    assert measure.await_count == windows
+def test_the_first_puts_after_a_fault_count_and_the_worst_trial_is_reported():
+    healthy = [2.0] * 200
+    trials = {FollowerFault.NONE: [healthy], FollowerFault.SLOW_DISK: [healthy, [42.0] * 63 + healthy[63:]]}
+    assert [(row.slow_puts, row.p50_ms, row.p99_ms) for row in summarize_trials(trials)] == [(0, 2, 2), (63, 2, 42)]
+
+
+def test_locks_and_a_rebuild_have_their_answers(run):
+    report = run("--only=replicas,recovery", "--service=keys,locks", "--quick")
+    assert "A lock and unlock takes 1.0 ms with 1 replica, 3.0 ms with 3" in findings(report, "replicas")
+    assert "3,000 ms. That is 15.0 times the 200 ms of a plain copy, and 2.5 times" in findings(report, "recovery")
+    assert "9.0 ms against 4.0 ms before" in findings(report, "recovery")
+
+
+def test_a_ratio_is_the_quotient_of_the_two_figures_beside_it(run):
+    """The median of these rounds' ratios is 2, and the quotient of their unrounded medians is 1.58."""
+    run("--only=transport")
+    results = model_results(run.plan, ideal_ms)
+    series = run.plan.paired_series()[0]
+    rounds = {
+        case: [Phase(latencies=[ms / 1000]) for ms in latencies_ms * 2]
+        for case, latencies_ms in zip(series.cases, ([3, 4.76, 6], [6, 7.54, 12]), strict=True)
+    }
+    (section,) = build_sections(replace(results, paired_rounds=results.paired_rounds | {series: rounds}))
+    assert "7.5 ms against 4.8 ms, or 1.56 times as long (95% confidence: 1.56 to 2.00" in section.findings[0]
 
 
 def test_an_extra_round_trip_and_a_wait_for_the_slow_follower_are_reported(run):
@@ -239,7 +268,7 @@ def test_an_extra_round_trip_and_a_wait_for_the_slow_follower_are_reported(run):
     report = run(model=wasteful_ms)
     outside = [(check["work"], check["rtt_ms"]) for check in report["checks"] if not check["within"]]
     assert outside == [("queue send", 40)]
-    assert "put 1.0; queue send 2.0" in findings(report, "rtt")
+    assert "put 1.0; lock and unlock 2.0; queue send 2.0" in findings(report, "rtt")
     assert "slower by 10.0 ms or more: “queue send”." in findings(report, "followers")
 
 
@@ -267,7 +296,7 @@ def test_a_topic_without_two_values_is_left_out_and_the_baselines_are_added(run)
     lists = {"service": "blobs", "replicas": "3", "rtt": "0", "fsync": "0.1s, 5", "batch": "1", "value-size": "100"}
     report = run(*(f"--{name}={value}" for name, value in lists.items()), "--consistency=stale")
     topics = [section["topic"] for section in report["sections"]]
-    assert topics == ["followers", "fsync", "mixes", "open_loop", "transport", "counts", "modes"]
+    assert topics == ["followers", "fsync", "mixes", "open_loop", "transport", "recovery", "counts", "modes"]
     assert run.plan.fsyncs_ms == (0, 5, 100) and run.plan.writes == (Work.BLOB_COPIES, Work.BLOB_CODED)
     assert len(run("--service=queues", "--replicas=2", "--rtt=7", "--quick")["sections"]) == 13
 
@@ -331,9 +360,9 @@ def test_a_run_of_some_questions_replaces_only_their_answers_in_the_manual(run):
     page = tree.read("docs/reference/benchmarks.md")
     report = run("--only=followers,transport", "--service=keys", model=lambda case: 77.7)
     assert [len(report[key]) for key in ("factors", "followers", "transport", "cells")] == [0, 1, 2, 0]
-    paragraphs = zip(page.split("\n\n"), manual.update_page(page, report).split("\n\n"), strict=True)
-    slow_follower, sockets = (new for old, new in paragraphs if new != old)
-    assert "slower, a put takes 77.7 ms" in slow_follower and "gRPC, a put takes 77.7 ms" in sockets
+    answers = zip(page.split("\n\n**"), manual.update_page(page, report).split("\n\n**"), strict=True)
+    slow_follower, sockets = (new for old, new in answers if new != old)
+    assert "| slow disk | 0 of 200 | 77.7 ms" in slow_follower and "gRPC, a put takes 77.7 ms" in sockets
 
 
 def test_the_manual_takes_its_figures_from_reports(run):

@@ -17,7 +17,9 @@ from tenfold.bench.peers.etcd import EtcdClient, EtcdCluster
 from tenfold.bench.peers.plain_client import PlainClient
 from tenfold.bench.replication.cases import Case, Followers, Setup, Work
 from tenfold.bench.replication.counts import count_per_write
+from tenfold.bench.replication.follower_faults import FollowerFault, measure_follower_faults
 from tenfold.bench.replication.modes import LeaderFault, measure_modes
+from tenfold.bench.replication.recovery import measure_recovery
 from tenfold.bench.replication.runner import measure_setup
 from tenfold.bench.replication.testbed import describe_missing_postgres, open_testbed
 from tenfold.client.cli.output import run_app
@@ -39,6 +41,21 @@ async def test_every_kind_of_request_works_and_feels_the_faults_of_its_setup():
         dead = Case(Work.PUT, Setup(followers=Followers.ONE_DEAD), rate_per_s=100)
         assert (await measure_setup(testbed, [dead], 0.01))[dead].operations == 5
         assert sum(status.pid is None for status in await testbed.cluster.local.status()) == 1
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_hardly_a_put_waits_for_a_follower_that_becomes_slow():
+    async with open_testbed(Setup(), [Work.PUT]) as testbed:
+        healthy, *faults = await measure_follower_faults(testbed, rounds=1, puts=200)
+    assert [result.fault for result in (healthy, *faults)] == list(FollowerFault)
+    assert all(result.puts == 200 and result.slow_puts <= healthy.slow_puts + 5 for result in faults), faults
+
+
+@pytest.mark.extended
+async def test_a_lost_replica_is_rebuilt_while_puts_continue():
+    (result,) = await measure_recovery([10], rounds=1)
+    assert result.rebuilding.operations and not result.failures and result.copy_ms.median > 0
 
 
 @pytest.mark.extended

@@ -23,8 +23,8 @@ def test_the_headline_figures_of_the_readme_are_the_measured_ones():
     one_ms, three_ms = figures(r"\| 1 replica \| 3 replicas \|.*?\| put \| # ms [^|]*\| # ms", page)
     measured = [
         round(three_ms / one_ms, 1),
-        *figures("one follower's disk # ms slower, a put takes # ms against # ms", page),
-        *figures("both followers slow, .*? it takes # ms", page),
+        *figures("A slow follower takes # ms longer", page),
+        *figures("both followers slow, .*? a put takes # ms", page),
         *figures("resume a median of # s", page),
         *figures("election timeout of # to # s", page),
     ]

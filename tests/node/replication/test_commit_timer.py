@@ -1,6 +1,5 @@
 """What one slow follower costs from the moment of its fault, in virtual time. Plain Raft would delay no put."""
 
-import asyncio
 from dataclasses import replace
 from itertools import count
 
@@ -22,7 +21,7 @@ def slow_disk(world, name, every=1):
 
     async def slow_sync():
         if next(calls) % every == 0:
-            await asyncio.sleep(DELAY_S)
+            await world.advance_time(DELAY_S)
         await sync()
 
     log.sync = slow_sync
