@@ -134,7 +134,13 @@ async def write_conditionally(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept", needs_crash=True),
+    Probe(
+        DURABLE,
+        write_to_doomed_leader,
+        "the writes to a failing leader were kept",
+        needs_crash=True,
+        may_ask_deposed=True,
+    ),
     Probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader refused a read", asks_deposed=True),
     Probe(WHOLE, abandon_uploads, "abandoned uploads left no object, and a complete one had every byte"),
     Probe(LISTED, list_after_changes, "listings showed each change at once", may_ask_deposed=True),

@@ -208,7 +208,13 @@ async def watch_through_failover(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept", needs_crash=True),
+    Probe(
+        DURABLE,
+        write_to_doomed_leader,
+        "the writes to a failing leader were kept",
+        needs_crash=True,
+        may_ask_deposed=True,
+    ),
     Probe(
         LINEARIZABLE,
         partial(read_from_deposed_leader, "linearizable"),

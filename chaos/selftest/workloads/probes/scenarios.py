@@ -80,7 +80,8 @@ async def check_timers(
 async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s: float = WRITE_PAUSE_S) -> list[str]:
     """Write new names until the failover is over, and return the acknowledged ones. A writer stops at its first error.
 
-    The writes go on while the leader is cut off, which is when it must not acknowledge any.
+    The writes go on while the leader is cut off, which is when it must not acknowledge any. A paused leader has no time
+    for that, so it gets one more write when it resumes.
     """
     acknowledged: list[str] = []
 
@@ -97,6 +98,9 @@ async def write_through_failover(trial: Trial, writers: Sequence[Write], pause_s
 
     await write_one(writers[0])
     await run_together([*map(keep_writing, writers), trial.fail_over()])
+    if trial.asks_deposed:
+        with suppress(NoOccasion):  # The earlier writes must be checked in any case.
+            await trial.ask_deposed_leader(lambda: write_one(writers[0]))
     return acknowledged
 
 

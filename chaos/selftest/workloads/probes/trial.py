@@ -146,8 +146,8 @@ class Trial:
             raise NoOccasion("the new leader did not answer before the old one was resumed")
         asyncio.get_running_loop().call_later(SEND_S, self._asked.set)
 
-    async def ask_deposed_leader(self, read: Callable[[], Awaitable[R]]) -> R:
-        """Make a read whose first attempt goes to the deposed leader.
+    async def ask_deposed_leader(self, send: Callable[[], Awaitable[R]]) -> R:
+        """Make a request whose first attempt goes to the deposed leader.
 
         Any replica may get a stale read, so all attempts of one go there, until it has stepped down and answers.
         """
@@ -167,7 +167,7 @@ class Trial:
             return reply
 
         self.resume_deposed_leader()
-        return await self._intercepting(misdirect, read())
+        return await self._intercepting(misdirect, send())
 
     async def require_unaware_leader(self) -> None:
         """Raise NoOccasion unless the deposed leader still took itself for the leader when it was asked."""

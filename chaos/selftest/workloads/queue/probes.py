@@ -186,7 +186,11 @@ async def move_dead_letter(trial: Trial) -> None:
 
 PROBES = (
     Probe(
-        DURABLE, send_to_doomed_leader, "the messages that a failing leader accepted were delivered", needs_crash=True
+        DURABLE,
+        send_to_doomed_leader,
+        "the messages that a failing leader accepted were delivered",
+        needs_crash=True,
+        may_ask_deposed=True,
     ),
     Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
     Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),

@@ -172,7 +172,13 @@ async def continue_windows(trial: Trial) -> None:
 
 
 PROBES = (
-    Probe(DURABLE, produce_to_doomed_leader, "the records that a failing leader accepted were kept", needs_crash=True),
+    Probe(
+        DURABLE,
+        produce_to_doomed_leader,
+        "the records that a failing leader accepted were kept",
+        needs_crash=True,
+        may_ask_deposed=True,
+    ),
     Probe(PRODUCED_ONCE, retry_batch, "a batch whose reply was lost was stored once and in order"),
     Probe(CONDITIONAL, append_twice, "appends that expected an old offset were refused"),
     Probe(OFFSETS, resume_group, "a new member continued at the committed offset"),
