@@ -90,8 +90,10 @@ class Failover:
     async def wait_for_answers(self, cluster: ClusterHandle) -> None:
         """Note what the resumed victim claims to lead, and wait until it has answered the probes.
 
-        Their reads reached it before this request. A victim that has stepped down first refuses them, faulty or not.
+        A victim that has stepped down refuses their reads, faulty or not. Those arrived first, but a read takes one
+        round of the node's ready loop and a status request does not, so only a second status counts.
         """
+        await cluster.status()
         for status in await cluster.status():
             if status.node == self.node and status.reply is not None:
                 self.claimed_shards = [replica.shard for replica in status.reply.replicas if replica.role == "leader"]
