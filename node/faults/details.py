@@ -12,6 +12,7 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.proto.gen.trace_pb2 import TracedStatement
 
 OK = "ok"
 LINE_CHARACTERS_MAX = 240
@@ -46,6 +47,8 @@ class Details:
     is_housekeeping: bool | None = None
     """By default, a request is housekeeping if it neither writes anything nor reads a program's data."""
     in_transaction: bool = False
+    statements: Iterable[TracedStatement] = ()
+    """Only a gate reads them."""
     ruled_out: Collection[Kind] = ()
     """The faults that the operation may have but this request may not, such as stale reads for a consistent read."""
 

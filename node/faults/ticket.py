@@ -213,6 +213,7 @@ class Ticket:
             self._traced = traced if self._watchers else None
             return
         traced.monotonic_s = time.clock_gettime(time.CLOCK_MONOTONIC)
+        traced.statements.extend(details.statements)
         arguments = details.arguments
         traced.digest = sha256(arguments if isinstance(arguments, bytes) else ascii(arguments).encode()).digest()
         if self.request.operation in self.hook.operations:

@@ -72,6 +72,7 @@ class TracedRequest(_message.Message):
     HAS_PASSED_FIELD_NUMBER: _builtins.int
     IS_OUTLINE_FIELD_NUMBER: _builtins.int
     MONOTONIC_S_FIELD_NUMBER: _builtins.int
+    STATEMENTS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     """unique on this node"""
     time: _builtins.float
@@ -118,6 +119,10 @@ class TracedRequest(_message.Message):
     def faults(self) -> _containers.RepeatedCompositeFieldContainer[_fault_pb2.FaultRule]:
         """for a gate: each fault that is legal for this request, ready to be sent back"""
 
+    @_builtins.property
+    def statements(self) -> _containers.RepeatedCompositeFieldContainer[Global___TracedStatement]:
+        """for a gate: the SQL of a request to Postgres, without housekeeping"""
+
     def __init__(
         self,
         *,
@@ -143,14 +148,43 @@ class TracedRequest(_message.Message):
         has_passed: _builtins.bool = ...,
         is_outline: _builtins.bool = ...,
         monotonic_s: _builtins.float = ...,
+        statements: _abc.Iterable[Global___TracedStatement] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["call_id", b"call_id", "client", b"client", "digest", b"digest", "faults", b"faults", "has_passed", b"has_passed", "id", b"id", "in_transaction", b"in_transaction", "is_housekeeping", b"is_housekeeping", "is_outline", b"is_outline", "is_write", b"is_write", "keys", b"keys", "may_block", b"may_block", "monotonic_s", b"monotonic_s", "node", b"node", "operation", b"operation", "pid", b"pid", "protocol", b"protocol", "resources", b"resources", "server", b"server", "shape", b"shape", "summary", b"summary", "time", b"time"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["call_id", b"call_id", "client", b"client", "digest", b"digest", "faults", b"faults", "has_passed", b"has_passed", "id", b"id", "in_transaction", b"in_transaction", "is_housekeeping", b"is_housekeeping", "is_outline", b"is_outline", "is_write", b"is_write", "keys", b"keys", "may_block", b"may_block", "monotonic_s", b"monotonic_s", "node", b"node", "operation", b"operation", "pid", b"pid", "protocol", b"protocol", "resources", b"resources", "server", b"server", "shape", b"shape", "statements", b"statements", "summary", b"summary", "time", b"time"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___TracedRequest: _TypeAlias = TracedRequest  # noqa: Y015
+
+@_typing.final
+class TracedStatement(_message.Message):
+    """SQL for a parser. If it may contain a password, it has neither literals nor parameters."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TEXT_FIELD_NUMBER: _builtins.int
+    PARAMETERS_FIELD_NUMBER: _builtins.int
+    text: _builtins.str
+    """"…" if it cannot be shown whole"""
+    @_builtins.property
+    def parameters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """each is empty if it is null, or neither text nor an integer"""
+
+    def __init__(
+        self,
+        *,
+        text: _builtins.str = ...,
+        parameters: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["parameters", b"parameters", "text", b"text"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TracedStatement: _TypeAlias = TracedStatement  # noqa: Y015
 
 @_typing.final
 class TracedReply(_message.Message):

@@ -13,6 +13,7 @@ import re
 from collections.abc import Callable
 from types import MappingProxyType
 
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.client.cache.settings import CACHE_DATABASE
 from tenfold.client.dump import Record
@@ -32,6 +33,7 @@ SCHEMA_CHANGES = (
     *("CreateTopic", "CreateTopics"),
 )
 OFFSET_CLAUSE = re.compile(r"(?i)\b(?:OFFSET|SKIP) [?$]")
+"""In Cypher."""
 OFFSET_FIELD = re.compile(r"^\{(?:.* )?(?:skip|from)[ }]")
 """In the shape of a request that is a document, as for MongoDB and Elasticsearch."""
 RANGES_BY_POSITION = ("LRANGE", "ZRANGE", "ZREVRANGE")
@@ -85,6 +87,8 @@ def pages_by_offset(request: Request) -> bool:
     message = request.message
     if message.is_write:
         return False
+    if message.protocol == "postgres":
+        return sql.structure_of(message).has_offset
     has_offset = OFFSET_CLAUSE.search(message.shape) or OFFSET_FIELD.search(message.shape)
     return message.operation in RANGES_BY_POSITION or bool(has_offset)
 

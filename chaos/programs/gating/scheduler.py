@@ -34,7 +34,7 @@ from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 from typing import assert_never
 
-from tenfold.chaos.programs.gating import events
+from tenfold.chaos.programs.gating import events, sql
 from tenfold.chaos.programs.gating.activity import Activity
 from tenfold.chaos.programs.gating.chain import Chain
 from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, Restart, Sender
@@ -222,12 +222,13 @@ class Scheduler:
         self._note_sender(event)
         request = Request(
             sender.name,
-            message,
+            sql.with_parsed_tables(message),
             trace.next_point(trace.shape_of(sender.process, message)),
             offered=tuple(map(Action.of, message.faults)),
             # A worker's first long poll begins before it is ready, and returns real work afterwards.
             is_startup=not event.is_ready and not message.may_block,
             is_handover=trace.job_queues.is_handover(message),
+            has_unknown_tables=sql.is_unparsed(message),
             may_hold_lease=self._acquisitions.has_any(sender),
         )
         self._running_http.attribute(request, held=self._overlap.http if self._overlap else None)

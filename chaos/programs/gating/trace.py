@@ -87,7 +87,7 @@ class Request:
     actor: str
     """The replica or command that sent it, such as `worker.2`."""
     message: TracedRequest
-    """The node's description of it. proto/trace.proto explains the fields."""
+    """The node's description of it, with the tables that `sql.py` finds. proto/trace.proto explains the fields."""
     point: Point
     offered: tuple[Action, ...] = ()
     """The endpoint faults that the real service could answer it with."""
@@ -98,6 +98,8 @@ class Request:
     """Whether it was sent before its process was ready."""
     is_handover: bool = False
     """Whether a fault here makes a job queue lose a job, whatever the application does."""
+    has_unknown_tables: bool = False
+    """Whether it has SQL that could not be parsed, so that its resources may be incomplete."""
     previous: Shape | None = None
     """The shape of the call before it: that of its actor, or of its connection if the actor is concurrent."""
     may_hold_lease: bool = False
@@ -178,6 +180,11 @@ class Request:
         only_read = not ours.is_write and not theirs.is_write
         if only_read or ours.protocol != theirs.protocol:
             return False
+        return self.may_share_data_with(other) or self.has_unknown_tables or other.has_unknown_tables
+
+    def may_share_data_with(self, other: Request) -> bool:
+        """Return False if two requests name different resources or keys."""
+        ours, theirs = self.message, other.message
         return _may_overlap(ours.resources, theirs.resources) and _may_overlap(ours.keys, theirs.keys)
 
 

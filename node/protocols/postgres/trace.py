@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.cluster.formats import postgres_messages as messages
@@ -19,6 +19,7 @@ from tenfold.node.faults.details import (
 from tenfold.node.faults.passwords import may_have_password, safe_shape
 from tenfold.node.faults.table import Request
 from tenfold.node.protocols.postgres.replies import GroupReplies
+from tenfold.proto.gen.trace_pb2 import TracedStatement
 
 WAITS = re.compile(
     r"\bFOR (?:NO KEY |KEY )?(?:UPDATE|SHARE)\b|^LOCK\b|\bpg_advisory_(?:xact_)?lock|\bpg_sleep", re.IGNORECASE
@@ -40,6 +41,10 @@ SESSION_VERBS = (
 )
 COLUMN_LIST = re.compile(r"(?<=^SELECT ).{60,}?(?= FROM )", re.IGNORECASE)
 PARAMETER = re.compile(r"\$([1-9][0-9]{0,4})")
+PARSED_CHARACTERS_MAX = 32 * 1024
+"""A gate gets this much of a request's SQL. A parser needs about a tenth of a second for it."""
+PARAMETERS_MAX = 100
+CUT_OFF = "…"
 INTEGER_SIZES = (1, 2, 4, 8)
 PLAUSIBLE_INTEGER_MAX = 2**44
 """A binary value above this is more likely a time or a floating-point number."""
@@ -70,7 +75,37 @@ def detail(executions: Sequence[Execution]) -> Details:
         arguments=[(execution.text, execution.bound) for execution in executions],
         may_block=WAITS.search(shape) is not None,
         is_housekeeping=_are_housekeeping(executions),
+        statements=_statements_for_parser(executions),
     )
+
+
+def _statements_for_parser(executions: Sequence[Execution]) -> Iterator[TracedStatement]:
+    """Yield each distinct text. A batch has other parameters for each row, so it shows none."""
+    relevant = [execution for execution in executions if not _are_housekeeping([execution])]
+    texts = dict.fromkeys(execution.text for execution in relevant)
+    if sum(map(len, texts)) > PARSED_CHARACTERS_MAX:
+        yield TracedStatement(text=CUT_OFF)
+        return
+    for text in texts:
+        if may_have_password(text):
+            shape = safe_shape(text)
+            is_whole = len(text) <= STATEMENT_CHARACTERS_MAX and shape == without_literals(text)
+            # A parser takes `?` for an operator in some places.
+            yield TracedStatement(text=shape.replace("?", "$1") if is_whole else CUT_OFF)
+        else:
+            values = _parameters_of(relevant[0])[:PARAMETERS_MAX] if len(relevant) == 1 else []
+            yield TracedStatement(text=text, parameters=map(_as_parameter, values))
+
+
+def _parameters_of(execution: Execution) -> Sequence[bytes | None]:
+    format_count = int.from_bytes(execution.bound[:2])
+    return messages.parse_values(execution.bound[2 + 2 * format_count :])
+
+
+def _as_parameter(value: bytes | None) -> str:
+    literal = _as_literal(value)
+    is_unknown = value is None or literal.startswith("'<") or CUT_OFF in literal  # such as '<16 bytes>'
+    return "" if is_unknown else literal.removeprefix("'").removesuffix("'")
 
 
 def outline(executions: Sequence[Execution]) -> Details:
@@ -142,8 +177,7 @@ def _summary_of(execution: Execution) -> str:
     """Return a statement with its parameters filled in, and without a long list of columns."""
     if may_have_password(execution.text):
         return COLUMN_LIST.sub("…", _shape_of(execution))
-    format_count = int.from_bytes(execution.bound[:2])
-    values = messages.parse_values(execution.bound[2 + 2 * format_count :])
+    values = _parameters_of(execution)
 
     def fill_in(parameter: re.Match[str]) -> str:
         number = int(parameter[1])

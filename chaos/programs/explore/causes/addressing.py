@@ -12,28 +12,22 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import lru_cache
 
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
-from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request
+from tenfold.chaos.programs.gating.trace import Request
 from tenfold.client.dump import Record
 
-WHERE = re.compile(r"(?i) WHERE ")
-ALTERNATIVE = re.compile(r"(?i) OR | NOT | JOIN |; \w")
-"""With any of these, an equality does not restrict every row of the request."""
-EQUALITY = re.compile(r"""(\w+)"? ?= ?(?:'([^'<]*)'|(\d+)\b)""")
-"""A column and its text or number. The trace prints a binary value as '<16 bytes>', which identifies nothing."""
 KEY_SEPARATOR = re.compile(r"[:/]")
 KEY_WORD = re.compile(r"[\w*]+")
-STATEMENTS_CACHED = 2 * EVENTS_MAX
 
 Mask = Callable[[str], str]
 
 
 def overlaps(first: Request, second: Request) -> bool:
     """Return whether two requests may address the same record, and at least one of them writes."""
-    if not first.conflicts_with(second):
+    if not first.conflicts_with(second) or not first.may_share_data_with(second):
         return False
     ours, theirs = first.message, second.message
     if ours.protocol == "cassandra" and ours.resources[:1] != theirs.resources[:1]:
@@ -43,24 +37,14 @@ def overlaps(first: Request, second: Request) -> bool:
 
 def may_share_rows(first: Request, second: Request) -> bool:
     """Return False if two statements demand different values of one column."""
-    our_row, their_row = _row_filter(first.message.summary), _row_filter(second.message.summary)
+    our_row, their_row = sql.row_filter_of(first.message), sql.row_filter_of(second.message)
     return all(our_row[column] == their_row[column] for column in our_row.keys() & their_row.keys())
 
 
 def names_same_row(first: Request, second: Request) -> bool:
     """Return whether two requests name the same key, or the same value of a column, instead of leaving it open."""
-    our_row, their_row = _row_filter(first.message.summary), _row_filter(second.message.summary)
+    our_row, their_row = sql.row_filter_of(first.message), sql.row_filter_of(second.message)
     return bool(set(first.message.keys) & set(second.message.keys) or our_row.items() & their_row.items())
-
-
-@lru_cache(maxsize=STATEMENTS_CACHED)
-def _row_filter(statement: str) -> dict[str, str]:
-    """Return the value that a statement's WHERE demands of each column, apart from the columns that it changes."""
-    head, *clauses = WHERE.split(statement)
-    if len(clauses) != 1 or ALTERNATIVE.search(statement):
-        return {}
-    equalities = {column: text or number for column, text, number in EQUALITY.findall(clauses[0])}
-    return {column: value for column, value in equalities.items() if not re.search(rf'\b{column}"? ?=', head)}
 
 
 def addresses(request: Request, record: Record, mask: Mask) -> bool:
@@ -75,7 +59,7 @@ def addresses(request: Request, record: Record, mask: Mask) -> bool:
         return any(words <= set(KEY_WORD.findall(mask(key))) for key in keys)
     row = record.value if isinstance(record.value, dict) else {}
     key_columns = [column for column, value in row.items() if str(value) == record.key]
-    wanted = _row_filter(request.message.summary)
+    wanted = sql.row_filter_of(request.message)
     named = [wanted[column] for column in key_columns if column in wanted]
     return not named or mask(record.key) in map(mask, named)
 

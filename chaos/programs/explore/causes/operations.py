@@ -11,6 +11,7 @@ import re
 from types import MappingProxyType
 
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import Request
 
 
@@ -51,24 +52,20 @@ ARGUMENTS_MAX = 20
 """The trace may have left out the further arguments of a longer command."""
 
 ADDING_EXPRESSION = re.compile(
-    r"""(\w+)"?\ ?=\ ?\(?(?:"?\w+"?\.)?"?\1"?\ ?[-+|*]  # SQL and DynamoDB: n = n + 1
+    r"""\b(\w+)"?\ ?=\ ?\(?(?:\w+\.)?"?\1"?\ ?[-+*]  # DynamoDB, CQL and Cypher: n = n + 1
     | \bADD\ | list_append\( | if_not_exists\([^)]*\)\ ?[-+]  # DynamoDB
     | \$(?:inc|mul|push|pop)\b  # MongoDB
     """,
     re.VERBOSE,
 )
-UPSERT = re.compile(r"(?i)\bON CONFLICT\b.*\bDO UPDATE\b")
 CONDITION = re.compile(
-    r"""\bON\ CONFLICT\b | \bWHERE\b.*\bAND\b  # SQL: more than the row's key
+    r"""\bWHERE\b.*\bAND\b  # CQL and Cypher: more than the key
     | (?:^|\ )if[\ -]  # DynamoDB, Cassandra and S3
     | \b[NX]X\b  # Redis
     | \b(?:q|query)\{[^}]*\ [^}]*\}  # MongoDB: a filter with several fields
     """,
     re.VERBOSE | re.IGNORECASE,
 )
-ASSIGNMENTS = re.compile(r"(?i)^UPDATE [^;]*? SET ([^;]*?)(?: WHERE [^;]*)?;?$")
-ASSIGNED_COLUMN = re.compile(r'(\w+)"? ?=')
-ROW_LOCK = re.compile(r"(?i)\bFOR (?:NO KEY )?UPDATE\b")
 
 
 def _commands_of(request: Request) -> set[str]:
@@ -100,9 +97,15 @@ def is_claim(request: Request) -> bool:
 
 def accumulates(request: Request) -> bool:
     """Return whether each repeat of a write changes the data further, as for an increment or a new row."""
-    if ADDING_EXPRESSION.search(request.message.shape) or _commands_of(request) & (ADDITIONS | TRIMS):
-        return True
-    return vocabulary.is_insertion(request) and not UPSERT.search(request.message.shape)
+    if request.message.protocol == "postgres":
+        return sql.structure_of(request.message).accumulates or only_inserts(request)
+    has_adding_command = bool(_commands_of(request) & (ADDITIONS | TRIMS))
+    return has_adding_command or bool(ADDING_EXPRESSION.search(request.message.shape)) or only_inserts(request)
+
+
+def only_inserts(write: Request) -> bool:
+    """Return whether a write adds a record, and would not update one that exists."""
+    return vocabulary.is_insertion(write) and not sql.structure_of(write.message).is_upsert
 
 
 def replaces_value(request: Request) -> bool:
@@ -121,10 +124,7 @@ def changed_parts(write: Request) -> set[str]:
         after_key = message.summary.split()[2:]
         is_whole = len(after_key) <= ARGUMENTS_MAX and "…" not in message.summary
         return set(after_key[ENTRY_ARGUMENTS[message.operation]]) if is_whole else set()
-    assignments = ASSIGNMENTS.match(message.shape)
-    if assignments is None or "…" in assignments[1]:  # The trace has cut off further columns.
-        return set()
-    return set(ASSIGNED_COLUMN.findall(assignments[1]))
+    return set(sql.structure_of(message).assigned_columns)
 
 
 def may_change_same_part(first: Request, second: Request) -> bool:
@@ -141,8 +141,10 @@ def may_change_same_part(first: Request, second: Request) -> bool:
 
 def has_condition(request: Request) -> bool:
     """Return whether a write asks the store to check something first."""
+    if request.message.protocol == "postgres":
+        return sql.structure_of(request.message).has_condition
     return is_claim(request) or request.message.operation == "cas" or bool(CONDITION.search(request.message.shape))
 
 
 def locks_rows(request: Request) -> bool:
-    return ROW_LOCK.search(request.message.shape) is not None
+    return sql.structure_of(request.message).locks_rows

@@ -13,7 +13,6 @@ reader, which has not read again. They differ in what that last write does:
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from functools import partial
 
@@ -25,11 +24,11 @@ from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import reads, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.evidence import Interleaving
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import Request
 
 WRITES_MAX = 20
 """How many writes near the fault are examined. A race takes place at its hold, and not long after it."""
-AFTER_SELECT_LIST = re.compile(r"(?i) FROM .*")
 INEFFECTIVE_CONDITION_REMEDY = (
     "The write has a condition, but it still held after the other client's change. Let it compare a version that every "
     "change increases, and that comes from the same read as the data. A value can change and change back."
@@ -130,10 +129,8 @@ def paging_by_offset(record: WrongRecord) -> Explanation | None:
 def _may_move(write: Request, page: Request) -> bool:
     """Return False for an UPDATE of columns by which a listing neither filters nor sorts."""
     columns = operations.changed_parts(write) if write.message.operation == "UPDATE" else set()
-    clauses = AFTER_SELECT_LIST.search(page.message.shape)
-    if not columns or clauses is None or "…" in clauses[0]:
-        return True
-    return not columns.isdisjoint(re.findall(r"\w+", clauses[0]))
+    selecting = sql.structure_of(page.message).selecting_columns
+    return not columns or selecting is None or not columns.isdisjoint(selecting)
 
 
 def _is_previous_page(earlier: Request, page: Request) -> bool:

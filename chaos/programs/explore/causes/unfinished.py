@@ -15,6 +15,7 @@ from tenfold.chaos.programs.explore.causes.steps import Step, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.comparison import Change
 from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import Request, Status
 
 EARLY_MARKER_REMEDY = (
@@ -178,7 +179,7 @@ def _ends_polled_work(write: Request, run: FailedRun) -> bool:
     for read in own_reads:
         if overlaps(read, write) and not read.is_miss and not vocabulary.is_insertion(write):
             answers = {other.result for other in run.usual.requests if other.message.digest == read.message.digest}
-            is_poll = "SKIP LOCKED" in read.message.shape.upper() or len(answers) > 1
+            is_poll = sql.structure_of(read.message).skips_locked_rows or len(answers) > 1
             return is_poll and not operations.accumulates(write)
     return False
 

@@ -27,6 +27,7 @@ from tenfold.chaos.programs.explore.causes import addressing, operations
 from tenfold.chaos.programs.explore.causes.failed_run import FailedRun, Place
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.comparison import Change, Difference
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import mask_times
 from tenfold.chaos.programs.gating.plan import Shape
 from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request
@@ -104,6 +105,8 @@ class WrongRecord:
         message = write.message
         if message.operation not in ("UPDATE", "UpdateItem") or not self._wrong_fields:
             return True
+        if columns := sql.structure_of(message).assigned_columns:
+            return not self._wrong_fields.isdisjoint(columns)
         # A shape may have been cut off before the column.
         return message.shape.endswith("…") or not self._wrong_fields.isdisjoint(re.findall(r"\w+", message.shape))
 

@@ -16,7 +16,6 @@ Without such steps the cause is unknown, and the explanation lists the writes to
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
@@ -24,6 +23,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import names_same_row, overlaps
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.causes.conflicts import deadlock
@@ -37,6 +37,7 @@ from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.serial import Answer, is_cache_entry
 from tenfold.chaos.programs.explore.races.statements import quote_statement
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
@@ -256,10 +257,8 @@ def _copied_fields(race: Race, write: Request, rival: Request) -> set[str]:
 
 
 def _may_return_field(read: Request, name: str) -> bool:
-    if read.is_miss or read.message.protocol != "postgres":
-        return not read.is_miss
-    columns = read.message.shape.partition(" FROM ")[0]
-    return name in re.findall(r"\w+", columns) or columns.endswith("*")
+    columns = sql.structure_of(read.message).returned_columns
+    return not read.is_miss and (columns is None or name in columns)
 
 
 def _harmful_writes(race: Race) -> list[Request]:
@@ -307,7 +306,7 @@ def _explain_decision(race: Race, decision: StaleDecision) -> Diagnosis | None:
         remark = "" if write.status is Status.ERROR else f", which has no effect or is not sent after {lane_of(rival)}"
         if write.has_changed_data and race.serial_counterpart(write) is None:
             remark = f", which it does not send if it runs after {lane_of(rival)}"
-    elif is_same_data and remedies.only_inserts(write):
+    elif is_same_data and operations.only_inserts(write):
         cause, remark = check_then_act, ", without knowing of that"
     elif is_same_data:
         cause, remark = lost_update, ", without knowing of that"

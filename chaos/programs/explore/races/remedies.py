@@ -7,6 +7,7 @@ from types import MappingProxyType
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.definition import Cause
+from tenfold.chaos.programs.explore.causes.operations import only_inserts
 from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 
@@ -72,11 +73,6 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
 def lost_claims(rival: Request, requests: Sequence[Request]) -> list[Request]:
     """Return those that repeat the rival's statement in vain. Another, such as a purge, often changes nothing."""
     return [request for request in requests if request.is_refused and request.point.shape == rival.point.shape]
-
-
-def only_inserts(write: Request) -> bool:
-    """Return whether a write adds a record, and would not update one that exists."""
-    return vocabulary.is_insertion(write) and "DO UPDATE" not in write.message.shape.upper()
 
 
 def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> bool:

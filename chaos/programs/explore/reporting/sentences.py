@@ -13,11 +13,11 @@ from __future__ import annotations
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore.reporting.failure_output import find_error_line
 from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, Plan, PlannedFault, Shape
+from tenfold.chaos.programs.gating.sql import SQL_PROTOCOLS
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 from tenfold.chaos.programs.runtime.process_run import Failure
 
 ORDINALS = ("first", "second", "third", "fourth", "fifth", "sixth", "seventh", "eighth", "ninth", "tenth")
-SQL_PROTOCOLS = ("postgres", "cassandra")
 RESOURCES_SHOWN = 3
 SUMMARY_CHARACTERS_MAX = 140
 MESSAGE_CHARACTERS_MAX = 200

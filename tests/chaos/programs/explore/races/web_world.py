@@ -90,7 +90,7 @@ class Session(Client):
                 lambda: old.value.update(row) if old else rows.append(Record("postgres", table, key, row))
             )
 
-        await self._statement("INSERT", table, effect, key, "ON CONFLICT DO UPDATE")
+        await self._statement("INSERT", table, effect, key, "VALUES (?) ON CONFLICT (key) DO UPDATE SET n = ?")
 
     def next_serial(self):
         """Draw from a sequence, which no rollback resets."""
