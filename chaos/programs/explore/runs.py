@@ -55,6 +55,8 @@ class Run:
     """Remarks for the user's report."""
     shortcuts: frozenset[Shortcut] = frozenset()
     """The ways of saving time that the runner really took."""
+    fixture_setups: int = 0
+    """How often shared fixtures had been set up by its end. Runs with equal counts have the same ones."""
     was_cold: bool = False
     """Whether a service had to start during the run, which delays its first request."""
 

@@ -32,7 +32,9 @@ from tenfold.chaos.programs.explore.planning.agenda import Agenda, Scope
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
+from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.pair_judge import RaceContext
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.running.budget import Budget, OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
@@ -78,6 +80,8 @@ class Settings:
     requires_complete: bool = False
     logs: LogUse = field(default_factory=LogUse)
     """Which data is only a log. The searches of a suite share what they learn about that."""
+    confirmed_races: list[RaceFinding] = field(default_factory=list)
+    """They also share these, so that each cause is repeated in only one test."""
 
     @property
     def criteria(self) -> Criteria:
@@ -123,12 +127,12 @@ class Search:
         self._investigation = Investigation(
             self._clean, exploration, criteria, settings.accepted, self._agenda.note_finding
         )
-        races = RaceExaminer(
-            self._clean, exploration, self._clock, settings.logs, settings.rules.ignore, settings.accepted
-        )
+        context = RaceContext(self._clean, self._clock, settings.logs, settings.rules.ignore)
+        races = self._races = RaceExaminer(context, exploration, settings.accepted, settings.confirmed_races)
         self._executor = Executor(
             exploration, self._agenda, self._clean, self._investigation, races, journal or Journal(), settings.selection
         )
+        self._estimate: Sequence[Candidate] = ()
         self._busy_runners = 0
         self._has_runner_left = False  # The others then follow, even if its reason has passed meanwhile.
         self._plan_ended = asyncio.Event()
@@ -159,7 +163,7 @@ class Search:
         candidate = Candidate(plan, digest(plan), Round.FIRST, 0)
         if plan[0].pairing is not None:
             self._settings.logs.observe(self.knowledge.clean.latest)
-            return await self._executor.run_race(runner, candidate)
+            return await self._executor.replay_race(runner, candidate)
         for runs in range(1, REPEATS_MAX + 1):
             assessment = await investigation.repeat(runner, plan, extra_wait=True)
             if assessment.result is Result.DIFFERS:
@@ -175,11 +179,23 @@ class Search:
 
     # -- the steps of a search -----------------------------------------------------------------------------------------
 
+    def start_from(self, run: Run, estimate: Sequence[Candidate]) -> None:
+        """Begin with the plans that one passed run suggests. Call `start` before any that `needs_clean_runs`."""
+        self._clean.adopt(run)
+        self._estimate = estimate
+        self._agenda.add(estimate)
+        self._plans_start_s = self._clock.monotonic()
+
+    def needs_clean_runs(self, candidate: Candidate) -> bool:
+        return self._clean.is_provisional and not self._races.may_branch(candidate.plan[0])
+
     async def start(self) -> bool:
         """Record the clean runs and plan. Return False if there is nothing to explore."""
         if not await self._clean.record(self._runners):
+            self._agenda.withdraw(self._agenda.candidates())
             return False
         self._settings.logs.observe(self.knowledge.clean.latest)
+        self._agenda.withdraw(self._estimate)
         self._agenda.add(self._clean.plans_for_own_races())
         self._agenda.add(race_candidates(self.knowledge.clean, self._settings.selection))
         self._agenda.add(Planner(self.knowledge.clean, self._settings.selection).single_faults())
@@ -200,10 +216,13 @@ class Search:
             return []
         return [candidate for candidate in self._agenda.candidates() if candidate.plan[0].action.kind in HOLDS]
 
-    async def step(self, candidate: Candidate) -> None:
-        """Give one of the `candidates` its result, by a run if it needs one."""
+    async def step(self, candidate: Candidate, others: Sequence[Candidate] = ()) -> None:
+        """Give one of the `candidates` its result. Those `others` that race the same pair may get theirs too.
+
+        A race stays without a result if it turns out that it `needs_clean_runs`.
+        """
         if not self._executor.settle_without_run(candidate):
-            await self._run_plan(self._runners[0], candidate)
+            await self._run_plan(self._runners[0], candidate, others)
 
     def skip(self, candidate: Candidate) -> None:
         """Assume the result of one of the `candidates`, because another search has covered it."""
@@ -270,7 +289,7 @@ class Search:
             else:
                 self._busy_runners += 1
                 with jobs.at_plan(runner) if jobs else nullcontext():
-                    await self._run_plan(runner, candidate)
+                    await self._run_plan(runner, candidate, self._possible_companions(candidate))
                 self._busy_runners -= 1
                 if jobs:
                     jobs.adjust(self._agenda.count_without_http_races(), budget.left_s)
@@ -295,9 +314,17 @@ class Search:
             return self._agenda.best()  # This spares sorting them all.
         return next(iter(self.candidates()), None)
 
-    async def _run_plan(self, runner: Runner, candidate: Candidate) -> None:
+    def _possible_companions(self, candidate: Candidate) -> list[Candidate]:
+        """Return the plans that may share the run of a race. There are none if the search may stop after any plan."""
+        stops_early = self._settings.fail_fast or self._settings.judged_plans_max is not None
+        return [] if stops_early or candidate.plan[0].pairing is None else self.candidates()
+
+    async def _run_plan(self, runner: Runner, candidate: Candidate, others: Sequence[Candidate]) -> None:
         try:
-            await self._executor.run(runner, candidate, may_chain=self._settings.chains)
+            if candidate.plan[0].pairing is None:
+                await self._executor.run(runner, candidate, may_chain=self._settings.chains)
+            else:
+                await self._executor.run_races(runner, [candidate, *filter(candidate.shares_pair_with, others)])
         except OutOfTime:  # The plan has no result, and so counts as not run.
             self.exploration.cut_short = self.exploration.cut_short or StopReason.BUDGET
         except Superseded:
@@ -318,8 +345,8 @@ class Search:
         exploration.runs += 1
         exploration.own_cost_s += run.own_cost_s
         exploration.elapsed_s = self._clock.monotonic() - self._start_s
-        hits = run.trace.hits.values()
-        exploration.has_overtaken = exploration.has_overtaken or any(map(run.trace.requests_overtaking, hits))
+        for trace in (run.trace, *run.trace.branches):
+            exploration.has_overtaken |= any(map(trace.requests_overtaking, trace.hits.values()))
         for text in run.notes:
             exploration.add_note(text, text)
         self._on_progress(exploration)

@@ -31,7 +31,7 @@ from tenfold.chaos.programs.gating.events import Command, Input, Sender
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.scheduler import Scheduler
-from tenfold.chaos.programs.gating.trace import HttpRequest
+from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
 from tenfold.client.core.tasks import LoopClock
 from tenfold.proto.gen.trace_pb2 import GateDecision, TracedReply, TracedRequest
 
@@ -70,6 +70,10 @@ class Driver:
         self._clock = _EventClock()
         self.scheduler = Scheduler(plan, pacing, self._clock)
         self.trace = self.scheduler.trace
+        """That of the whole run. If the run branches, it is the trunk, and `scheduler` has the current branch."""
+        self._pacing = pacing
+        self._first_branch_s: float | None = None
+        self._earlier_branches_s = 0.0
         self._actors = actors
         self._observer = observer
         self._gates: list[Gate] = []  # Events and commands name a gate by its index here.
@@ -82,7 +86,16 @@ class Driver:
     @property
     def delay_s(self) -> float:
         """For how long the faults have kept the program waiting, which does not count against its timeout."""
-        return self.scheduler.delay_s
+        return self.scheduler.delay_s + self._earlier_branches_s
+
+    def begin_branch(self, plan: Plan) -> Trace:
+        """Carry out another plan from the end of the trunk, and return its trace. No request may be unanswered."""
+        self._clock.advance()
+        if self._first_branch_s is None:
+            self._first_branch_s = self._clock.monotonic()
+        self._earlier_branches_s = self._clock.monotonic() - self._first_branch_s  # Each has the run's whole timeout.
+        self.scheduler = Scheduler(plan, self._pacing, self._clock, self.trace.add_branch())
+        return self.scheduler.trace
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -155,7 +168,7 @@ class Driver:
 
     def _take_inspection(self, sender: Sender, message: TracedRequest) -> bool:
         """Return whether to look for the sender's threads at this request, and count it if so."""
-        if not message.is_write or message.is_housekeeping or sender.name in self.trace.concurrent_actors:
+        if not message.is_write or message.is_housekeeping or sender.name in self.scheduler.trace.concurrent_actors:
             return False
         self._inspections[sender, message.operation] += 1
         return self._inspections[sender, message.operation] <= INSPECTIONS_PER_OPERATION

@@ -11,6 +11,8 @@ For `double-submit` at an UPDATE, with the order A, B:
     lane B                                 SELECT, UPDATE, 200
 
 The scheduler holds the store request and releases it. Without a hold, the two run one after the other.
+
+If the pacing has a visitor, the run branches at A instead, and sends many pairs from there (`branch_point.py`).
 """
 
 from __future__ import annotations
@@ -18,20 +20,26 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
+from tenfold.chaos.programs.gating.branch_point import CannotBranch, DataCheckpoint
 from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import OVERLAPS, HttpPoint, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.recorded_calls import adapt_call
 from tenfold.chaos.programs.gating.routes import route_of
-from tenfold.chaos.programs.gating.trace import OVERDUE_S, HttpRequest, Pair
+from tenfold.chaos.programs.gating.trace import OVERDUE_S, HttpRequest, Pair, Request, Trace
 from tenfold.client.dump import Record
+from tenfold.cluster.errors import TenfoldError
 
 POLL_S = 0.005
+FOLLOW_UP_S = 0.03
+"""A thread that a request has started sends its first store request within this time, unless it sleeps."""
 TURN_S_MAX = 3.0
 """After this long, the next request may begin. The running one may be a long poll, or wait for a call to itself."""
 ORDER_WAIT_S_MAX = 1.0
@@ -52,6 +60,9 @@ class HttpSource(Protocol):
 
     async def read_data(self) -> Sequence[Record]: ...
 
+    async def take_checkpoint(self) -> DataCheckpoint | None:
+        """Save the data. Return None if it cannot be restored, or if anything but HTTP requests uses it."""
+
 
 class Front:
     """With `continues`, the client goes on after the pair, so that a check can judge the whole run."""
@@ -65,6 +76,7 @@ class Front:
         self._fault = next((fault for fault in plan if fault.pairing), None)
         self._continues = continues
         self._shifts_sequences = pacing.shifts_sequences
+        self._visitor = pacing.visitor
         self._recorded = {http.point: http.call for http in pacing.recorded}
         self._recorded_writes = pacing.recorded_writes
         self._expected = list(self._recorded.values())  # those that the client has not sent yet, in their order
@@ -127,7 +139,7 @@ class Front:
         self._driver.note_http_ended(http, status)
 
     def _note_overdue(self, http: HttpRequest) -> None:
-        if http.lane is not None and (pair := self._driver.trace.pair) is not None:
+        if http.lane is not None and (pair := self._driver.scheduler.trace.pair) is not None:
             pair.is_overdue = True
 
     # -- the pair ------------------------------------------------------------------------------------------------------
@@ -139,22 +151,47 @@ class Front:
             return None
         if trace.http:
             await source.settle()
+        if await self._try_branching(live):
+            self.has_stopped_client = True
+            return None
         if self._shifts_sequences:  # Only now, since the client may assume the ids of its earlier requests.
             await source.shift_sequences()
         pair = trace.pair = Pair(await source.read_data())
-        pair.requests = {lane: self._create_request(lane, pairing, live) for lane in pairing.order}
-        if fault.action.kind in OVERLAPS:
-            await self._overlap(fault, *pair.requests.values())
-            await source.settle()
-        else:
-            for http in pair.requests.values():
-                await self._send(http)
-                await source.settle()
+        await self._send_requests(fault, pair, live=live, settles=True)
         pair.after = await source.read_data()
         answers = [http for http in pair.requests.values() if http.is_live and http.status is not None]
         self.has_stopped_client = not (self._continues and answers)
         # Of two copies the client gets the winner's response, as if it had sent only that one.
         return None if self.has_stopped_client else min(answers, key=lambda http: http.status or 0)
+
+    async def _try_branching(self, live: HttpCall) -> bool:
+        """Let the visitor send its pairs, and return whether it could. A client cannot go on after a branch."""
+        is_idle = all(http.status is not None for http in self._driver.trace.http)
+        if self._visitor is None or self._continues or not is_idle:
+            return False
+        checkpoint = await self._source.take_checkpoint()
+        if checkpoint is None:
+            return False
+        try:
+            send_requests = partial(self._send_requests, live=live, settles=False)
+            await self._visitor(_Branches(self._driver, self._source, checkpoint, send_requests))
+        finally:
+            await checkpoint.discard()
+        return True
+
+    async def _send_requests(self, fault: PlannedFault, pair: Pair, *, live: HttpCall, settles: bool) -> None:
+        """Send the requests of a plan. With `settles`, wait for the background work of each."""
+        pairing = fault.pairing
+        assert pairing is not None
+        pair.requests = {lane: self._create_request(lane, pairing, live) for lane in pairing.order}
+        if fault.action.kind in OVERLAPS:
+            steps = [partial(self._overlap, fault, *pair.requests.values())]
+        else:
+            steps = [partial(self._send, http) for http in pair.requests.values()]
+        for step in steps:
+            await step()
+            if settles:
+                await self._source.settle()
 
     def _create_request(self, lane: Lane, pairing: Pairing, live: HttpCall) -> HttpRequest:
         number = next(self._numbers)
@@ -178,12 +215,66 @@ class Front:
         """Send `second` once the scheduler holds `first`. It is not sent if `first` ends without reaching the point."""
         sending = asyncio.create_task(self._send(first))
         try:
-            await _until(lambda: sending.done() or fault in self._driver.trace.hits)
+            await _until(lambda: sending.done() or fault in self._driver.scheduler.trace.hits)
             if not sending.done():
                 await self._send(second)
             await sending
         finally:
             sending.cancel()
+
+
+@dataclass
+class _Branches:
+    """The `BranchPoint` of a front."""
+
+    driver: Driver
+    source: HttpSource
+    checkpoint: DataCheckpoint
+    send_requests: Callable[[PlannedFault, Pair], Awaitable[None]]
+    saved_data: Sequence[Record] | None = None
+    latest_end_s: float = 0.0
+
+    @property
+    def trunk(self) -> Trace:
+        return self.driver.trace
+
+    async def branch(self, fault: PlannedFault, *, shifts_sequences: bool = False) -> Trace:
+        try:
+            if self.trunk.branches:
+                await self._undo(self.trunk.branches[-1])
+            before = await self._prepare_data(shifts_sequences=shifts_sequences)
+            self._require_no_background_work()
+            trace = self.driver.begin_branch((fault,))
+            trace.pair = Pair(before)
+            await self.send_requests(fault, trace.pair)
+            self.latest_end_s = asyncio.get_running_loop().time()
+            trace.pair.after = await self.source.read_data()
+        except TenfoldError as error:
+            raise CannotBranch(f"the data cannot be read or restored: {error}") from None
+        self._require_no_background_work()
+        return trace
+
+    async def _undo(self, branch: Trace) -> None:
+        await self.checkpoint.undo(branch.written_protocols)
+        # A late store request must not be taken for one of the next branch.
+        await asyncio.sleep(self.latest_end_s + FOLLOW_UP_S - asyncio.get_running_loop().time())
+
+    async def _prepare_data(self, *, shifts_sequences: bool) -> Sequence[Record]:
+        """Return the data with which a branch begins."""
+        if shifts_sequences:  # A dump shows a column differently once its sequence has been used.
+            await self.source.shift_sequences()
+            return await self.source.read_data()
+        if self.saved_data is None:
+            self.saved_data = await self.source.read_data()
+        return self.saved_data
+
+    def _require_no_background_work(self) -> None:
+        """Branches do not wait for such work, so their data would lack it."""
+        scheduler = self.driver.scheduler
+        own_events = scheduler.trace.events[len(self.trunk.events) :]
+        has_stray_request = any(isinstance(event, Request) and event.http is None for event in own_events)
+        if has_stray_request or scheduler.has_unanswered_request:
+            raise CannotBranch("the application uses its stores after it has responded")
 
 
 async def _until(is_done: Callable[[], bool]) -> None:

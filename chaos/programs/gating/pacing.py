@@ -11,6 +11,7 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
+from tenfold.chaos.programs.gating.branch_point import Visitor
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Plan, Shape
 from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation, Request
@@ -58,3 +59,5 @@ class Pacing:
     """Whether a race between HTTP requests needs new servers, although those of the last run are still running."""
     shifts_sequences: bool = False
     """Whether the sequences of Postgres skip numbers, which shows the values that come from them."""
+    visitor: Visitor | None = None
+    """Tries races in place of the plan's own pair, if the runner can branch there (`branch_point.py`)."""

@@ -114,6 +114,15 @@ class Pairing(NamedTuple):
         return self.a == self.b
 
     @property
+    def requests(self) -> tuple[HttpPoint, HttpPoint]:
+        """Equal for the plans of one *pair*, which share their serial orders."""
+        return self.a, self.b
+
+    def alone(self, lane: Lane) -> Pairing:
+        """Return the pairing that sends only one of the two. That of A is the same for all its partners."""
+        return Pairing(self.a, self.a if lane is Lane.A else self.b, (lane,))
+
+    @property
     def routes(self) -> tuple[str, ...]:
         return tuple(sorted({self.a.route, self.b.route}))
 

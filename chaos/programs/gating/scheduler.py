@@ -81,10 +81,10 @@ class _SenderState(Enum):
 
 
 class Scheduler:
-    """Injects the faults of `plan`, and those of the chain in `pacing`."""
+    """Injects the faults of `plan`, and those of the chain in `pacing`. It continues `trace`, if one is given."""
 
-    def __init__(self, plan: Plan, pacing: Pacing, clock: Clock) -> None:
-        self.trace = Trace(pacing.generic, pacing.job_queues)
+    def __init__(self, plan: Plan, pacing: Pacing, clock: Clock, trace: Trace | None = None) -> None:
+        self.trace = trace or Trace(pacing.generic, pacing.job_queues)
         self.delay_s = 0.0
         """For how long the faults have kept the program waiting, which does not count against its timeout."""
         self._pacing = pacing
@@ -152,6 +152,10 @@ class Scheduler:
     def has_fault_under_way(self) -> bool:
         """Whether a crash, a hold or an expiry has begun and not ended."""
         return bool(self._dying or self._hold or self._overlap or self._out_of_turn or self._expiries.is_waiting)
+
+    @property
+    def has_unanswered_request(self) -> bool:
+        return any(not pending.request.message.is_housekeeping for pending in self._pending.values())
 
     @property
     def is_quiet(self) -> bool:
@@ -344,6 +348,8 @@ class Scheduler:
         request = pending.request
         reply.is_empty |= self.trace.job_queues.is_empty_poll(request.message, reply)
         request.record_reply(reply)
+        if request.changes_data:
+            self.trace.written_protocols.add(request.message.protocol)
         if reply.holdings:
             self._note_acquisition(pending)
         if request.message.is_housekeeping:

@@ -22,6 +22,7 @@ of each shape, and the events around each fault.
 
 from __future__ import annotations
 
+import copy
 from collections import Counter, deque
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
@@ -365,6 +366,10 @@ class Trace:
         """The first `HTTP_REQUESTS_MAX` HTTP requests to the application, in the order in which they began."""
         self.pair: Pair | None = None
         """What the plan's race between HTTP requests has sent, once the client has come to it."""
+        self.branches: list[Trace] = []
+        """If the run has branched instead, the traces of its branches. Each begins with this one's events."""
+        self.written_protocols: set[str] = set()
+        """Those through which data may have changed, also by housekeeping. A branch has only its own."""
         self.request_count = 0
         """All requests, including retries, housekeeping and empty polls."""
         self.actors: dict[str, str] = {}
@@ -402,11 +407,26 @@ class Trace:
         return sum(calls.count for calls in self.shapes.values())
 
     @property
+    def has_sent_pair(self) -> bool:
+        return self.pair is not None or bool(self.branches)
+
+    @property
     def is_concurrent(self) -> bool:
         """Whether one request of the program could overtake another."""
         return len(self.actors) > 1 or bool(self.concurrent_actors)
 
     # -- recording -----------------------------------------------------------------------------------------------------
+
+    def add_branch(self) -> Trace:
+        """Return a trace that goes on from here, and leaves this one as it is."""
+        branch = copy.copy(self)
+        vars(branch).update({name: copy.copy(value) for name, value in vars(self).items()})
+        branch.shapes = {shape: ShapeCalls(calls.count, list(calls.kept)) for shape, calls in self.shapes.items()}
+        branch.branches = []
+        branch.written_protocols = set()
+        branch._events_max = len(self.events) + EVENTS_MAX
+        self.branches.append(branch)
+        return branch
 
     def shape_of(self, process: str, message: TracedRequest) -> Shape:
         """Return the shape of a request that `process` has sent."""

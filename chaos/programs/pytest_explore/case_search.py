@@ -2,8 +2,9 @@
 
 It wraps the explorer's `Search`, and adds what a suite needs. Most tests of a large suite never get a rerun, so the
 plans are first *estimated* from the ordinary run alone. Only when one of them is the suite's best does the search
-*start*: it runs the test twice without faults, and plans from those. After each plan, it tells the other tests through
-the `Ledger` whether they need to run that plan too.
+*start*. A race between HTTP requests needs no more than the estimate, if it can branch. Before any other plan, the
+search reruns the test without faults, and plans again from that. After each plan, it tells the other tests through the
+`Ledger` whether they need to run that plan too.
 
 A test within a transaction of Django's TestCase first tries to do without it. If it still passes, all its reruns
 commit, and it is planned again from such a run.
@@ -35,7 +36,7 @@ from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
-from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
+from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
@@ -78,6 +79,7 @@ class SharedKnowledge(NamedTuple):
     sites: Sites
     noted_gaps: set[str]
     """The half-done work that some test has a note for. Many routes show the same gap before a session's write."""
+    confirmed_races: list[RaceFinding]
 
 
 class CaseSearch:
@@ -89,26 +91,27 @@ class CaseSearch:
         self.case = case
         self._options = options
         self._runner = runner
-        self._ledger, self._logs, self._sites, self._noted_gaps = shared
+        self._ledger, self._logs, self._sites, self._noted_gaps, confirmed_races = shared
+        self._confirmed_races = [] if case.is_marked else confirmed_races  # A marked test keeps all its findings.
         self._is_started = False
-        self._unfinished: list[Candidate] = []
         self._tried_routes: set[str] = set()
         self._keys: dict[Candidate, PlanKeys] = {}
         self._prospects: dict[Candidate, Prospect] = {}
         self._is_disturbed: dict[str, bool] = {}  # by the sites of the plans that have run
-        self._first = first.recording
+        self._first = first
         self._has_chosen_races = any(_selects_races(choice) for choice in self._chosen_faults.choices)
         has_written = any(request.message.is_write for request in first.run.trace.requests)
         self._tries_to_commit = first.recording.ending.can_commit and has_written
-        self._plan_from(first.recording)
+        self._plan_from(first)
         self._sites.observe(first.run.trace, runner.origin_of)
 
     @property
     def _chosen_faults(self) -> Selection:
         return parse_selection(self.case.faults, (), ())
 
-    def _plan_from(self, clean: Recording) -> None:
+    def _plan_from(self, attempt: Attempt) -> None:
         """Create the search, and estimate its plans from one run without faults."""
+        clean = attempt.recording
         # The transaction is no obstacle yet, since the test may pass without it.
         obstacle = obstacle_of(clean, ignores_transaction=self._tries_to_commit) if self._has_chosen_races else None
         self._code = CodeUnderTest(clean.trace, self._runner.origin_of)
@@ -125,6 +128,7 @@ class CaseSearch:
             shortcuts=frozenset({Shortcut.SHORT_BACKOFF}),  # A test has no other, and the trial of one costs runs.
             chains=False,
             logs=self._logs,
+            confirmed_races=self._confirmed_races,
         )
         self._search = Search([self._runner], settings, lambda _: None)
         self.exploration.is_of_test = True
@@ -133,6 +137,7 @@ class CaseSearch:
         planned = [*race_candidates(traces, selection), *Planner(traces, selection).single_faults()]
         if self._tries_to_commit:
             planned += _lost_replies_after_commits(clean, selection)
+        self._planned_from: tuple[Run, list[Candidate]] = attempt.run, planned
         self._estimate = [candidate for candidate in planned if candidate.round is not Round.REST]
         self._estimate_queue = [(BEST_PRIORITY, position) for position in range(len(self._estimate))]
         self.routes = RouteCoverage(
@@ -166,6 +171,8 @@ class CaseSearch:
 
     def priority(self) -> Priority | None:
         """Return the priority of the best plan, or None if there is nothing left to try."""
+        if self.exploration.cut_short:
+            return None
         if self._is_started:
             return min(map(self._priority_of, self._open_candidates()), default=None)
         return self._best_estimated_priority()
@@ -232,30 +239,49 @@ class CaseSearch:
     # -- running it ----------------------------------------------------------------------------------------------------
 
     async def step(self) -> None:
-        """Try the best plan. The first step also repeats the test without faults."""
-        if not self._is_started:
-            try:
+        """Try the best plan, with the runs without faults that it needs. A race brings the others of its pair."""
+        try:
+            if not self._is_started:
                 await self._start()
-            except OutOfTime:
-                self._is_started = False
-                return
-        candidate = min(self._open_candidates(), key=self._priority_of, default=None)
-        if candidate is None:
+            candidates = sorted(self._open_candidates(), key=self._priority_of)
+            if candidates and self._search.needs_clean_runs(candidates[0]):
+                await self._search.start()
+                candidates = sorted(self._open_candidates(), key=self._priority_of)
+        except OutOfTime:
+            self.exploration.cut_short = StopReason.BUDGET
             return
+        if candidates and is_request_race(candidates[0].plan):
+            await self._try_races(candidates)
+        elif candidates:
+            await self._try_fault(candidates[0])
+
+    async def _try_races(self, candidates: list[Candidate]) -> None:
+        """Try the first of the `candidates`, and those that can share its run."""
+        runs_before = self._runner.run_count
+        await self._search.step(candidates[0], candidates[1:])
+        runs = self._runner.run_count - runs_before
+        for candidate in candidates:
+            result = self.exploration.coverage.result_of(candidate)
+            if result is not None and result is not Result.WAITING:
+                self._note_route_of(candidate)
+                self._share_race(candidate, {result}, runs)
+                runs = 0  # They count once.
+
+    def _note_route_of(self, candidate: Candidate) -> None:
+        if (http := _request_of(candidate).http) is not None:
+            self._tried_routes.add(http.route)
+
+    async def _try_fault(self, candidate: Candidate) -> None:
         totals_before = self.exploration.coverage.totals.copy()
         runs_before = self._runner.run_count
         await self._search.step(candidate)
-        if self.exploration.cut_short is StopReason.BUDGET:  # The plan has no result, and is no candidate any more.
-            self._unfinished.append(candidate)
+        if self.exploration.cut_short is StopReason.BUDGET:  # The plan has no result.
             return
         runs = self._runner.run_count - runs_before
-        if runs and (http := _request_of(candidate).http) is not None:
-            self._tried_routes.add(http.route)
+        if runs:
+            self._note_route_of(candidate)
         new_results = self.exploration.coverage.totals - totals_before
         judged = self._runner.take_run_of(candidate.plan)
-        if is_request_race(candidate.plan):
-            self._share_race(candidate, set(new_results), runs)
-            return
         if judged is None:  # The search has assumed the plan's result, so there is nothing to tell the other tests.
             return
         result = self._report_leftovers(judged, set(new_results))
@@ -269,12 +295,12 @@ class CaseSearch:
             committed = await self._runner.try_committing(Pacing(quiet_s=FIRST_QUIET_S))
             calls_within_transaction = [self._keys_of(candidate) for candidate in self._estimate]
             self._tries_to_commit = False
-            self._plan_from(committed.recording if committed else self._first)
+            self._plan_from(committed or self._first)
             if committed:  # Other tests need not start for plans that exist only within such a transaction.
                 calls = {self._keys_of(candidate).call for candidate in self._estimate}
                 self._ledger.settle(keys for keys in calls_within_transaction if keys.call not in calls)
         self._is_started = True
-        await self._search.start()
+        self._search.start_from(*self._planned_from)
 
     async def replay(self, plan: Plan) -> CaseResult:
         """Run one plan with the runs that it is compared with, instead of searching."""
@@ -385,7 +411,8 @@ class CaseSearch:
 
         `counted_calls` has the untried plans that other tests' results already count. This test's are added to it.
         """
-        untried = [*self._open_candidates(), *self._unfinished]
+        waiting = self.exploration.coverage.waiting if self._is_started else self._estimate
+        untried = [candidate for candidate in waiting if not self._is_covered(candidate)]
         result = self._finish_search() if self._is_started else self._result_without_rerun(untried, counted_calls)
         if result.status is not CaseStatus.UNREPEATABLE:  # More time would not help such a test.
             result.first_round_complete = all(candidate.round is not Round.FIRST for candidate in untried)

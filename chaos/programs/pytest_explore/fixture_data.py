@@ -19,15 +19,14 @@ from collections.abc import Collection
 from contextlib import nullcontext, suppress
 from typing import NamedTuple
 
+from tenfold.chaos.programs.explore.running.checkpoint import restore_only_postgres
 from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import SCOPES, Phase, PhaseChange, Release, RepeatSetup
 from tenfold.chaos.programs.pytest_explore.pytest_process import PytestProcess
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.local.reset import RESET_TIMEOUT_S
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
 from tenfold.cluster.ports import Channel
-from tenfold.proto.gen.reset_pb2 import RestoreServiceRequest
 
 ALL_SCOPES = SCOPES[-1]
 USELESS_RETRIES_MAX = 3
@@ -48,6 +47,8 @@ class FixtureData:
     def __init__(self, process: PytestProcess, cluster: LocalCluster, channel: Channel) -> None:
         self.has_old_fixtures = False
         """Whether any shared fixture was already set up when the current run began."""
+        self.setup_count = 0
+        """How often any shared fixture has been set up."""
         self.refusal = ""
         """Why some data could not be saved."""
         self._process = process
@@ -120,6 +121,7 @@ class FixtureData:
         process = self._process
         is_fixture_beginning = change.phase is Phase.SHARED_FIXTURE and not change.finished_fixture
         if is_fixture_beginning:
+            self.setup_count += 1
             self._has_foreign_data = process.has_changed_data
         elif change.finished_fixture and process.has_changed_data:
             snapshot = None if self._has_foreign_data else await self._save()
@@ -190,6 +192,4 @@ class FixtureData:
         in_place, self._in_place = self._in_place, None
         if in_place is not snapshot or self._process.used_protocols != {"postgres"}:
             return False
-        request = RestoreServiceRequest(snapshot=snapshot.id, service="postgres")
-        reply = await self._channel.call("Reset", "RestoreService", request, timeout_s=RESET_TIMEOUT_S)
-        return not reply.refusal
+        return await restore_only_postgres(self._channel, snapshot)

@@ -7,11 +7,15 @@ the application, so "sending" a request means telling that process to run it, an
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 
+from tenfold.chaos.programs.explore.running.budget import OutOfTime
+from tenfold.chaos.programs.explore.running.checkpoint import ClusterCheckpoint
 from tenfold.chaos.programs.explore.running.starting_data import shift_sequences
+from tenfold.chaos.programs.gating.branch_point import DataCheckpoint
 from tenfold.chaos.programs.gating.driver import Driver
-from tenfold.chaos.programs.gating.front import Front
+from tenfold.chaos.programs.gating.front import FOLLOW_UP_S, Front
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
@@ -31,14 +35,15 @@ from tenfold.client.dump import Record, dump
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.local_cluster import LocalCluster
 
-FOLLOW_UP_S = 0.03
-"""A thread that a request has started sends its first store request within this time, unless it sleeps."""
 BACKGROUND_WORK_S_MAX = 10.0
 """Bounds the wait for a worker that never rests."""
 
 
 class PytestSource:
-    """The `HttpSource` of one run. `has_background_work` says that a worker sent requests in the ordinary run."""
+    """The `HttpSource` of one run. `has_background_work` says that a worker sent requests in the ordinary run.
+
+    No branch begins after `end_s`, on the monotonic clock.
+    """
 
     def __init__(
         self,
@@ -50,12 +55,14 @@ class PytestSource:
         pacing: Pacing,
         *,
         has_background_work: bool,
+        end_s: float,
     ) -> None:
         self._process = process
         self._cluster = cluster
         self._client = client
         self._driver = driver
         self._has_background_work = has_background_work
+        self._end_s = end_s
         self._front = Front(driver, self, plan, pacing)
         self._endings: dict[int, asyncio.Future[HttpEnded]] = {}  # of the running requests, by their numbers
         self._submission: asyncio.Task[None] | None = None
@@ -80,7 +87,7 @@ class PytestSource:
 
     @property
     def is_sending_pair(self) -> bool:
-        return self._driver.trace.pair is not None and self._submission is not None and not self._submission.done()
+        return self._driver.trace.has_sent_pair and self._submission is not None and not self._submission.done()
 
     async def abandon_pair(self) -> None:
         """Stop waiting for two requests that hang, and let the test end."""
@@ -118,10 +125,14 @@ class PytestSource:
     # -- what the front needs ------------------------------------------------------------------------------------------
 
     async def send(self, http: HttpRequest) -> int:
+        pair = self._driver.scheduler.trace.pair
+        is_second = pair is not None and http is not next(iter(pair.requests.values()))
+        if self._driver.trace.branches and not is_second and time.monotonic() > self._end_s:
+            raise OutOfTime
         ending: asyncio.Future[HttpEnded] = asyncio.get_running_loop().create_future()
         self._endings[http.number] = ending
         recorded = None if http.is_live else _message_of(http.call)
-        self._process.send(SendHttp(http.number, is_ordinary=http.lane is None, recorded=recorded))
+        self._process.send(SendHttp(http.number, is_ordinary=http.lane is None, recorded=recorded, is_second=is_second))
         try:
             ended = await ending
         finally:
@@ -144,6 +155,13 @@ class PytestSource:
     async def read_data(self) -> list[Record]:
         await self._process.hold_body()  # A pair follows.
         return list(await dump(self._client))
+
+    async def take_checkpoint(self) -> DataCheckpoint | None:
+        await self._process.hold_body()
+        # A restore would roll back a transaction that a shared fixture keeps open.
+        if self._has_background_work or self._process.transactions.has_shared_state():
+            return None
+        return await ClusterCheckpoint.take(self._cluster)
 
 
 def _message_of(call: HttpCall) -> HttpSubmitted:

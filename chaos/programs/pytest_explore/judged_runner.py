@@ -79,7 +79,6 @@ class JudgedRunner(CaseRunner):
         self._logs = logs
         self._sites = sites
         self._recent_runs: dict[Plan, JudgedRun] = {}
-        self._unused_first: Run | None = None  # until the search has taken it as its first clean run
         self._fresh_count = 0
         self._clean: list[Attempt] = []  # the latest two runs without faults
         self._delay_excuses: dict[Plan, Excuse | None] = {}
@@ -101,20 +100,16 @@ class JudgedRunner(CaseRunner):
         Returns None, and changes nothing, if the test passes only within its transaction.
         """
         self.set_commits(True)
-        attempt = await self.attempt((), pacing)
+        attempt = await self.attempt((), pacing, only_traces=True)
         if not attempt.has_passed:
             self.set_commits(False)
             return None
-        self._unused_first = attempt.run
         self._clean = [attempt]
         return attempt
 
     async def run(self, plan: Plan, pacing: Pacing) -> Run:
         if is_request_race(plan):
             return await self._run_race(plan, pacing)
-        if self._unused_first is not None and not plan:
-            run, self._unused_first = self._unused_first, None
-            return run
         attempt = await self._attempt_plan(plan, pacing)
         if not attempt.has_passed and attempt.had_old_fixtures:
             attempt = await self._rule_out_old_fixtures(attempt, pacing)
@@ -143,12 +138,11 @@ class JudgedRunner(CaseRunner):
     async def _run_race(self, plan: Plan, pacing: Pacing) -> Run:
         """The body is stopped after the pair, so the test's own failure means nothing. The search judges the pair."""
         attempt = await self.attempt(plan, pacing)
-        has_failed_before_pair = attempt.run.trace.pair is None and not attempt.has_passed
+        has_failed_before_pair = not attempt.run.trace.has_sent_pair and not attempt.has_passed
         if has_failed_before_pair and attempt.had_old_fixtures:
             attempt = await self.attempt(plan, pacing, is_fresh=True)
         if _has_resent_in_vain(attempt.run):
             attempt.run.trace.pair = None  # The plan then counts as not reached.
-        self._recent_runs.setdefault(plan, JudgedRun(attempt.run))
         return attempt.run
 
     def _call_site_of(self, origin: Origin) -> CallSite | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from types import MappingProxyType
 
-from tenfold.chaos.programs.explore.races.examiner import NEVER_OVERLAPPED, SHARED_TRANSACTION
+from tenfold.chaos.programs.explore.races.pair_judge import NEVER_OVERLAPPED, SHARED_TRANSACTION
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS, route_of
 from tenfold.chaos.programs.gating.trace import HttpRequest

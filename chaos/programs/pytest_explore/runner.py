@@ -152,12 +152,14 @@ class CaseRunner:
         *,
         is_rerun: bool = True,
         is_fresh: bool = False,
+        only_traces: bool = False,
         checkpoints: Collection[Boundary] = (),
         pause: Pause | None = None,
     ) -> Attempt:
         """Run the test. pytest reports the last attempt that is no rerun, and lets it take any time.
 
-        `is_fresh` sets up all fixtures again. The data is dumped at each of the `checkpoints`. Raises OutOfTime.
+        `is_fresh` sets up all fixtures again. The data is dumped at each of the `checkpoints`. With `only_traces`,
+        a rerun is as cheap as an ordinary run, and has neither steps nor data. Raises OutOfTime.
         """
         if time.monotonic() + self.rerun_s > self._resources.limit.end_s:
             raise OutOfTime
@@ -172,7 +174,7 @@ class CaseRunner:
         has_short_backoff = has_faults and Shortcut.SHORT_BACKOFF in pacing.shortcuts
         run = Run(plan, driver.trace, shortcuts=frozenset([Shortcut.SHORT_BACKOFF] if has_short_backoff else []))
         process.before_request = None if pause is None else partial(_wait_at, pause, run.trace)
-        is_observed = is_rerun and not sends_pair
+        is_observed = is_rerun and not sends_pair and not only_traces
         steps = [boundary.number for boundary in checkpoints if boundary.moment is Moment.BEFORE_STEP]
         command = RunTest(test, is_rerun, has_short_backoff, steps, is_observed, self.commits)
         http = PytestSource(
@@ -183,6 +185,7 @@ class CaseRunner:
             plan,
             pacing,
             has_background_work=self._has_background_work,
+            end_s=self._resources.limit.end_s,
         )
         dumps: dict[Boundary, Dump | None] = dict.fromkeys(checkpoints)
         start_s = time.time()
@@ -200,10 +203,11 @@ class CaseRunner:
         if not is_rerun:
             self._first_duration_s = time.time() - start_s - process.shared_setup_s
             self._first_request_count = len(process.origins)
-        elif not plan:
+        elif not plan and is_observed:
             duration_s = time.time() - start_s - process.shared_setup_s
             self._quickest_rerun_s = min(duration_s, self._quickest_rerun_s or duration_s)
         self.run_count += 1
+        run.fixture_setups = fixtures.setup_count
         self._origins |= process.origins
         self._add_origins(run.trace)
         if not plan:
@@ -256,15 +260,11 @@ class CaseRunner:
                     if has_body_ended:
                         await http.close()  # Ctrl-C may have ended the body in the middle of a pair.
                         enclosure = process.transactions.end_body()
-                        run.data = await self._final_data(run, is_rerun=command.is_rerun)
+                        run.data = await self._final_data(run) if command.is_observed else None
                     process.send(Continue())
 
-    async def _final_data(self, run: Run, *, is_rerun: bool) -> Dump | None:
-        """Dump the data, unless nothing will be compared with it. A dump is slow."""
-        if is_request_race(run.plan):  # The front has read the data around the pair.
-            return None
-        if not is_rerun:  # Most tests of a suite never get a rerun, and the others get clean reruns first.
-            return None
+    async def _final_data(self, run: Run) -> Dump | None:
+        """Dump the data, unless the test leaves none to compare. A dump is slow."""
         if self._compares_data is None:
             self._compares_data = self._resources.process.has_changed_data and bool(run.trace.shapes)
         return await self._dump() if self._compares_data else None
@@ -309,6 +309,8 @@ class CaseRunner:
 
     def _add_origins(self, trace: Trace) -> None:
         """Give each request its call site, and mark the test as concurrent if several threads have sent requests."""
+        for branch in trace.branches:
+            self._add_origins(branch)
         threads = set()
         # A long trace keeps different requests in each of these places.
         first_attempts = (request for calls in trace.shapes.values() for request in calls.kept)

@@ -35,7 +35,7 @@ TESTS_PER_FAULT_MAX = 5
 OCCURRENCES_MAX = 3
 """The third and all later calls of a loop count as the same call."""
 RUNS_PER_SLICE = 8
-"""Races and other faults alternate after this many runs, which is about what the first race of a route takes."""
+"""Races and other faults alternate after this many runs. A run with branches counts as one."""
 DIGEST_DIGITS = 16
 CACHED_NAMES_MAX = 1 << 14
 """More than the sites and routes of a large suite. Each priority needs their digests."""
@@ -72,6 +72,8 @@ class Prospect(NamedTuple):
 class Priority(NamedTuple):
     """Sorts the best plan first. It never improves as the ledger grows, on which `SuiteSearch` relies."""
 
+    is_no_first_race: bool = False
+    """Every route is raced before any other plan runs. Races are cheap, and find most of the harmful bugs."""
     arranges_data: bool = False
     repeats_finding: bool = False
     """Such a plan could only add an id to a known finding."""
@@ -84,7 +86,7 @@ class Priority(NamedTuple):
     """It is False for the first race of a route, and for its first other fault, wherever they are."""
     is_read: bool = False
     used_slices: int = 0
-    """Of the runs for routes, races get one half and other faults the other. A race takes many more runs."""
+    """Of the runs for routes, races get one half and other faults the other."""
     turn: int = 0
     """How many races its route has had, or how many other faults, so that routes take turns."""
     fewness_of_writes: float = -math.inf
@@ -187,7 +189,7 @@ class Ledger:
         self._counts.update(whole_lines.decode().split())
 
     def record(self, keys: PlanKeys, *, has_hit: bool, is_conclusive: bool, is_finding: bool, runs: int = 1) -> None:
-        places = [_word_for(keys.site, keys.is_race), _word_for(keys.route)]
+        places = [_word_for(keys.site, keys.is_race), _word_for(keys.route), _word_for(keys.route, keys.is_race)]
         words = [keys.fault, keys.call, f"turn:{_word_for(keys.route, keys.is_race)}"]
         words += [f"aimed:{place}" for place in places]
         if keys.route:
@@ -223,6 +225,7 @@ class Ledger:
         is_first_turn = is_own_write and turn == 0
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
         return Priority(
+            is_no_first_race=not keys.is_race or self._is_tried(_word_for(keys.route, True)),
             arranges_data=prospect.role is Role.ARRANGES,
             repeats_finding=is_site_tried and f"found:{keys.defect}" in counts,
             is_route_tried=not is_own_write or self._is_tried(_word_for(keys.route)),

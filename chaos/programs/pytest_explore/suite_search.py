@@ -78,6 +78,7 @@ class SuiteSearch:
         self._logs = LogUse()
         self._sites = Sites()
         self._noted_gaps: set[str] = set()
+        self._confirmed_races: list[RaceFinding] = []
         self._progress = SuiteProgress(resources.process.show, options.budget_s)
 
     async def run_once(self, case: Case) -> CaseResult | None:
@@ -107,7 +108,8 @@ class SuiteSearch:
         return None
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
-        shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites, self._noted_gaps)
+        ledger = self._ledger_in(Path(case.directory))
+        shared = SharedKnowledge(ledger, self._logs, self._sites, self._noted_gaps, self._confirmed_races)
         return CaseSearch(case, self._options, runner, first, shared)
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
@@ -238,7 +240,7 @@ class SuiteSearch:
         ]
         kept: list[tuple[CaseSearch, GradedEntry]] = []
         other_tests: dict[str, list[str]] = {}
-        for search, entry in sorted(entries, key=lambda pair: pair[1].severity):
+        for search, entry in sorted(entries, key=lambda pair: _merging_order(pair[1])):
             owner, worst = next((pair for pair in kept if pair[1].shares_cause_with(entry)), (None, None))
             if owner is None or worst is None or search.case.is_marked:
                 kept.append((search, entry))
@@ -248,6 +250,11 @@ class SuiteSearch:
             if search is not owner:
                 other_tests.setdefault(owner.defect_of(worst), []).append(search.case.node_id)
         return other_tests
+
+
+def _merging_order(entry: RaceFinding | HalfDoneFinding) -> tuple[bool, tuple[int, ...]]:
+    """A race was not repeated if another test had confirmed its cause. That one must then stand for both."""
+    return isinstance(entry, RaceFinding) and not entry.has_repeated, entry.severity
 
 
 def _not_passed(case: Case, first: Attempt) -> CaseResult:

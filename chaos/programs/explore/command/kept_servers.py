@@ -138,7 +138,7 @@ class KeptServers:
             if not usual.writes <= unexplained_writes:
                 return f"{http.route} leaves out a write if they have served an earlier run"
             unexplained_writes -= usual.writes
-        if run.failure is not None and run.trace.pair is None:
+        if run.failure is not None and not run.trace.has_sent_pair:
             return f"{run.failure.run.name} fails if they have served an earlier run"
         return None
 
@@ -156,7 +156,7 @@ class KeptServers:
     def replicas_to_spare(self, run: Run) -> Collection[Replica]:
         """Return the replicas that stay after a run. There are none if one has crashed, or is still at a request."""
         started = self._started
-        is_idle = all(http.status is not None for http in run.trace.http)
+        is_idle = all(http.status is not None for trace in (run.trace, *run.trace.branches) for http in trace.http)
         return started.executions.keys() if started is not None and started.is_intact and is_idle else ()
 
     async def stop(self) -> None:

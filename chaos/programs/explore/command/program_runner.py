@@ -39,8 +39,10 @@ from tenfold.chaos.programs.explore.command.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_shape
+from tenfold.chaos.programs.explore.running.checkpoint import ClusterCheckpoint
 from tenfold.chaos.programs.explore.running.starting_data import StartingData, shift_sequences
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.gating.branch_point import DataCheckpoint
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.node_gate import open_gates
@@ -222,7 +224,7 @@ class ProgramRunner:
             await shift_sequences(self._cluster)
         protocols_before = started_protocols(self._cluster) if self._is_first_run else None
         async with self._gated(driver), driver.running():
-            servers = self._create_source(program, driver) if experiment.servers else None
+            servers = self._create_source(run.plan, pacing, program, driver) if experiment.servers else None
             if not await program.start(partial(self._on_ready, run, program, actors, driver, servers, pacing)):
                 run.setup_failure = program.failures[0]
                 return
@@ -250,7 +252,7 @@ class ProgramRunner:
             self._has_background_work |= any(request.http is None and not request.is_startup for request in requests)
         await self._find_waiting_work(run, program)
 
-    def _create_source(self, program: Program, driver: Driver) -> ServedProcesses:
+    def _create_source(self, plan: Plan, pacing: Pacing, program: Program, driver: Driver) -> ServedProcesses:
         # Most experiments have no server, and need not wait for aiohttp to load.
         from tenfold.chaos.programs.explore.command.served_processes import ServedProcesses
 
@@ -260,7 +262,13 @@ class ProgramRunner:
                 with suppress(TimeoutError):  # The clean runs have noted that the program never becomes idle.
                     await asyncio.wait_for(driver.wait_until_quiet(), self._quiet_timeout_s)
 
-        return ServedProcesses(program.front_proxies, self._cluster, settle, self._read_data)
+        async def take_checkpoint() -> DataCheckpoint | None:
+            # Branches share their servers, as runs on kept ones do. No snapshot has the state behind a proxy.
+            if not self._kept_servers.applies_to(plan, pacing) or self._has_background_work or self._proxies:
+                return None
+            return await ClusterCheckpoint.take(self._cluster, self._directory / SCRATCH)
+
+        return ServedProcesses(program.front_proxies, self._cluster, settle, self._read_data, take_checkpoint)
 
     async def _on_ready(
         self,

@@ -17,6 +17,7 @@ from multidict import CIMultiDict
 from tenfold.chaos.programs.dependencies.http_messages import Call
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.running.starting_data import shift_sequences
+from tenfold.chaos.programs.gating.branch_point import DataCheckpoint
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.trace import HttpRequest
@@ -43,6 +44,7 @@ class ServedProcesses:
         cluster: LocalCluster,
         settle: Callable[[], Awaitable[None]],
         read_data: Callable[[], Awaitable[Dump]],
+        take_checkpoint: Callable[[], Awaitable[DataCheckpoint | None]],
     ) -> None:
         self.error: TenfoldError | None = None
         """Why the data could not be read. The proxy's handler has no caller to raise it to."""
@@ -50,6 +52,7 @@ class ServedProcesses:
         self._cluster = cluster
         self._settle = settle
         self._read_data = read_data
+        self._take_checkpoint = take_checkpoint
         self._servers = {  # by the name of the actor, which has no number if it is the only replica
             name if len(proxy.replicas) == 1 else replica: _Server(proxy, replica)
             for name, proxy in proxies.items()
@@ -101,3 +104,6 @@ class ServedProcesses:
 
     async def read_data(self) -> Dump:
         return await self._read_data()
+
+    async def take_checkpoint(self) -> DataCheckpoint | None:
+        return await self._take_checkpoint()

@@ -5,7 +5,8 @@ that put one fault at calls from the same code. Candidates are ordered by these 
 
 1. when an earlier search last tried the plan, so that short searches rotate through a large agenda;
 2. the round: the first call of every class comes before the second call of any;
-3. the rank, with a penalty if the runs so far suggest that the plan will show nothing (`reactions.py`);
+3. the rank, with a penalty if the runs so far suggest that the plan will show nothing (`reactions.py`), and a bonus
+   for the first race of each HTTP route;
 4. the turn, which makes processes and kinds of fault alternate.
 
 With two lost replies and two crashes of equal rank, for example, the order is lost reply, crash, lost reply, crash.
@@ -37,6 +38,8 @@ STAND_INS_MAX = 3
 """If a fault has no effect at a call, it is tried at this many further calls of the class."""
 POSTPONED = 2 * UNLIKELY
 """A penalty that puts a plan behind all others of its round, apart from those for calls that may not come."""
+UNRACED_ROUTE = -6
+"""Puts any race of a route that has had none before all other races and faults, whose ranks begin at -2."""
 GAVE_UP_BEFORE = 2
 """A fault at which the program has given up is seldom judged elsewhere, so the other likely ones go first."""
 
@@ -90,6 +93,7 @@ class Agenda:
         self._assumed: dict[str, list[Candidate]] = defaultdict(list)  # by class
         self._class_results: dict[str, Counter[Result]] = defaultdict(Counter)
         self._faults_with_findings: dict[Shape, set[str]] = {}  # their labels
+        self._raced_routes: set[str] = set()
         self._unchained: set[Candidate] = set()
 
     def __len__(self) -> int:
@@ -113,6 +117,18 @@ class Agenda:
                 self._coverage.record(candidate, Result.ASSUMED)
             else:
                 self._schedule(candidate)
+
+    def withdraw(self, candidates: Iterable[Candidate]) -> None:
+        """Remove those of these plans with one fault that have not run, so that they can be planned again."""
+        for candidate in candidates:
+            if candidate in self._waiting:
+                self.take(candidate)
+            elif candidate in self._assumed[candidate.class_id]:
+                self._assumed[candidate.class_id].remove(candidate)
+            else:
+                continue
+            self._known.remove(candidate.plan)
+            self._coverage.remove(candidate)
 
     def _schedule(self, candidate: Candidate) -> None:
         # Processes and kinds of fault take turns within a rank, so that the first few plans are all different.
@@ -146,6 +162,8 @@ class Agenda:
         shape = fault.point.shape
         if self._reactions.has_given_up_at(fault):
             rank += GAVE_UP_BEFORE
+        if fault.pairing is not None and fault.pairing.a.route not in self._raced_routes:
+            rank += UNRACED_ROUTE
         is_futile_hold = candidate.is_speculative and self._reactions.is_sequential(shape.process)
         # Another fault at a request with a finding mostly shows the same bug again.
         if is_futile_hold or shape in self._faults_with_findings:
@@ -158,6 +176,9 @@ class Agenda:
         """Record a result, and schedule the assumed plans of the class that can no longer be assumed."""
         self._coverage.record(candidate, result)
         self._class_results[candidate.class_id][result] += 1
+        pairing = candidate.plan[0].pairing
+        if pairing is not None and result is not Result.NO_EFFECT:
+            self._raced_routes.add(pairing.a.route)
         count = self._count_wrongly_assumed(candidate.class_id, result)
         assumed = self._assumed[candidate.class_id]
         for member in assumed[:count]:

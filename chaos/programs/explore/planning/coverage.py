@@ -62,8 +62,12 @@ class Coverage:
     @property
     def has_ended_first_round(self) -> bool:
         """Whether there were plans, and each class has had its first one."""
-        waiting = (candidate for candidate, result in self._results.items() if result is Result.WAITING)
-        return bool(self._results) and all(candidate.round is not Round.FIRST for candidate in waiting)
+        return bool(self._results) and all(candidate.round is not Round.FIRST for candidate in self.waiting)
+
+    @property
+    def waiting(self) -> list[Candidate]:
+        """The plans without a result."""
+        return [candidate for candidate, result in self._results.items() if result is Result.WAITING]
 
     @property
     def undisturbed(self) -> list[Shape]:
@@ -75,15 +79,29 @@ class Coverage:
                 shapes.append(shape)
         return shapes
 
+    def result_of(self, candidate: Candidate) -> Result | None:
+        return self._results.get(candidate)
+
     def record(self, candidate: Candidate, result: Result) -> None:
         """Count a plan under this result instead of its previous one."""
-        last = candidate.plan[-1]
-        column = SECOND_FAULTS if len(candidate.plan) > 1 else name_of(last)
-        for counter in (self.totals, self.cells[last.point.shape][column], self._classes[candidate.class_id]):
+        for counter in self._counters_of(candidate):
             counter[result] += 1
             if candidate in self._results:
                 counter[self._results[candidate]] -= 1
         self._results[candidate] = result
+
+    def remove(self, candidate: Candidate) -> None:
+        result = self._results.pop(candidate)
+        for counter in self._counters_of(candidate):
+            counter[result] -= 1
+        shape = candidate.plan[-1].point.shape
+        if not any(results.total() for results in self.cells[shape].values()):
+            del self.cells[shape]
+
+    def _counters_of(self, candidate: Candidate) -> list[Counter[Result]]:
+        last = candidate.plan[-1]
+        column = SECOND_FAULTS if len(candidate.plan) > 1 else name_of(last)
+        return [self.totals, self.cells[last.point.shape][column], self._classes[candidate.class_id]]
 
 
 def count_planned(results: Counter[Result]) -> int:

@@ -47,6 +47,7 @@ class RaceFinding(Finding):
     other_routes: set[str] = field(default_factory=set)
     other_causes: set[Hashable] = field(default_factory=set)
     """Those of the entries that this one has absorbed."""
+    other_symptoms: set[Hashable] = field(default_factory=set)
 
     @classmethod
     def of(cls, fault: PlannedFault, trial: Trial, verdict: Verdict, clean: CleanTraces) -> RaceFinding:
@@ -55,8 +56,16 @@ class RaceFinding(Finding):
         results = {Level.FINDING: Result.DIFFERS, Level.WARNING: Result.WARNING, Level.NOTE: Result.PASSED}
         result = Result.VIOLATION if harm is Harm.CHECK_FAILS else results[harm.level]
         evidence = Assessment(trial.outcome.run, result, [entry.difference for entry in verdict.deviations])
-        runs = 1 if harm.level is Level.NOTE else 2
-        return cls(evidence, clean, runs, runs, fault=fault, trial=trial, verdict=verdict, harm_kind=harm)
+        return cls(evidence, clean, runs=1, failures=1, fault=fault, trial=trial, verdict=verdict, harm_kind=harm)
+
+    def note_repeat(self, runs: int) -> None:
+        """Record that this is the second of so many runs of its plan that has shown a race."""
+        self.runs = runs
+        self.failures = 2
+
+    @property
+    def has_repeated(self) -> bool:
+        return self.failures > 1
 
     @property
     def pairing(self) -> Pairing:
@@ -118,6 +127,10 @@ class RaceFinding(Finding):
         return self.pairing.routes, self.damage[0].place if self.damage else self.harm_kind
 
     @property
+    def _symptoms(self) -> set[Hashable]:
+        return {self._symptom, *self.other_symptoms}
+
+    @property
     def _causes(self) -> set[Hashable]:
         steps = () if self.cause is UNKNOWN else self.diagnosis.steps
         reads = (step.request for step in steps if not step.request.message.is_write)
@@ -125,7 +138,8 @@ class RaceFinding(Finding):
 
     def shares_cause_with(self, other: RaceFinding) -> bool:
         is_unexplained = UNKNOWN in (self.cause, other.cause)
-        return (is_unexplained and self._symptom == other._symptom) or not self._causes.isdisjoint(other._causes)
+        has_same_symptom = not self._symptoms.isdisjoint(other._symptoms)
+        return (is_unexplained and has_same_symptom) or not self._causes.isdisjoint(other._causes)
 
     def has_same_cause(self, other: Assessment) -> bool:
         return False  # The run of any other fault sends each HTTP request once.
@@ -136,6 +150,7 @@ class RaceFinding(Finding):
         self.variant_ids.update(other.ids)
         self.other_routes.update(other.routes)
         self.other_causes |= other._causes
+        self.other_symptoms |= other._symptoms
 
     # -- sentences -----------------------------------------------------------------------------------------------------
 

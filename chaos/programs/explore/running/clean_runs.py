@@ -78,6 +78,8 @@ class CleanRuns:
         """The settings for the next run, according to all that has been learned."""
         self.compensated: set[Hashable] = set()
         """For `Knowledge.compensated`. The search adds to it."""
+        self.is_provisional = False
+        """Whether the only clean run so far is one that was `adopt`ed."""
         self._perform = perform
         self._exploration = exploration
         self._criteria = criteria
@@ -149,13 +151,22 @@ class CleanRuns:
                 "the program sent no request to the cluster; it must use the variables of `tenfold env`"
             )
             return None
-        self._learn_background_requests(run.trace)
-        if run.trace.http and not self.pacing.recorded:
-            writes = [request for request in run.trace.requests if request.message.is_write]
-            self.pacing = replace(self.pacing, recorded=run.trace.http, recorded_writes=writes)
+        self._learn_requests(run.trace)
         return run
 
+    def _learn_requests(self, trace: Trace) -> None:
+        self._learn_background_requests(trace)
+        if trace.http and not self.pacing.recorded:
+            writes = [request for request in trace.requests if request.message.is_write]
+            self.pacing = replace(self.pacing, recorded=trace.http, recorded_writes=writes)
+
     # -- before the plans ----------------------------------------------------------------------------------------------
+
+    def adopt(self, run: Run) -> None:
+        """Make do with a run that has passed elsewhere, until `record` is called. Branches need no more than that."""
+        self.is_provisional = True
+        self._exploration.clean = [run]
+        self._learn_requests(run.trace)
 
     async def record(self, runners: Sequence[Runner], generic: frozenset[Operation] | None = None) -> bool:
         """Make the first clean runs, and return False if there is nothing to explore.
@@ -176,6 +187,8 @@ class CleanRuns:
         with_shortcuts = await trial.choose(runners[0], count=(RUNS_WITH_CHECK if has_check else RUNS) - 1)
         if with_shortcuts is None:
             return False
+        self.is_provisional = False
+        self._exploration.clean = []
         for run in (*plain, *with_shortcuts):
             self._keep(run)
         if generic is None and not await self._drop_varying_resources(runners[0]):

@@ -29,7 +29,7 @@ from tenfold.chaos.programs.explore.judging.surplus import has_overcome_faults
 from tenfold.chaos.programs.explore.planning.agenda import Agenda
 from tenfold.chaos.programs.explore.planning.candidate import Candidate
 from tenfold.chaos.programs.explore.planning.follow_ups import FollowUps
-from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
+from tenfold.chaos.programs.explore.races.examiner import Examined, RaceExaminer
 from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
@@ -96,9 +96,6 @@ class Executor:
     async def run(self, runner: Runner, candidate: Candidate, *, may_chain: bool) -> None:
         """Run a plan, perhaps in a chain with others, and record the result of each whose fault took effect."""
         self._agenda.take(candidate)
-        if candidate.plan[0].pairing is not None:
-            await self.run_race(runner, candidate)
-            return
         chain = self._agenda.take_chain(candidate) if may_chain else []
         pacing = replace(self._clean.pacing, chain=tuple(member.plan[0] for member in chain))
         run = await self._clean.run(runner, candidate.plan, pacing)
@@ -109,12 +106,30 @@ class Executor:
         else:
             await self._conclude_chain(runner, tested, assessment)
 
-    async def run_race(self, runner: Runner, candidate: Candidate) -> Assessment:
-        """Run and record a race between HTTP requests."""
-        assessment, follow_ups = await self._races.examine(runner, candidate)
-        follow_ups = follow_ups if self._follow_ups is not None else ()
+    async def run_races(self, runner: Runner, candidates: Sequence[Candidate]) -> None:
+        """Run the first few of these races of one pair of HTTP requests, and leave the others on the agenda."""
+        first, *others = candidates
+        if not self._races.may_branch(first.plan[0]):
+            others = []
+        untried = [first, *(other for other in others if not self.settle_without_run(other))]
+        for candidate in untried:
+            self._agenda.take(candidate)
+        try:
+            async for examined in self._races.examine(runner, list(untried)):
+                untried.remove(examined.candidate)
+                self._record_race(examined)
+        finally:
+            for candidate in untried:
+                self._agenda.put_back(candidate)
+
+    async def replay_race(self, runner: Runner, candidate: Candidate) -> Assessment:
+        (examined,) = [examined async for examined in self._races.examine(runner, [candidate])]
+        self._record_race(examined._replace(follow_ups=()))
+        return examined.assessment
+
+    def _record_race(self, examined: Examined) -> None:
+        candidate, assessment, follow_ups = examined
         self._store(candidate, Entry.of(candidate, assessment.result, assessment.is_judged, follow_ups=follow_ups))
-        return assessment
 
     def _keep_tested(self, run: Run, members: Sequence[Candidate]) -> list[Candidate]:
         """Return the members of a chain whose faults took effect, in that order, and put the others back.

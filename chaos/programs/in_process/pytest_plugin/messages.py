@@ -492,6 +492,9 @@ class SendHttp:
         if isinstance(self.recorded, dict):  # as JSON has it
             self.recorded = HttpSubmitted(**self.recorded)
 
+    is_second: bool = False
+    """Whether the other request of its pair has begun."""
+
 
 @dataclass(frozen=True)
 class HttpEnded:

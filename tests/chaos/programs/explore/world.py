@@ -216,7 +216,7 @@ class Client:
         return str(uuid.UUID(int=self.world.random.getrandbits(128)))
 
 
-@dataclass
+@dataclass(eq=False)
 class Program:
     """`workers` maps the name of each replica, such as `worker.1`, to its code. They restart after a failure."""
 
@@ -235,6 +235,21 @@ class Program:
     async def run(self, plan, pacing):
         self.runs.append((plan, pacing))
         return await World(self, plan, pacing).perform()
+
+
+class Checkpoint:
+    """Saves some attributes of a world."""
+
+    def __init__(self, world, *names):
+        self._world = world
+        self._saved = copy.deepcopy({name: getattr(world, name) for name in names})
+
+    async def undo(self, written_protocols):
+        if written_protocols:
+            vars(self._world).update(copy.deepcopy(self._saved))
+
+    async def discard(self):
+        self._saved = None
 
 
 class World:

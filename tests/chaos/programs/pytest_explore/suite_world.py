@@ -34,7 +34,7 @@ from tenfold.chaos.programs.pytest_explore.runner import Attempt
 from tenfold.chaos.programs.pytest_explore.units import Boundary, Moment
 from tenfold.cluster.faults.rule import Rule
 from tests.chaos.programs.explore import world
-from tests.chaos.programs.explore.world import Client, Program, World, in_virtual_time
+from tests.chaos.programs.explore.world import Checkpoint, Client, Program, World, in_virtual_time
 
 STALE_READ = Rule("stale-reads", protocol="dynamodb", mode="lag", amount_s=1.0).to_message()
 ERROR_TEXT = "ConnectionError: the connection was closed"
@@ -102,6 +102,7 @@ class SuiteWorld(World):
     def __init__(self, suite, plan, pacing, checkpoints):
         super().__init__(Program(attempts=suite.attempts), plan, pacing)
         self.ids = suite.ids
+        self.has_checkpoints = suite.has_checkpoints
         self.is_enclosed = suite.commit_distance is not None
         self.data.keys = copy.deepcopy(suite.keys)
         self.client = Client(self, PROCESS, PROCESS)
@@ -177,10 +178,16 @@ class SuiteWorld(World):
     async def read_data(self):
         return self.data.records()
 
+    async def take_checkpoint(self):
+        return Checkpoint(self, "data") if self.has_checkpoints else None
+
 
 class MemoryRunner(JudgedRunner):
-    async def attempt(self, plan, pacing, *, is_rerun=True, is_fresh=False, checkpoints=(), pause=None):
+    async def attempt(
+        self, plan, pacing, *, is_rerun=True, is_fresh=False, only_traces=False, checkpoints=(), pause=None
+    ):
         suite = self._resources.suite
+        suite.enter(self._case.node_id)
         test = SuiteWorld(suite, plan, pacing, checkpoints)
         async with test.driver.running():
             raised = await test.perform_steps(suite.tests[self._case.node_id.partition("::")[2]])
@@ -188,9 +195,11 @@ class MemoryRunner(JudgedRunner):
         self.run_count += 1
         self._origins |= origins
         self._add_origins(test.run.trace)
-        test.run.data = test.data.records()
-        if plan and plan not in suite.pauses:
-            suite.pauses[plan] = pause
+        test.run.data = test.data.records() if is_rerun else None
+        test.run.fixture_setups = suite.fixture_setups
+        suite.whole_runs.append(plan)
+        for tried in filter(None, [plan, *(tuple(branch.hits) for branch in test.run.trace.branches)]):
+            suite.pauses.setdefault(tried, pause)
         commits = {key: key + suite.commit_distance for key in origins} if test.is_enclosed else {}
         ending = Ending(raised, client_errors=tuple(test.errors))
         recording = Recording(test.run.trace, ending, origins, frozenset(commits), commits)
@@ -204,12 +213,24 @@ class Suite:
     tests: dict
     keys: dict = field(default_factory=dict)
     attempts: int = 1
+    has_checkpoints: bool = True
     commit_distance: int | None = None
     """If a fixture's transaction encloses the test: 1 if a RELEASE follows each statement, and otherwise 0."""
     ids: object = field(default_factory=lambda: itertools.count(1, step=2))
     pauses: dict = field(default_factory=dict)
     """The plans in the order of their first runs, each with its pause."""
+    whole_runs: list = field(default_factory=list)
     results: dict = field(default_factory=dict)
+    module_fixture: object = None
+    """Returns new `keys` whenever another test runs, as if each were in its own module."""
+    fixture_setups: int = 0
+    latest_test: str = ""
+
+    def enter(self, test):
+        if self.module_fixture and test != self.latest_test:
+            self.keys = self.module_fixture()
+            self.fixture_setups += 1
+        self.latest_test = test
 
     def explore(self, directory, faults, *, strict=False, accepted=(), replay=None):
         options = SimpleNamespace(

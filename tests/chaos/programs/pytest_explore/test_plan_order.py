@@ -1,9 +1,7 @@
 """Which requests of a suite get their faults first, and what their sites are called."""
 
 import inspect
-from unittest import mock
 
-from tenfold.chaos.programs.pytest_explore import sharing
 from tests.chaos.programs.pytest_explore.suite_world import Suite, expect, http
 
 
@@ -77,7 +75,7 @@ def test_every_route_that_writes_gets_a_plan_before_any_gets_a_second(tmp_path):
         await db.delete("session")
 
     tests = {"a": [http("POST /pay", pay)], "b": [http("POST /leave", leave)]}
-    assert order_of(tmp_path, "error,lose-reply,double-submit", **tests)[1] == "DEL session"
+    assert order_of(tmp_path, "error,lose-reply", **tests)[1] == "DEL session"
 
 
 def test_a_write_that_comes_with_every_route_does_not_bring_them_all_to_the_front(tmp_path):
@@ -90,21 +88,15 @@ def test_a_write_that_comes_with_every_route_does_not_bring_them_all_to_the_fron
     assert set(order[:3]) == {"INCRBY paid", "RPUSH receipts", "INCRBY visits"}
 
 
-def test_races_and_other_faults_share_the_runs_and_do_not_use_up_each_others_sites(tmp_path):
+def test_every_route_is_raced_before_any_other_fault_and_without_a_clean_rerun(tmp_path):
     async def pay(db):
-        await db.get("price")
-        await db.set("paid", 1)
-        await db.get("price")
-        await db.set("fees", 1)
-        await db.get("price")
-        await db.set("taxes", 1)
-        await db.get("price")
-        await db.set("tips", 1)
+        await db.incr("paid")
 
-    with mock.patch.object(sharing, "RUNS_PER_SLICE", 1):
-        order = Suite({"a": [http("POST /pay", pay)]}).explore(tmp_path, "double-submit,throttle").order
-    # The first race has also run the serial orders.
-    assert order[:3] == ["double-submit SET paid", "throttle SET paid", "throttle SET fees"]
+    tests = {page: [http(f"GET /{page}", count_visit)] for page in ("home", "help", "about")}
+    suite = Suite({"pay": [http("POST /pay", pay)], **tests}).explore(tmp_path, "double-submit,throttle")
+    assert [plan.split()[0] for plan in suite.order[:5]] == [*["double-submit"] * 4, "throttle"]
+    assert "throttle INCRBY paid" in suite.order  # A race does not use up its site.
+    assert all(suite.whole_runs[4:8])
 
 
 def test_the_route_with_the_most_writes_goes_first(tmp_path):

@@ -43,7 +43,6 @@ def _patch_client(module: Any, context: WebContext) -> None:
         def send_copy(recorded: HttpSubmitted | None) -> int:
             own_handler = copy.copy(handler)
             if recorded is not None:  # Its headers have its own login.
-                attachments.note_other_request()
                 vars(own_handler).update(dict.fromkeys(login))
             else:
                 try:

@@ -14,7 +14,7 @@ from typing import Any
 
 from ..messages import RaceObstacle
 from .environ import Environ, WsgiRequest
-from .http_run import HttpRun
+from .http_run import HttpRun, is_second_of_pair
 
 UNAUTHORIZED = 401
 """The status of a copy whose user the first request has deleted."""
@@ -42,16 +42,11 @@ class Attachments:
 
     def __init__(self, objects: Mapping[str, Any]) -> None:
         self._objects = objects
-        self._has_request_begun = False
-
-    def note_other_request(self) -> None:
-        """Note that the other request of a pair has begun, which is no copy. It may change these rows too."""
-        self._has_request_begun = True
 
     def new_copies(self) -> dict[str, Any]:
         """Return the objects for one more copy of the request. Raises RowDeleted."""
         # The first request keeps what the test has set on an object without saving it.
-        reloads, self._has_request_begun = self._has_request_begun, True
+        reloads = is_second_of_pair.get()
         return {name: _copy_of(value, reloads=reloads) for name, value in self._objects.items()}
 
 

@@ -12,6 +12,8 @@ its own database connection. The rest of the test says nothing about the race, s
     HttpEnded(2, status=200)     -->                  The gate releases A.
     HttpEnded(1, status=200)     -->
     raises PairSent in the test  <--  StopBody
+
+If the run branches, the explorer undoes the data and asks for further pairs before it stops the body.
 """
 
 from __future__ import annotations
@@ -43,6 +45,8 @@ SendCopy = Callable[["HttpSubmitted | None"], int]
 SendAsyncCopy = Callable[["HttpSubmitted | None"], Awaitable[int]]
 
 _is_within_request = ContextVar("is_within_request", default=False)
+is_second_of_pair = ContextVar("is_second_of_pair", default=False)
+"""Whether this thread runs a request that the other one of its pair has preceded."""
 
 
 class PairSent(BaseException):
@@ -246,6 +250,7 @@ class HttpRun:
 
     def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
         _is_within_request.set(True)
+        is_second_of_pair.set(command.is_second)
         try:
             message = HttpEnded(command.number, copy(command.recorded))
         except BaseException as error:  # A test client passes on what the application raises, even `pytest.fail`.

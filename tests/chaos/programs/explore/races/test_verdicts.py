@@ -7,7 +7,7 @@ import time
 import pytest
 
 from tenfold.chaos.programs.explore.planning.agenda import Scope, Shard
-from tenfold.chaos.programs.explore.races.examiner import SLOW_IN_ANY_ORDER
+from tenfold.chaos.programs.explore.races.pair_judge import SLOW_IN_ANY_ORDER
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.gating.trace import OVERDUE_S
 from tests.chaos.programs.explore.races.web_world import SqlError, explore_web

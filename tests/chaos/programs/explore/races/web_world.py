@@ -6,6 +6,7 @@ the scheduler and the search are the real ones.
 
 import asyncio
 import copy
+from collections import defaultdict
 from dataclasses import dataclass, field
 from types import SimpleNamespace
 
@@ -14,7 +15,7 @@ from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.client.dump import Record
 from tenfold.proto.gen.trace_pb2 import TracedReply, TracedRequest
-from tests.chaos.programs.explore.world import LATENCY_S, Client, Program, World, explore, failure
+from tests.chaos.programs.explore.world import LATENCY_S, Checkpoint, Client, Program, World, explore, failure
 
 FAULTS = "double-submit,overlap,resend"
 TIMEOUT_S = 40
@@ -31,6 +32,7 @@ class Session(Client):
         super().__init__(world, "web", http.server)
         self.headers = dict(http.call.headers)
         self.connection = "shared" if world.program.shares_connection else f"connection {http.number}"
+        self.memory = world.memory[http.server]
         self.uncommitted = None
         self.awaited = None
 
@@ -166,13 +168,14 @@ class Session(Client):
         return result
 
 
-@dataclass
+@dataclass(eq=False)
 class WebProgram(Program):
     """`routes` has a handler for each first segment of a path. `command` gets a function that sends an HTTP request."""
 
     routes: dict = field(default_factory=dict)
     servers: tuple = ("web.1", "web.2")
     shares_connection: bool = False
+    has_checkpoints: bool = True
 
     async def run(self, plan, pacing):
         self.runs.append((plan, pacing))
@@ -189,6 +192,8 @@ class WebWorld(World):
     def __init__(self, program, plan, pacing):
         super().__init__(program, plan, pacing)
         self.locks = {}
+        self.memory = defaultdict(dict)
+        """That of each server. A run begins with none, and no checkpoint undoes it."""
         self.last_serial = 0
         self.front = Front(self.driver, self, plan, pacing, continues=program.check is not None)
 
@@ -236,6 +241,11 @@ class WebWorld(World):
 
     async def read_data(self):
         return self.data.records()
+
+    async def take_checkpoint(self):
+        if self.program.has_checkpoints and not self.program.workers:
+            return Checkpoint(self, "data", "last_serial")
+        return None
 
 
 def explore_web(handlers, client, rows=(), faults=FAULTS, *, settings=None, **options):

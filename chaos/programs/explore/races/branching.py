@@ -1,0 +1,209 @@
+"""Try the plans of a pair as branches of one run, and notice when that cannot be trusted.
+
+`gating/branch_point.py` has the terms. A checkpoint undoes the data, but not the application's memory, where it may
+have a cache, a rate limit or the ids that it has seen. So each request of the pair runs alone as a *control*, both
+before and after the other branches:
+
+    checkpoint --> B alone | A alone | the plans and their serial orders | B alone | A alone
+
+The results count only if all of this holds. Otherwise they are dropped, and the pair gets whole runs from then on:
+
+1. A's first control has the status and the writes that A had in a clean run.
+2. Each last control takes the *course* of its first: it sends the same store requests, and gets the same status.
+3. It also writes the same values, apart from those that vary between whole runs too, such as a random token.
+
+For example, a cache saves the last control its SELECT, and a rate limiter answers it with 429. Both break rule 2. A
+balance that is kept in memory makes it write 130 where the first wrote 110, which breaks rule 3.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Sequence
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from tenfold.chaos.programs.explore.races.pair_judge import (
+    Judgement,
+    PairJudge,
+    RaceContext,
+    first_order_of,
+    pairing_of,
+    serial_fault,
+    tries_partner_alone,
+)
+from tenfold.chaos.programs.explore.races.serial import Outcome
+from tenfold.chaos.programs.explore.runs import Result, Run, Runner
+from tenfold.chaos.programs.gating.branch_point import BranchPoint, CannotBranch
+from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Pairing, PlannedFault
+from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
+
+VISIT_S_MAX = 2.0
+"""After this long, the further plans of a pair wait for another run, so that other routes get their turn."""
+
+
+class NoCheckpoint(Exception):
+    """The runner has not branched. It has made `run` instead, which is a whole run of a serial order."""
+
+    def __init__(self, run: Run) -> None:
+        self.run = run
+
+
+class _Course(NamedTuple):
+    """What an HTTP request has done, apart from values."""
+
+    status: int | None
+    store_requests: Counter[Hashable]
+
+    @classmethod
+    def of(cls, alone: Outcome) -> _Course:
+        (http,) = alone.requests.values()
+        return cls(http.status, Counter((own.point.shape, own.outcome, own.is_miss) for own in http.requests))
+
+
+@dataclass
+class _Visit:
+    """What has happened at one branch point."""
+
+    judgements: list[Judgement] | None = None
+    """None until the last control has ended."""
+    first_controls: dict[Pairing, Outcome] = field(default_factory=dict)
+    last_controls: dict[Pairing, Outcome] = field(default_factory=dict)
+    error: Exception | None = None
+    task: asyncio.Task[object] | None = None
+    """Is set while the visit is under way."""
+
+
+_Work = Callable[[PairJudge, _Visit], Awaitable[list[Judgement]]]
+
+
+class Branching:
+    """The methods raise NoCheckpoint if the runner does not branch, and CannotBranch if the results do not count."""
+
+    def __init__(self, context: RaceContext) -> None:
+        self._context = context
+        self._usual_courses: dict[Pairing, _Course] = {}  # of the latest first controls
+
+    async def try_plans(self, runner: Runner, faults: Sequence[PlannedFault], whole: PairJudge) -> list[Judgement]:
+        """Judge the first of these plans of one pair, and as many further ones as fit. `whole` makes whole runs."""
+        clock = self._context.clock
+        pairing = pairing_of(faults[0])
+
+        async def work(judge: PairJudge, visit: _Visit) -> list[Judgement]:
+            end_s = clock.monotonic() + VISIT_S_MAX
+            if all(map(tries_partner_alone, faults)):
+                partner = await judge.sample(pairing.alone(Lane.B), 1)
+                if partner is not None and not partner.effects:  # The first branch of a run needs no control.
+                    return [Judgement(partner.run, Result.NO_EFFECT)] * len(faults)
+            await self._run_first_controls(judge, pairing, visit)
+            judgements = []
+            for fault in faults:
+                judgements.append(await judge.try_plan(fault))
+                if clock.monotonic() > end_s:
+                    break
+            await self._run_last_controls(judge, pairing, visit)
+            return judgements
+
+        visit = await self._visit(runner, faults[0], work, restarts_servers=False)
+        for control, last in visit.last_controls.items():
+            await self._require_same_values(control, visit.first_controls[control], last, whole)
+        assert visit.judgements is not None
+        return visit.judgements
+
+    async def repeat(self, runner: Runner, fault: PlannedFault) -> Judgement:
+        """Confirm a plan that `try_plans` has judged. It is the first branch of a new run, with new servers."""
+
+        async def work(judge: PairJudge, visit: _Visit) -> list[Judgement]:
+            fresh = await judge.send(fault)
+            await judge.judge(fault, fresh, 1)
+            # Branches are so quick that all samples may share a second of the clock which the first run lacks. That
+            # would show in a date of expiry. A run between two samples shares whatever time they do.
+            enclosed = await judge.send(fault)
+            judgement = await judge.judge_repeat(fault, enclosed)
+            if judgement.race is not None:
+                judgement = await judge.judge_repeat(fault, fresh)
+            await self._run_last_controls(judge, pairing_of(fault), visit)
+            return [judgement]
+
+        visit = await self._visit(runner, fault, work, restarts_servers=True)
+        assert visit.judgements is not None
+        return visit.judgements[0]
+
+    async def _visit(self, runner: Runner, fault: PlannedFault, work: _Work, *, restarts_servers: bool) -> _Visit:
+        """Make one run up to the request A of a plan, and do `work` there."""
+        visits: dict[Trace, _Visit] = {}  # by trunk, since a runner repeats a run in which its own shortcuts failed
+
+        async def visitor(point: BranchPoint) -> None:
+            async def send(fault: PlannedFault, *, shifts_sequences: bool = False) -> Run:
+                return Run((fault,), await point.branch(fault, shifts_sequences=shifts_sequences))
+
+            visit = visits[point.trunk] = _Visit(task=asyncio.current_task())
+            try:
+                visit.judgements = await work(PairJudge(send, self._context), visit)
+            except Exception as error:  # It is raised below, once the run has ended in the usual way.
+                visit.error = error
+            finally:
+                visit.task = None
+
+        clean = self._context.clean
+        pacing = replace(clean.pacing, visitor=visitor, restarts_servers=restarts_servers)
+        try:
+            run = await clean.run(runner, (serial_fault(first_order_of(fault)),), pacing)
+        finally:
+            for unended in visits.values():
+                if unended.task is not None:  # A further branch would restore its data in the middle of another run.
+                    unended.task.cancel()
+        if run.trace not in visits:
+            raise NoCheckpoint(run)
+        visit = visits[run.trace]
+        if visit.error is not None:
+            raise visit.error
+        if visit.judgements is None:
+            raise CannotBranch("the run ended before its branches did")
+        for judgement in visit.judgements:
+            judgement.run.commands = run.commands  # A report shows the servers' output.
+        return visit
+
+    # -- controls ------------------------------------------------------------------------------------------------------
+
+    def _recorded(self, point: HttpPoint) -> HttpRequest | None:
+        return next((http for http in self._context.clean.knowledge.clean.latest.http if http.point == point), None)
+
+    def _controls_of(self, pairing: Pairing) -> list[Pairing]:
+        """B comes first, because no clean run shows what it does in A's place."""
+        recorded = self._recorded(pairing.a)
+        has_one_memory = recorded is not None and len(recorded.call.servers) == 1
+        if pairing.is_copy and has_one_memory:
+            return [pairing.alone(Lane.A)]
+        return [pairing.alone(Lane.B), pairing.alone(Lane.A)]
+
+    async def _run_first_controls(self, judge: PairJudge, pairing: Pairing, visit: _Visit) -> None:
+        for control in self._controls_of(pairing):
+            outcome = await judge.sample(control, 1)
+            assert outcome is not None, "a branch returns only once its requests have ended"
+            visit.first_controls[control] = outcome
+            self._usual_courses[control] = _Course.of(outcome)
+        alone = visit.first_controls[pairing.alone(Lane.A)].requests[Lane.A]
+        recorded = self._recorded(pairing.a)
+        if recorded is None or alone.status != recorded.status or not _writes_of(recorded) <= _writes_of(alone):
+            raise CannotBranch("a request does not repeat the status and the writes of its first run")
+
+    async def _run_last_controls(self, judge: PairJudge, pairing: Pairing, visit: _Visit) -> None:
+        for control in self._controls_of(pairing):
+            outcome = Outcome.of(await judge.send(serial_fault(control)), self._context.now_s)
+            if outcome is None or _Course.of(outcome) != self._usual_courses[control]:
+                raise CannotBranch("a request takes another course when it is repeated on the same data")
+            visit.last_controls[control] = outcome
+
+    async def _require_same_values(self, control: Pairing, first: Outcome, last: Outcome, whole: PairJudge) -> None:
+        """Apply rule 3. Only a request whose values differ costs a whole run."""
+        if not self._context.order_of([first]).compare(last.effects):
+            return
+        fresh = await whole.sample(control, 1)
+        if fresh is None or self._context.order_of([first, fresh]).compare(last.effects):
+            raise CannotBranch("a request writes other values when it is repeated on the same data")
+
+
+def _writes_of(http: HttpRequest) -> set[Hashable]:
+    return {own.point.shape for own in http.requests if own.message.is_write and own.has_changed_data}

@@ -1,0 +1,46 @@
+"""Races between HTTP requests across the tests of a suite."""
+
+import itertools
+
+import pytest
+
+from tests.chaos.programs.pytest_explore.suite_world import Suite, http
+
+
+async def deposit(db):
+    await db.get("active")
+    await db.set("active", True)
+    await db.set("balance", await db.get("balance") + 10)
+
+
+async def deposit_atomically(db):
+    await db.get("active")
+    await db.set("active", True)
+    await db.incr("balance")
+
+
+@pytest.mark.parametrize("has_checkpoints", [True, False])
+@pytest.mark.parametrize(("handler", "routes"), [(deposit, [["POST /a", "POST /b"]]), (deposit_atomically, [])])
+def test_serial_samples_do_not_outlive_a_fixture_with_random_values(tmp_path, has_checkpoints, handler, routes):
+    balances = itertools.count(1000, step=137)
+    tests = {name: [http(f"POST /{name}", handler)] for name in "ab"}
+    suite = Suite(tests, module_fixture=lambda: {"balance": next(balances)}, has_checkpoints=has_checkpoints)
+    assert [finding["routes"] for finding in suite.explore(tmp_path, "double-submit").findings] == routes
+
+
+def test_a_cause_is_confirmed_in_one_test_and_reported_from_there(tmp_path):
+    suite = Suite({name: [http(f"POST /{name}", deposit)] for name in "abc"}, keys={"balance": 5})
+    (finding,) = suite.explore(tmp_path, "double-submit").findings
+    assert (finding["failed_runs"], len(finding["also_in"])) == (2, 2)
+    assert sorted(result.runs for result in suite.results.values()) == [2, 2, 3]
+
+
+def test_a_test_that_passes_only_once_is_not_judged_by_its_branches(tmp_path):
+    calls = itertools.count()
+
+    async def once(db):
+        await db.incr("attempts")
+        return 429 if next(calls) else 200
+
+    result = Suite({"a": [http("POST /once", once)]}).explore(tmp_path, "double-submit").results["a"]
+    assert result.judged == 0 and "when it is run again without a fault" in result.reason
