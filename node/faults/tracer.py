@@ -217,6 +217,8 @@ class Tracer:
         self.request_ids = count(1)
         self.on_change: list[Callable[[], None]] = []
         """Called after an observer has come or gone."""
+        self.count_lock_waits: Callable[[], Awaitable[int]] | None = None
+        """The Postgres endpoint sets this when it starts."""
 
     def observes(self, protocol: str) -> bool:
         return self.open_gate is not None or any(watcher.protocol in ("", protocol) for watcher in self.watchers)
@@ -256,6 +258,9 @@ class Tracer:
             raise invalid("ids", "must be requests of an open gate, and none is open")
         holdings = [holding for request_id in request.ids for holding in gate.holdings.pop(request_id, ())]
         return trace_pb2.ExpireReply(holdings=[holding.description for holding in holdings if await holding.expire()])
+
+    async def lock_waits(self, _request: trace_pb2.LockWaitsRequest, _context: object) -> trace_pb2.LockWaitsReply:
+        return trace_pb2.LockWaitsReply(sessions=await self.count_lock_waits() if self.count_lock_waits else 0)
 
     async def watch(
         self, filters: trace_pb2.WatchRequestsRequest, _context: object

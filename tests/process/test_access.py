@@ -33,7 +33,7 @@ from tenfold.proto.gen.explain_pb2 import InspectRequest
 from tenfold.proto.gen.fault_pb2 import FaultRule
 from tenfold.proto.gen.node_pb2 import CallRequest, DrainRequest
 from tenfold.proto.gen.reset_pb2 import ResetRequest
-from tenfold.proto.gen.trace_pb2 import ExpireRequest, WatchRequestsRequest
+from tenfold.proto.gen.trace_pb2 import ExpireRequest, LockWaitsRequest, WatchRequestsRequest
 from tests.process.access_clients import TIMEOUT_S, Clients, aws_error
 from tests.process.command import run_failing, run_json, run_text, tenfold, wait_until
 
@@ -128,6 +128,7 @@ async def test_only_an_administrator_of_the_cluster_may_call_its_other_services(
     requests = {
         ("Fault", "Add"): FaultRule(),
         ("Trace", "Expire"): ExpireRequest(),
+        ("Trace", "LockWaits"): LockWaitsRequest(),
         ("Dump", "Settle"): DumpSettleRequest(),
         ("Dump", "Read"): DumpReadRequest(),
         ("Explain", "Time"): CallRequest(),

@@ -86,6 +86,9 @@ class GatedServer(ABC):
     async def expire(self, request_ids: Sequence[int]) -> Sequence[str]:
         return ()  # A proxy cannot know what a request has acquired.
 
+    async def count_lock_waits(self) -> int:
+        return 0  # No proxy leads to Postgres.
+
     @asynccontextmanager
     async def gated(self, driver: Driver) -> AsyncIterator[None]:
         """Let the driver's scheduler decide about every request during the block."""

@@ -60,3 +60,6 @@ class Gate(Protocol):
 
     async def expire(self, request_ids: Sequence[int]) -> Sequence[str]:
         """End what these requests acquired, and return a description of all that was still held."""
+
+    async def count_lock_waits(self) -> int:
+        """Return how many sessions of the Postgres behind it are waiting for a lock."""

@@ -186,6 +186,13 @@ class Driver:
             await asyncio.sleep(TICK_S)
             self._report_deaths()
             self._step(events.Tick(self._actors.is_busy()))
+            await self._report_lockout()
+
+    async def _report_lockout(self) -> None:
+        """Ask Postgres whether the statements that run beside a held HTTP request are waiting for its locks."""
+        lockout = self.scheduler.suspected_lockout
+        if lockout is not None and await self._gates[lockout.gate].count_lock_waits() >= len(lockout.request_ids):
+            self._step(lockout)
 
     def _report_deaths(self) -> None:
         for sender, actor in list(self._watched.items()):

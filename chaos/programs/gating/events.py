@@ -130,7 +130,15 @@ class HttpStreaming:
     is_running: bool
 
 
-HttpInput = HttpBegan | HttpEnded | HttpStreaming
+@dataclass(frozen=True)
+class LockedOut:
+    """Postgres has said that these statements, which were all that it was running, wait for locks."""
+
+    gate: int
+    request_ids: tuple[int, ...]
+
+
+HttpInput = HttpBegan | HttpEnded | HttpStreaming | LockedOut
 Input = Started | Arrived | Replied | Tick | Died | Killed | Expired | Settling | Ended | HttpInput
 
 

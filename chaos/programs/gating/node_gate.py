@@ -25,9 +25,16 @@ from tenfold.chaos.programs.gating.driver import Driver
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.ports import Channel
-from tenfold.proto.gen.trace_pb2 import GATE_MODE_HOLD, ExpireRequest, GateDecision, GateMode, TraceEvent
+from tenfold.proto.gen.trace_pb2 import (
+    GATE_MODE_HOLD,
+    ExpireRequest,
+    GateDecision,
+    GateMode,
+    LockWaitsRequest,
+    TraceEvent,
+)
 
-EXPIRE_TIMEOUT_S = 30.0
+CALL_TIMEOUT_S = 30.0
 """An expiry is a few replicated writes. This only ends a search whose node hangs."""
 
 
@@ -77,8 +84,12 @@ class NodeGate:
         await is_confirmed.wait()
 
     async def expire(self, request_ids: Sequence[int]) -> Sequence[str]:
-        reply = await self._channel.call("Trace", "Expire", ExpireRequest(ids=request_ids), timeout_s=EXPIRE_TIMEOUT_S)
+        reply = await self._channel.call("Trace", "Expire", ExpireRequest(ids=request_ids), timeout_s=CALL_TIMEOUT_S)
         return list(reply.holdings)
+
+    async def count_lock_waits(self) -> int:
+        reply = await self._channel.call("Trace", "LockWaits", LockWaitsRequest(), timeout_s=CALL_TIMEOUT_S)
+        return int(reply.sessions)
 
     @asynccontextmanager
     async def serving(self, driver: Driver) -> AsyncIterator[None]:

@@ -1,8 +1,9 @@
 """Decide for how long one HTTP request of a pair is held while the other runs.
 
 The hold ends when the other request has ended, which the scheduler is told. It must also end if that request is waiting
-for the held one, and no store reports such a wait. So this guesses it from silence, and the more evidence there is for
-a lock, the shorter the silence may be. A hold that ends too early gives another legal interleaving, never a false one.
+for the held one. Postgres says so when the driver asks it. No other store reports such a wait, so this guesses it from
+silence, and the more evidence there is for a lock, the shorter the silence may be. A hold that ends too early gives
+another legal interleaving, never a false one.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from tenfold.chaos.programs.gating.pending import Pending
 from tenfold.chaos.programs.gating.trace import HttpRequest, Pair, Request
 
 LOCKED_SILENCE_S = 0.2
-"""A statement that wants a table in which the held request has locks is taken to wait for them after this long."""
+"""A request that wants a resource in which the held request has locks is taken to wait for them after this long."""
 
 
 @dataclass
@@ -62,11 +63,13 @@ class OverlapHold:
 
     def _may_be_locked_out(self, request: Request) -> bool:
         """Return whether a request writes or locks a table that the held HTTP request has written or locked."""
+        if request.message.protocol == "postgres":  # It may only be slow, since Postgres has reported no wait.
+            return False
         if not (request.message.is_write or request.message.may_block):
             return False
         for own in self.http.requests:
             has_locked = own.message.may_block or (own.message.is_write and own.message.in_transaction)
-            tables = set(own.message.resources)  # An advisory lock has none.
+            tables = set(own.message.resources)
             is_same_table = not tables.isdisjoint(request.message.resources) or (not tables and own.message.may_block)
             if has_locked and is_same_table and own is not self.pending.request:
                 return True

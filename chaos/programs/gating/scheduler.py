@@ -143,6 +143,9 @@ class Scheduler:
                 self._running_http.begin(event.http)
             case events.HttpStreaming():
                 self._running_http.end(event.http)
+            case events.LockedOut():
+                if event == self.suspected_lockout:  # Otherwise a statement has begun or ended since the question.
+                    self._end_overlap()
             case _:
                 assert_never(event)
         commands, self._commands = self._commands, []
@@ -551,6 +554,17 @@ class Scheduler:
         text = f"is held before its {request.message.operation}"
         self.trace.add_event(Incident(pending.sender.name, IncidentKind.HOLD, text, request))
         self._record_hit(pending, fault)
+
+    @property
+    def suspected_lockout(self) -> events.LockedOut | None:
+        """The event that would end the hold of an overlap, if Postgres is running a statement of the other request."""
+        if self._overlap is None:
+            return None
+        released = (pending for pending in self._pending.values() if pending.waits_since_s is None)
+        running = [pending for pending in released if pending.request.message.protocol == "postgres"]
+        if not any(self._overlap.is_of_other(pending.request) for pending in running):
+            return None
+        return events.LockedOut(running[0].gate, tuple(pending.id for pending in running))
 
     def _end_overlap(self) -> None:
         if self._overlap is not None:

@@ -113,6 +113,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: endpoints.shared.isolated
     proxy.hook = endpoints.hook("postgres")
+    proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits
     proxy.now = node.ports.clock.monotonic
     proxy.network = node.faults.network
     node.faults.on_change.append(proxy.end_unreachable_sessions)

@@ -59,6 +59,7 @@ SYNCHRONOUS_COMMIT = {b"synchronous_commit": b"on"}
 """As a startup parameter, this overrides the role, the database and `options`, and is what RESET returns to."""
 
 FIND_ORDINARY_ROLE = "select rolname from pg_roles where not rolsuper and rolname = %s"
+COUNT_LOCK_WAITS = "select count(*) from pg_locks where not granted"
 FIND_CLIENT_ROLE = f"select rolname from pg_roles where rolname <> '{SUPERUSER}' and rolname = %s"
 STANDBY_LAG_QUERY = """
     select round(extract(epoch from clock_timestamp() - greatest(
@@ -147,7 +148,7 @@ class Proxy:
         """The timeouts of attempts to reach a server. A new primary expires them, as the old one may hang."""
         self._local_server = local_server
         self._local_tenures = 0  # how often this node's server has become the primary
-        self._role_lookups: dict[str, ReadingSession] = {}  # by server
+        self._lookups: dict[str, ReadingSession] = {}  # by server
         self._barriers: dict[str, Barrier] = {}
         self._last_error = ""
 
@@ -236,7 +237,7 @@ class Proxy:
 
     def close(self) -> None:
         """Close the commit barriers and the sessions that look up roles."""
-        for lookups in self._role_lookups.values():
+        for lookups in self._lookups.values():
             lookups.close()
         while self._barriers:
             _, barrier = self._barriers.popitem()
@@ -292,7 +293,20 @@ class Proxy:
 
     async def _is_client_role(self, server: str, role: str) -> bool:
         """Return whether `role` exists on `server` now, and clients may have it. Raises ServerError."""
-        if server not in self._role_lookups:
-            self._role_lookups[server] = ReadingSession(server)
         find_role = FIND_CLIENT_ROLE if self.has_superuser_clients else FIND_ORDINARY_ROLE
-        return bool(await self._role_lookups[server].read(find_role, [role]))
+        return bool(await self._lookup_on(server).read(find_role, [role]))
+
+    async def count_lock_waits(self) -> int:
+        """Return how many sessions of the primary are waiting for a lock, or 0 if it does not answer."""
+        if self.primary is None:
+            return 0
+        with contextlib.suppress(ServerError, TimeoutError):
+            async with asyncio.timeout(SERVER_TIMEOUT_S):
+                [(count,)] = await self._lookup_on(self.primary).read(COUNT_LOCK_WAITS, [])
+                return int(count)
+        return 0
+
+    def _lookup_on(self, server: str) -> ReadingSession:
+        if server not in self._lookups:
+            self._lookups[server] = ReadingSession(server)
+        return self._lookups[server]

@@ -144,3 +144,20 @@ def test_every_route_is_raced_before_any_other_fault_runs():
     exploration = explore_web([deposit, visit], client, ACCOUNT, "double-submit,lose-reply", settings=settings)
     assert {candidate.plan[0].action.kind for candidate in exploration.coverage.waiting} == {"lose-reply"}
     assert exploration.coverage.tried == 2
+
+
+@pytest.mark.parametrize(("statement_s", "locks_row", "hold_s"), [(0, True, 0), (0.5, False, 0.5)])
+def test_a_hold_ends_at_once_for_a_locked_out_statement_and_outlasts_a_slow_one(statement_s, locks_row, hold_s):
+    clock, commits_s = lambda: asyncio.get_running_loop().time(), []
+
+    async def pay(db):
+        db.begin()
+        db.statement_s = statement_s
+        await (add_atomically(db) if locks_row else db.add("accounts", {}))
+        db.statement_s, start_s = 0, clock()
+        await db.commit()
+        commits_s.append(clock() - start_s)
+        return 200
+
+    assert explore_web([pay], ["POST /pay"], ACCOUNT).verdict == "ok"
+    assert max(commits_s) == pytest.approx(hold_s, abs=0.05)

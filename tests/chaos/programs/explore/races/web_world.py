@@ -35,6 +35,7 @@ class Session(Client):
         self.memory = world.memory[http.server]
         self.uncommitted = None
         self.awaited = None
+        self.statement_s = 0
 
     def __eq__(self, other):  # As an actor, it is its server.
         return self.name == other.name
@@ -159,6 +160,7 @@ class Session(Client):
         world._senders[message.id] = self
         await world._ask(world.driver.on_request, message)
         try:
+            await asyncio.sleep(self.statement_s)
             result = await effect()
         except SqlError as error:
             self.roll_back()
@@ -192,6 +194,7 @@ class WebWorld(World):
     def __init__(self, program, plan, pacing):
         super().__init__(program, plan, pacing)
         self.locks = {}
+        self.sessions = []
         self.memory = defaultdict(dict)
         """That of each server. A run begins with none, and no checkpoint undoes it."""
         self.last_serial = 0
@@ -225,12 +228,16 @@ class WebWorld(World):
     async def send(self, http):
         name, *arguments = http.call.target.strip("/").split("/")
         session = Session(self, http)
+        self.sessions.append(session)
         try:
             return await self.program.routes[name](session, *arguments)
         except (SqlError, ConnectionError):
             return 500
         finally:
             session.roll_back()
+
+    async def count_lock_waits(self):
+        return sum(session.awaited is not None for session in self.sessions)
 
     async def settle(self):
         if self.program.workers:
