@@ -35,7 +35,7 @@ from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
-from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S, RUNS_WITH_CHECK
+from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.vocabulary import is_commit
@@ -65,6 +65,8 @@ from tenfold.chaos.programs.pytest_explore.sites import Sites
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.selection import DEFAULT, Choice, Selection, parse_selection
 
+FIRST_STEP_RUNS = 2
+"""A test's first plan needs a clean run too, or else branches that take about as long."""
 START_RANK = 1
 """A test that has not been rerun yet needs a clean run first, so another one with the same plan is cheaper."""
 ROUND_RANK = 6
@@ -152,7 +154,7 @@ class CaseSearch:
     @property
     def next_step_s(self) -> float:
         """How long `step` is expected to take, unless its plan fails the test."""
-        return self.rerun_s if self._is_started else (RUNS_WITH_CHECK + 1) * self.rerun_s
+        return self.rerun_s if self._is_started else FIRST_STEP_RUNS * self.rerun_s
 
     @property
     def exploration(self) -> Exploration:
@@ -379,8 +381,7 @@ class CaseSearch:
         fault = run.plan[-1]
         if run.gave_up:  # Another test may retry the call, and so apply its write twice.
             return fault.action.hides_success and run.trace.hits[fault].message.is_write
-        baseline = self._search.knowledge.baseline
-        if run.failure or run.data is None or baseline is None or not baseline.compare(run.data):
+        if run.failure or not self._runner.has_unusual_data(run):
             return judged.may_hide_damage
         if damage := self._runner.damage_of(run):
             text = f"the test passes after {describe_plan(run.plan)}, although {damage[0].text}"

@@ -115,8 +115,24 @@ class JudgedRunner(CaseRunner):
             attempt = await self._rule_out_old_fixtures(attempt, pacing)
         if attempt.has_passed and not plan:
             self._clean = [self._clean[-1], attempt]
+        elif self._needs_second_clean_run(attempt):
+            await self.run((), pacing)
         self._recent_runs.setdefault(plan, await self._judge(attempt, pacing))
         return attempt.run
+
+    def _needs_second_clean_run(self, attempt: Attempt) -> bool:
+        """Return whether the judgement of an attempt depends on which values vary. One dump cannot show that."""
+        run, clean = attempt.run, self._clean[-1].run
+        if len(self.clean_dumps) != 1 or not run.trace.hits or not self.has_unusual_data(run):
+            return False
+        has_given_up = not attempt.has_passed and self._find_excuse(attempt) is not None
+        has_further_writes = not count_write_calls(run.trace) <= count_write_calls(clean.trace)
+        return not has_given_up or has_further_writes or bool(run.trace.retries)
+
+    def has_unusual_data(self, run: Run) -> bool:
+        if run.data is None or not self.clean_dumps:
+            return False
+        return bool(Baseline(self.clean_dumps, now_s=time.time()).compare(run.data))
 
     async def _attempt_plan(self, plan: Plan, pacing: Pacing, *, is_fresh: bool = False) -> Attempt:
         if not plan:

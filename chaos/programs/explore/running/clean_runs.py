@@ -184,14 +184,17 @@ class CleanRuns:
         self._learn_pace(plain)
         has_check = self._criteria.has_check
         trial = ShortcutTrial(self, self._exploration, self._samples, plain, has_check=has_check)
-        with_shortcuts = await trial.choose(runners[0], count=(RUNS_WITH_CHECK if has_check else RUNS) - 1)
+        # A test has no shortcut that changes a clean run, and its runner adds a second one when a result needs it.
+        with_shortcuts: list[Run] | None = []
+        if not self.is_provisional:
+            with_shortcuts = await trial.choose(runners[0], count=(RUNS_WITH_CHECK if has_check else RUNS) - 1)
         if with_shortcuts is None:
             return False
+        adopted, self._exploration.clean = self._exploration.clean, []
         self.is_provisional = False
-        self._exploration.clean = []
         for run in (*plain, *with_shortcuts):
             self._keep(run)
-        if generic is None and not await self._drop_varying_resources(runners[0]):
+        if generic is None and not await self._drop_varying_resources(runners[0], adopted):
             return False
         return has_check or await self._add_runs_without_race(runners[0])
 
@@ -204,12 +207,12 @@ class CleanRuns:
             return await self.run_until_passed(runner, replace(self.pacing, shortcuts=NO_SHORTCUTS))
         return run
 
-    async def _drop_varying_resources(self, runner: Runner) -> bool:
+    async def _drop_varying_resources(self, runner: Runner, adopted: Sequence[Run]) -> bool:
         """Leave the resources out of shapes if their names change from run to run. Return False if the search must end.
 
         A plan for the key `session:qzx` would otherwise never find its request again.
         """
-        generic = _find_generic_operations([run.trace for run in self._exploration.clean])
+        generic = _find_generic_operations([run.trace for run in (*adopted, *self._exploration.clean)])
         if not generic:
             return True
         self.pacing = replace(self.pacing, generic=generic)

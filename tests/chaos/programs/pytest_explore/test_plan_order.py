@@ -1,6 +1,9 @@
 """Which requests of a suite get their faults first, and what their sites are called."""
 
 import inspect
+import uuid
+
+import pytest
 
 from tests.chaos.programs.pytest_explore.suite_world import Suite, expect, http
 
@@ -198,3 +201,13 @@ def test_data_that_a_test_or_its_factory_has_arranged_is_never_stale(tmp_path):
 def test_a_write_of_the_application_is_made_stale_once_the_arranged_data_is_old(tmp_path):
     (pause,) = Suite({"a": [put_nut, take, describe]}).explore(tmp_path, "stale-reads").pauses.values()
     assert (pause.point.shape.operation, pause.duration_s) == ("UpdateItem", 1.0)
+
+
+@pytest.mark.parametrize(("is_random", "clean_reruns"), [(False, 1), (True, 2)])
+def test_a_second_clean_rerun_is_made_only_for_data_that_differs(tmp_path, is_random, clean_reruns):
+    async def log_in(db):
+        await db.set("token", uuid.uuid4().hex if is_random else "fixed")
+
+    suite = Suite({"a": [log_in]}, attempts=2).explore(tmp_path, "throttle")
+    assert (suite.findings, suite.notes) == ([], [])
+    assert suite.whole_runs[1:].count(()) == clean_reruns
