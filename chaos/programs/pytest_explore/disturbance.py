@@ -108,7 +108,7 @@ class Disturbance:
         http = self.hit.http
         if http is None or self.fault.action.kind in HOLDS:
             return None
-        if not has_answered_with_failure(http) and not self._shows_form_again(http):
+        if not (has_answered_with_failure(http) or self._shows_form_again(http) or self._reports_failed_write(http)):
             return None
         if is_commit(self.hit) and self._is_repeated_transaction_refused():
             return None
@@ -118,10 +118,17 @@ class Disturbance:
         is_injected = last.fault is not None and self.fault.action.kind in REPORTED_FAULTS
         return http if is_injected or last.outcome == IN_ABORTED_TRANSACTION else None
 
+    def _usual_status(self, http: HttpRequest) -> int | None:
+        return next((other.status for other in self.clean.trace.http if other.point == http.point), None)
+
+    def _reports_failed_write(self, http: HttpRequest) -> bool:
+        """Django answers 400 if it cannot save a session. Unlike 404 or 409, that claims nothing about the data."""
+        is_unusual = http.status != self._usual_status(http)
+        return self.hit.message.is_write and http.status == HTTPStatus.BAD_REQUEST and is_unusual
+
     def _shows_form_again(self, http: HttpRequest) -> bool:
         """In the pattern Post/Redirect/Get, a redirect reports success, and a page with 200 shows the form's error."""
-        usual = next((other for other in self.clean.trace.http if other.point == http.point), None)
-        is_usually_redirected = usual is not None and usual.status in (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
+        is_usually_redirected = self._usual_status(http) in (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
         return http.call.method == "POST" and is_usually_redirected and http.status == HTTPStatus.OK
 
     # -- the injected error --------------------------------------------------------------------------------------------

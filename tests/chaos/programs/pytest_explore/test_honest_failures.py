@@ -113,3 +113,17 @@ def test_a_result_is_not_unusual_just_because_the_timing_has_changed(clean_calls
     case = Disturbance(run_with(call), run_with(*clean_calls), fault=Mock(), raised=Mock())
     assert len(case.returns) == 1
     assert any(case.unusual_returns(Value.FALSE, Value.EMPTY)) == is_unusual
+
+
+@pytest.mark.parametrize(
+    ("writes", "status", "is_honest"), [(True, 400, True), (True, 409, False), (False, 400, False)]
+)
+def test_of_all_refusals_only_a_400_after_a_failed_write_reports_the_failure(tmp_path, writes, status, is_honest):
+    async def save_session(db):
+        try:
+            await (db.set("session", "dark") if writes else db.get("session"))
+        except ConnectionError:
+            return status
+
+    suite = Suite({"a": [http("POST /theme", save_session)]}).explore(tmp_path, "error")
+    assert (len(suite.findings), suite.rules) == ((0, {"error-response"}) if is_honest else (1, set()))
