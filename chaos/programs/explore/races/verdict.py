@@ -171,6 +171,23 @@ def _loser_leaves_nothing(trial: Trial) -> Verdict | None:
     return None
 
 
+def _winner_removes_losers_work(trial: Trial) -> Verdict | None:
+    """One request fails because the other deletes what it has just created, as that would have done afterwards.
+
+    Alone, the winner finds nothing to delete, and so gets another status. Its data shows that the loser left nothing.
+    """
+    if len(trial.losers) != 1 or trial.is_copy:
+        return None
+    (loser,) = trial.losers
+    (winner,) = set(Lane) - {loser}
+    with_same_data = {order.lanes: order for order in trial.orders if trial.has_data_of(order)}
+    serial = with_same_data.get((loser, winner))
+    if serial is None or (winner,) not in with_same_data:
+        return None
+    is_winner_alike = serial.example.answers[winner] is trial.outcome.answers[winner]
+    return Verdict(_harm_of_losing(trial, serial), serial) if is_winner_alike else None
+
+
 def _both_leave_nothing(trial: Trial) -> Verdict | None:
     """Each request has lost to the other, as two optimistic writers may."""
     has_lasting_effect = bool(trial.outcome.effects.without(trial.logs.is_in_log))
@@ -204,6 +221,7 @@ RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
     _hangs,
     _equals_serial_order,
     _loser_leaves_nothing,
+    _winner_removes_losers_work,
     _both_leave_nothing,
     _both_succeed,
 )

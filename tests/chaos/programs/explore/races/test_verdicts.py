@@ -637,3 +637,33 @@ def test_an_accepted_race_does_not_count():
     finding = only(explore_web([redeem], ["POST /redeem/C1"], COUPON).findings)
     exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON, settings={"accepted": frozenset(finding.ids)})
     assert (exploration.verdict, list(exploration.accepted)) == ("ok", finding.ids)
+
+
+def explore_box_deleted_while_filled(*, charges):
+    async def fill(db):
+        await db.change("checks", "c1", status="seen")
+        if charges:
+            await db.add("charges", {"cents": 5})
+        await db.add("boxes", {}, key="1")
+        await db.read("checks", "c1")
+        await db.add("items", {}, key="1", references=("boxes", "1"))
+        return 201
+
+    async def delete(db):
+        await db.change("checks", "c1", status="seen")
+        if not await db.remove("boxes", "1"):
+            return 404
+        await db.remove("items", "1")
+        return 204
+
+    return explore_web([fill, delete], ["POST /fill", "POST /delete"], CHECK, "overlap")
+
+
+def test_a_loser_whose_new_row_the_winner_deletes_is_only_a_warning():
+    exploration = explore_box_deleted_while_filled(charges=False)
+    assert exploration.findings == []
+    assert only(exploration.warnings).harm == "A fails with 500; the data stays right"
+
+
+def test_a_loser_whose_new_row_the_winner_deletes_is_a_finding_if_its_charge_stays():
+    assert "postgres:charges gains" in only(explore_box_deleted_while_filled(charges=True).findings).harm

@@ -73,10 +73,12 @@ class Session(Client):
 
         return await self._statement("SELECT", table, effect) or []
 
-    async def add(self, table, row, key=""):
-        """Insert a row. A key is unique."""
+    async def add(self, table, row, key="", references=None):
+        """Insert a row. A key is unique, and `references` is the table and the key of a row that must exist."""
 
         async def effect():
+            if references and not self._find(*references):
+                raise SqlError("23503")
             if key:
                 await self._lock(table, key)
                 if self._find(table, key):
