@@ -201,6 +201,8 @@ class RaceFinding(Finding):
                 caveat = ", but a token that is valid only once would be used twice"
                 harm = f"the requests get {actual} instead of {serial}; the data stays right"
                 return harm + caveat if self.harm_kind is Harm.BOTH_DELETE else harm
+            case Harm.LOGGED_AGAIN:
+                return f"{', and '.join(self._describe_damage())}, but every route that writes appends to that log"
             case Harm.TIMES_OR_ORDER:
                 return "only times or the order of equal entries differ"
         return ", and ".join(self._describe_damage())

@@ -1,4 +1,9 @@
-"""Recognise logs: data that the HTTP requests of several routes only append to, and that none reads."""
+"""Recognise logs: data that the HTTP requests of several routes only append to, and that none reads.
+
+An entry in a log records that a request has come, so a request that loses a race may leave one. An *access log* gets an
+entry from every route that writes anything, so a request that is sent twice may leave two. Only the use of the data
+decides this, and never its name.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +27,7 @@ class LogUse:
 
     def __init__(self) -> None:
         self._appending_routes: dict[Resource, set[str]] = defaultdict(set)
+        self._writing_routes: set[str] = set()
         self._examples: dict[Resource, Request] = {}
         self._used_otherwise: set[Resource] = set()
 
@@ -30,8 +36,11 @@ class LogUse:
             for request in http.requests:
                 if not vocabulary.is_commit(request):
                     self._note(request, http.route)
+                if request.has_changed_data:
+                    self._writing_routes.add(http.route)
+        servers = {http.server for http in trace.http}
         for request in trace.requests:  # A worker that reads it makes it a queue.
-            if request.http is None and request.actor not in {http.server for http in trace.http}:
+            if request.http is None and request.actor not in servers:
                 self._note(request, route=None)
 
     def _note(self, request: Request, route: str | None) -> None:
@@ -42,6 +51,9 @@ class LogUse:
             elif route is not None:
                 self._appending_routes[resource].add(route)
                 self._examples.setdefault(resource, request)
+
+    def is_in_access_log(self, record: Record) -> bool:
+        return self.is_in_log(record, max(ROUTES_MIN, len(self._writing_routes)))
 
     def is_in_log(self, record: Record, routes_min: int = ROUTES_MIN) -> bool:
         return any(

@@ -46,6 +46,8 @@ class Harm(IntEnum):
     BOTH_SUCCEED = 7
     BOTH_DELETE = 8
     TIMES_OR_ORDER = 9
+    LOGGED_AGAIN = 10
+    """A resent request has added only its entry to an access log."""
 
     @property
     def level(self) -> Level:
@@ -243,7 +245,17 @@ def judge_overlap(trial: Trial) -> Verdict:
 def judge_resend(trial: Trial) -> Verdict:
     """Judge a request that was sent again after its end. Its only serial order is A alone, whose data it must keep."""
     (alone,) = trial.orders
-    if not trial.has_data_of(alone):
+    has_same_data = trial.has_data_of(alone)
+    if not has_same_data and not _is_only_logged_again(trial, alone):
         return Verdict(Harm.WRONG_DATA, alone, trial.deviations[alone])
     first, second = trial.outcome.answers.values()
-    return Verdict(Harm.LOSER_FAILS if second is Answer.FAILURE and first is not Answer.FAILURE else None, alone)
+    if second is Answer.FAILURE and first is not Answer.FAILURE:
+        return Verdict(Harm.LOSER_FAILS, alone)
+    return Verdict(None, alone) if has_same_data else Verdict(Harm.LOGGED_AGAIN, alone, trial.deviations[alone])
+
+
+def _is_only_logged_again(trial: Trial, alone: SerialOrder) -> bool:
+    """If a request writes nothing but such entries, they are its product, such as payments."""
+    is_entry = trial.logs.is_in_access_log
+    has_other_effect = bool(alone.example.effects.without(is_entry))
+    return has_other_effect and all(is_entry(deviation.difference.record) for deviation in trial.deviations[alone])

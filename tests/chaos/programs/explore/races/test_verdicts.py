@@ -667,3 +667,32 @@ def test_a_loser_whose_new_row_the_winner_deletes_is_only_a_warning():
 
 def test_a_loser_whose_new_row_the_winner_deletes_is_a_finding_if_its_charge_stays():
     assert "postgres:charges gains" in only(explore_box_deleted_while_filled(charges=True).findings).harm
+
+
+def explore_resent_put(*, renames=True, further_requests=()):
+    async def rename(db):
+        if renames:
+            await db.change("checks", "c1", name="new")
+        await db.add("entries", {})
+        return 200
+
+    async def show(db):
+        await db.add("entries", {})
+        return 200
+
+    async def pause(db):
+        await db.change("checks", "c1", status="paused")
+        return 200
+
+    return explore_web([rename, show, pause], ["PUT /rename", "POST /show", *further_requests], CHECK, "resend")
+
+
+def test_a_second_entry_of_a_resent_request_in_an_access_log_is_only_a_note():
+    exploration = explore_resent_put()
+    assert (exploration.verdict, exploration.warnings) == ("ok", [])
+    assert "every route that writes appends to that log" in only(exploration.entries).harm
+
+
+@pytest.mark.parametrize("variant", [{"renames": False}, {"further_requests": ["POST /pause"]}], ids=str)
+def test_a_second_entry_of_a_resent_request_counts_if_it_is_its_product_or_a_route_lacks_one(variant):
+    assert only(explore_resent_put(**variant).findings).harm == "postgres:entries gains 2 records instead of 1"
