@@ -10,7 +10,7 @@ The results count only if all of this holds. Otherwise they are dropped, and the
 
 1. A's first control has the status and the writes that A had in a clean run.
 2. Each last control takes the *course* of its first: it sends the same store requests, and gets the same status.
-3. It also writes the same values, apart from those that vary between whole runs too, such as a random token.
+3. It also writes the same values, apart from texts that vary between whole runs too, such as a random token.
 
 For example, a cache saves the last control its SELECT, and a rate limiter answers it with 429. Both break rule 2. A
 balance that is kept in memory makes it write 130 where the first wrote 110, which breaks rule 3.
@@ -19,11 +19,13 @@ balance that is kept in memory makes it write 130 where the first wrote 110, whi
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from tenfold.chaos.programs.explore.judging.masking import leaves
 from tenfold.chaos.programs.explore.races.pair_judge import (
     Judgement,
     PairJudge,
@@ -39,6 +41,7 @@ from tenfold.chaos.programs.gating.branch_point import BranchPoint, CannotBranch
 from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Pairing, PlannedFault
 from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
 
+NUMBER = re.compile(r"-?\d+(\.\d+)?")
 VISIT_S_MAX = 2.0
 """After this long, the further plans of a pair wait for another run, so that other routes get their turn."""
 
@@ -48,6 +51,10 @@ class NoCheckpoint(Exception):
 
     def __init__(self, run: Run) -> None:
         self.run = run
+
+
+class StateInMemory(CannotBranch):
+    """A control has shown that the application remembers earlier requests."""
 
 
 class _Course(NamedTuple):
@@ -187,22 +194,30 @@ class Branching:
         alone = visit.first_controls[pairing.alone(Lane.A)].requests[Lane.A]
         recorded = self._recorded(pairing.a)
         if recorded is None or alone.status != recorded.status or not _writes_of(recorded) <= _writes_of(alone):
-            raise CannotBranch("a request does not repeat the status and the writes of its first run")
+            raise StateInMemory("a request does not repeat the status and the writes of its first run")
 
     async def _run_last_controls(self, judge: PairJudge, pairing: Pairing, visit: _Visit) -> None:
         for control in self._controls_of(pairing):
             outcome = Outcome.of(await judge.send(serial_fault(control)), self._context.now_s)
             if outcome is None or _Course.of(outcome) != self._usual_courses[control]:
-                raise CannotBranch("a request takes another course when it is repeated on the same data")
+                raise StateInMemory("a request takes another course when it is repeated on the same data")
             visit.last_controls[control] = outcome
 
     async def _require_same_values(self, control: Pairing, first: Outcome, last: Outcome, whole: PairJudge) -> None:
         """Apply rule 3. Only a request whose values differ costs a whole run."""
         if not self._context.order_of([first]).compare(last.effects):
             return
+        # That run may have the same servers, whose memory would make a count seem random. A number seldom is.
+        if _numbers_in(first) != _numbers_in(last):
+            raise StateInMemory("a request writes other numbers when it is repeated on the same data")
         fresh = await whole.sample(control, 1)
         if fresh is None or self._context.order_of([first, fresh]).compare(last.effects):
-            raise CannotBranch("a request writes other values when it is repeated on the same data")
+            raise StateInMemory("a request writes other values when it is repeated on the same data")
+
+
+def _numbers_in(outcome: Outcome) -> Counter[str]:
+    values = (str(value) for _, record in outcome.effects for _, value in leaves(record.value))
+    return Counter(filter(NUMBER.fullmatch, values))
 
 
 def _writes_of(http: HttpRequest) -> set[Hashable]:

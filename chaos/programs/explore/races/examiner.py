@@ -20,7 +20,7 @@ from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.planning.candidate import Candidate
-from tenfold.chaos.programs.explore.races.branching import Branching, NoCheckpoint
+from tenfold.chaos.programs.explore.races.branching import Branching, NoCheckpoint, StateInMemory
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.pair_judge import Judgement, PairJudge, RaceContext, pairing_of
 from tenfold.chaos.programs.explore.races.planner import reversed_overlaps
@@ -55,7 +55,7 @@ class RaceExaminer:
         self._branching = Branching(context)
         self._unbranched_pairs: set[tuple[HttpPoint, HttpPoint]] = set()
         self._whole_run_judges: dict[Runner, PairJudge] = {}
-        self._used_runners: set[Runner] = set()  # those whose servers have to be replaced before the next whole run
+        self._needs_new_servers: set[HttpPoint] = set()  # the requests A at which servers have shown their memory
 
     def may_branch(self, fault: PlannedFault) -> bool:
         """Return whether a plan is a race that is not known to need whole runs."""
@@ -76,21 +76,20 @@ class RaceExaminer:
     # -- branches or whole runs ----------------------------------------------------------------------------------------
 
     async def _try_plans(self, runner: Runner, faults: Sequence[PlannedFault]) -> list[Judgement]:
-        whole = self._whole_run_judge(runner)
         if self.may_branch(faults[0]):
             with self._falling_back(runner, faults[0]):
-                return await self._branching.try_plans(runner, faults, whole)
+                return await self._branching.try_plans(runner, faults, self._whole_run_judge(runner))
         if self._context.clean.is_provisional:
             return []
-        return [await whole.try_plan(faults[0])]
+        return [await self._whole_run_judge(runner).try_plan(faults[0])]
 
     async def _repeat(self, runner: Runner, fault: PlannedFault) -> Judgement:
         if self.may_branch(fault):
             with self._falling_back(runner, fault):
                 return await self._branching.repeat(runner, fault)
-        whole = self._whole_run_judge(runner)
-        self._used_runners.add(runner)
-        return await whole.judge_repeat(fault, await whole.send(fault))
+        clean = self._context.clean
+        run = await clean.run(runner, (fault,), replace(clean.pacing, restarts_servers=True))
+        return await self._whole_run_judge(runner).judge_repeat(fault, run)
 
     @contextmanager
     def _falling_back(self, runner: Runner, fault: PlannedFault) -> Iterator[None]:
@@ -104,7 +103,9 @@ class RaceExaminer:
                 self._whole_run_judge(runner).add_sample(refusal.run)
         except CannotBranch as reason:
             self._unbranched_pairs.add(pairing.requests)
-            self._used_runners.add(runner)
+            if isinstance(reason, StateInMemory):
+                self._needs_new_servers.add(pairing.a)
+                self._whole_run_judges.clear()  # Their samples may come from used servers.
             text = f"the races of {' and '.join(pairing.routes)} need whole runs, which are slower: {reason}"
             self._exploration.add_note("whole runs", text)
 
@@ -112,8 +113,7 @@ class RaceExaminer:
         clean = self._context.clean
 
         async def send(fault: PlannedFault, *, shifts_sequences: bool = False) -> Run:
-            restarts_servers = runner in self._used_runners
-            self._used_runners.discard(runner)
+            restarts_servers = pairing_of(fault).a in self._needs_new_servers
             pacing = replace(clean.pacing, shifts_sequences=shifts_sequences, restarts_servers=restarts_servers)
             return await clean.run(runner, (fault,), pacing)
 

@@ -74,6 +74,14 @@ async def cached_balance(db):
     return 200
 
 
+async def cached_names(db):
+    stored = (await db.read("accounts", "ann")).get("names", "")
+    names = max(stored, db.memory.get("names", "")) + "bob "
+    await db.change("accounts", "ann", names=names)
+    db.memory["names"] = names
+    return 200
+
+
 def rate_limited(handler):
     async def limited(db):
         db.memory["calls"] = db.memory.get("calls", 0) + 1
@@ -85,7 +93,13 @@ def rate_limited(handler):
 @pytest.mark.parametrize("servers", [("web",), ("web.1", "web.2")], ids=len)
 @pytest.mark.parametrize(
     ("handler", "finding_count"),
-    [(cached_check, 1), (cached_balance, 1), (rate_limited(deposit), 1), (rate_limited(add_atomically), 0)],
+    [
+        (cached_check, 1),
+        (cached_balance, 1),
+        (cached_names, 1),
+        (rate_limited(deposit), 1),
+        (rate_limited(add_atomically), 0),
+    ],
 )
 def test_an_application_with_state_in_memory_gets_whole_runs_and_their_verdict(handler, finding_count, servers):
     branched, whole = (
