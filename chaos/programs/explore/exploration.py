@@ -156,7 +156,10 @@ class Exploration:
 
     def note_unconfirmed(self, observation: str) -> None:
         """Rule out `ok`, because a run looked wrong and no time was left to find out whether it is."""
-        text = f"the budget ended before this could be confirmed: {observation}"
+        self.rule_out_ok(f"the budget ended before this could be confirmed: {observation}")
+
+    def rule_out_ok(self, text: str) -> None:
+        """Give a reason for the verdict `unknown`. Any further one becomes a note."""
         if self.unknown_reason:
             self.add_note(text, text)
         else:

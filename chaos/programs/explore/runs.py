@@ -55,6 +55,8 @@ class Run:
     """Remarks for the user's report."""
     shortcuts: frozenset[Shortcut] = frozenset()
     """The ways of saving time that the runner really took."""
+    was_interrupted: bool = False
+    """Whether it is a test that took too long."""
     fixture_setups: int = 0
     """How often shared fixtures had been set up by its end. Runs with equal counts have the same ones."""
     was_cold: bool = False
@@ -69,6 +71,10 @@ class Run:
     def failure(self) -> Failure | None:
         """The gravest of its failures."""
         return self.setup_failure or self.violation or self.gave_up
+
+    @property
+    def has_hung(self) -> bool:
+        return self.was_interrupted or (self.violation is not None and self.violation.run.ending == "timed out")
 
     @property
     def fails_check(self) -> bool:

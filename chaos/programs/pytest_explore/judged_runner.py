@@ -240,6 +240,7 @@ class JudgedRunner(CaseRunner):
     def _mark_violation(self, attempt: Attempt, failure: Failure | None) -> None:
         run = attempt.run
         run.violation = failure
+        run.was_interrupted = failure is not None and failure.reason == HANGS
         if failure and count_write_calls(run.trace).total() < count_write_calls(self._clean[-1].run.trace).total():
             run.data = None  # The test stopped early, so its data differs whatever the fault has done.
 

@@ -273,10 +273,6 @@ class CleanRuns:
         if exploration.runs > self._failure_count:
             reason += "; another run passed, so look for a race, or for files or ports that runs share"
         exploration.unknown_reason = reason
-        # A failure that came only once may have been this one, and have had nothing to do with its fault.
-        for finding in [finding for finding in exploration.findings if finding.is_intermittent]:
-            exploration.findings.remove(finding)
-            exploration.add_note(finding.summary, f"this happened once, perhaps by itself too: {finding.summary}")
 
     async def recheck(self, runner: Runner) -> bool:
         """Return whether the program still passes without faults, and learn from its data which values vary."""

@@ -10,8 +10,8 @@ by itself, the check may have come too early, or a shortcut such as a restored s
 4. The plan is repeated up to three times, with the real setup and back-off, until it fails again.
 5. After a violation, the program must pass again without faults.
 
-In the usual case that takes two more runs: the repeat fails, and the clean run passes. If no repeat fails, a violation
-is still reported, as intermittent, because a check has said that the data was wrong. A mere difference is not.
+In the usual case that takes two more runs: the repeat fails, and the clean run passes. If no repeat fails, there is
+no finding. A check has then still said that the data was wrong, which makes the verdict `unknown`. A hang is a note.
 
 If the search runs out of time on the way, the failure is not dropped. A violation is reported with the runs so far. A
 difference may still be harmless, so it only makes the verdict `unknown`.
@@ -213,9 +213,20 @@ class Investigation:
         if may_have_failed_by_itself:
             return _without_verdict(evidence, Result.INCONCLUSIVE)
         finding = Finding(evidence, self._clean.knowledge.clean, tally.runs, tally.failures)
+        if finding.is_intermittent:
+            self._note_unrepeated(finding)
+            return replace(evidence, result=Result.UNCONFIRMED)
         self._exploration.add_entry(finding)
         self._on_finding(finding.plan)
         return evidence
+
+    def _note_unrepeated(self, finding: Finding) -> None:
+        """A busy host can make any run time out, whereas it cannot make data wrong."""
+        text = f"this happened in 1 of {finding.runs} runs, so it is no finding: {finding.summary.removesuffix('.')}"
+        if finding.evidence.run.has_hung:
+            self._exploration.add_note(text, text)
+        else:
+            self._exploration.rule_out_ok(f"{text} (id {finding.ids[0]})")
 
     def _join_finding(self, assessment: Assessment) -> bool:
         """Add a failure to the finding with the same cause, and return whether there is one."""

@@ -445,7 +445,7 @@ def test_a_check_that_came_before_a_slow_retry_is_excused_but_not_one_after_lost
     assert (exploration.verdict, "checked-too-early" in rules(exploration)) == (verdict, comes_back)
 
 
-@pytest.mark.parametrize(("failure_count", "verdict"), [(1000, "ok"), (1, "violation")])
+@pytest.mark.parametrize(("failure_count", "verdict"), [(1000, "ok"), (1, "unknown")])
 def test_a_failure_is_blamed_on_a_shortcut_only_if_it_always_comes_with_it_and_never_without(failure_count, verdict):
     count = itertools.count()
 

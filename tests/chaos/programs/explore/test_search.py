@@ -20,6 +20,7 @@ from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.gating.retries import FAILED_ATTEMPTS_MAX
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_experiment, read_experiment
+from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
 from tenfold.chaos.programs.runtime.selection import parse_selection
 from tenfold.cluster.errors import TenfoldError
 from tests.chaos.programs.explore import programs
@@ -392,12 +393,27 @@ def test_the_failure_of_a_chain_is_reported_although_the_budget_ends_the_search_
     assert [fault.point.shape.resource for fault in finding.plan] == ["a", "b"]
 
 
-def test_a_check_that_failed_once_under_a_fault_is_an_intermittent_finding(tmp_path):
+def test_a_check_that_failed_once_under_a_fault_is_no_finding_but_rules_out_ok():
     runs = itertools.count()
     exploration = explore(Program(sets(), check=lambda data: next(runs) != 2))
-    (finding,) = report_of(exploration, tmp_path).document()["findings"]
-    assert exploration.verdict == "violation"
-    assert (finding["intermittent"], finding["failed_runs"], finding["runs"]) == (True, 1, 5)
+    assert (exploration.verdict, exploration.findings) == ("unknown", [])
+    assert exploration.reason.startswith("this happened in 1 of 5 runs")
+
+
+@pytest.mark.parametrize(("hang_count", "verdict"), [(1, "ok"), (2, "violation")])
+def test_a_hang_is_a_finding_only_if_it_repeats(hang_count, verdict):
+    faulty_runs = itertools.count()
+
+    class Hanging(Program):
+        async def run(self, plan, pacing):
+            run = await super().run(plan, pacing)
+            if plan and next(faulty_runs) < hang_count:
+                run.violation = Failure(ProcessRun("command", "", 0, 0, "timed out", None), "the command timed out")
+            return run
+
+    exploration = explore(Hanging(sets()), "lose-reply")
+    assert exploration.verdict == verdict
+    assert any("so it is no finding" in note for note in exploration.notes.values()) is (verdict == "ok")
 
 
 @pytest.mark.parametrize("failing", [{0}, {1}, {1, 2}, {2, 7}, {2, 3, 4}, set(range(4, 100))])
