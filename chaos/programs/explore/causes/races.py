@@ -1,14 +1,8 @@
 """Causes in which another client's write came between two steps of one sender.
 
 Most of them rest on an *interleaving*: a read, a *rival's* write to the data that was read, and then a write by the
-reader, which has not read again. They differ in what that last write does:
-
-    worker.1  GET stock -> 5                  the read
-    worker.2  SET stock 4                     the rival
-    worker.1  SET stock 4                     it overwrites the rival: a lost update
-              or INSERT orders                it acts on an answer that no longer holds: check then act
-              or SET cache 5                  it copies the old value: a stale cache fill
-              or DEL stock                    it erases what it has never seen: an erased write
+reader, which has not read again. `stale_decision.py` says whether that is a lost update, a check then act or a stale
+cache fill. If the last write deletes what its sender has never seen, it is an erased write.
 """
 
 from __future__ import annotations
@@ -21,6 +15,7 @@ from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_rule
 from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
+from tenfold.chaos.programs.explore.causes.stale_decision import StaleKind, WriteEvidence, classify, overwrites
 from tenfold.chaos.programs.explore.causes.steps import reads, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.evidence import Interleaving
@@ -48,10 +43,9 @@ INEFFECTIVE_LOCK_REMEDY = (
 )
 def stale_cache_fill(record: WrongRecord) -> Explanation | None:
     run = record.run
-    for source, update, fill in _interleavings(record):
+    for source, update, fill in _stale_decisions(record, StaleKind.CACHE_FILL):
         miss = run.miss_before(source, fill)
-        if miss is None or not _has_reached(fill, record):
-            continue
+        assert miss is not None
         invalidations = [other for other in run.overtaking if other.message.is_write and overlaps(other, fill)]
         steps = [reads(miss), reads(source, " instead"), sends(update)]
         steps += [sends(invalidation, " to update the cache") for invalidation in invalidations[:1]]
@@ -186,25 +180,13 @@ def _erases(deletion: Request, write: Request) -> bool:
 )
 def lost_update(record: WrongRecord) -> Explanation | None:
     run = record.run
-    for read, rival, write in _interleavings(record):
-        if not record.is_written_by(write) or not _overwrites(write, rival) or not overlaps(read, write):
-            continue
-        # Two clients that both find nothing and both create the record have checked and then acted.
-        has_lost_entry = any(not entry.is_whole_record and entry.is_shortfall for entry in record.differences)
-        if record.is_surplus_record or (read.is_miss and not has_lost_entry):
-            continue
+    for read, rival, write in _stale_decisions(record, StaleKind.LOST_UPDATE):
         if write in run.trace.retries.get(run.fault, ()):
             steps = [reads(read), run.fault_step(), sends(rival), sends(write, " again, which overwrites that change")]
         else:
             steps = [reads(read), sends(rival), sends(write, ", which overwrites that change")]
         return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
     return None
-
-
-def _overwrites(write: Request, rival: Request) -> bool:
-    """Return whether a write may replace a rival's value. What a script or an HTTP service does is not known."""
-    is_same_data = overlaps(write, rival) and operations.may_change_same_part(write, rival)
-    return is_same_data and not operations.accumulates(write) and not operations.is_deletion(write)
 
 
 @cause_rule(
@@ -215,21 +197,41 @@ def _overwrites(write: Request, rival: Request) -> bool:
 )
 def check_then_act(record: WrongRecord) -> Explanation | None:
     run = record.run
-    extra_shapes = {write.point.shape for write in record.extra_writes}
+    decisions = _stale_decisions(record, StaleKind.CHECK_THEN_ACT)
     # The act is the write that the rival's check was about. What follows from it, such as an audit row, comes last.
-    for read, rival, write in sorted(_interleavings(record), key=lambda found: not _was_checked_too(found, run)):
-        # A stale read alone is common and mostly harmless. It must have led to an act that a clean run does not have.
-        rival_reads = run.reads_behind(rival)
-        did_the_same = write.point.shape == rival.point.shape and any(_is_same(other, read) for other in rival_reads)
-        is_rival_extra = rival.point.shape in extra_shapes and _was_checked_too(Interleaving(read, rival, write), run)
-        if not (did_the_same or is_rival_extra or write.point.shape in extra_shapes):
-            continue
+    for read, rival, write in sorted(decisions, key=lambda decision: not _was_checked_too(decision, run)):
         if refusal := _refusal_behind(write, rival, run):
             steps = [sends(rival), sends(refusal, ", which changes nothing"), sends(write, " all the same")]
             return Explanation(write, [reads(read), *steps], remedy=IGNORED_REFUSAL_REMEDY)
         steps = [reads(read), sends(rival), sends(write, ", although what it read is no longer true")]
         return Explanation(write, steps, remedy=_remedy_beyond_precautions(read, write, run))
     return None
+
+
+def _stale_decisions(record: WrongRecord, kind: StaleKind) -> Iterator[Interleaving]:
+    """Yield the interleavings of one kind, by comparison with a clean run."""
+    has_lost_entry = any(not entry.is_whole_record and entry.is_shortfall for entry in record.differences)
+    for decision in _interleavings(record):
+        read, _, write = decision
+        # Two clients that both find nothing and both create the record have checked and then acted.
+        creates_again = record.is_surplus_record or (read.is_miss and not has_lost_entry)
+        shown = WriteEvidence(
+            fills_wrong_entry=record.run.miss_before(read, write) is not None and _has_reached(write, record),
+            has_only_wrong_value=record.is_written_by(write) and not creates_again,
+            depends_on_answer=_has_led_to_extra_act(decision, record),
+        )
+        if classify(decision, shown) is kind:
+            yield decision
+
+
+def _has_led_to_extra_act(decision: Interleaving, record: WrongRecord) -> bool:
+    """Return whether either client has made a write that a clean run does not have."""
+    read, rival, write = decision
+    extra_shapes = {extra.point.shape for extra in record.extra_writes}
+    rival_reads = record.run.reads_behind(rival)
+    did_the_same = write.point.shape == rival.point.shape and any(_is_same(other, read) for other in rival_reads)
+    is_rival_extra = rival.point.shape in extra_shapes and _was_checked_too(decision, record.run)
+    return did_the_same or is_rival_extra or write.point.shape in extra_shapes
 
 
 def _was_checked_too(interleaving: Interleaving, run: FailedRun) -> bool:
@@ -260,7 +262,7 @@ def stale_overwrite(record: WrongRecord) -> Explanation | None:
         return None
     *_, newer, late = record.writes
     has_other_value = late.message.digest != newer.message.digest
-    if not (has_other_value and operations.replaces_value(late) and _overwrites(late, newer)):
+    if not (has_other_value and operations.replaces_value(late) and overwrites(late, newer)):
         return None
     for source in run.earlier_requests(late):
         if source.point.shape == late.point.shape and source.point != late.point:

@@ -28,7 +28,8 @@ from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.explaining.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
-from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend, lane_of
+from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend
+from tenfold.chaos.programs.explore.races.race import lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
