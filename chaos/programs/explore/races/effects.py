@@ -1,7 +1,7 @@
 """What one or two HTTP requests did to the data: the records that they added, changed and deleted.
 
-Every run repeats the test from its start, and so may begin with other random names and ids. Comparing *effects* instead
-of whole dumps leaves that noise out. Of a changed record, only the fields that have changed are kept:
+A whole run repeats the test from its start, and so may begin with other random names and ids. Comparing *effects*
+instead of whole dumps leaves that noise out. Of a changed record, only the fields that have changed are kept:
 
     before   coupons/C1 {"amount": 10, "used": false}
     after    coupons/C1 {"amount": 10, "used": true}, credits {"who": "ann"}
@@ -72,24 +72,29 @@ class Effects:
         clauses = []
         counts = sorted(self.counts().items(), key=lambda item: item[0][0] not in damaged_containers)
         for (container, effect), count in counts:
-            values = self._describe_values(effect, container, [entry for kind, entry in differences if kind is effect])
-            clauses.append(f"{count:,} {effect} in {container}{f' ({values})' if values else ''}")
+            clause = f"{count:,} {effect} in {container}"
+            of_effect = [difference for kind, difference in differences if kind is effect]
+            values = self._describe_values(effect, container, of_effect)
+            clauses.append(f"{clause} ({values})" if values else clause)
         if len(clauses) > CONTAINERS_SHOWN_MAX + 1:
             clauses[CONTAINERS_SHOWN_MAX:] = [f"and more in {len(clauses) - CONTAINERS_SHOWN_MAX:,} other places"]
         return ", ".join(clauses) or "no change"
 
     def _describe_values(self, effect: Effect, container: str, differences: Sequence[Difference]) -> str:
         """Return the values of the first wrong field of a container, such as `ann.cents: 5`, or ""."""
-        wrong = [entry for entry in differences if describe_container(entry.record) == container]
-        wrong = [entry for entry in wrong if not entry.is_whole_record and (entry.path or entry.record.key)]
-        if not wrong:
-            return ""
-        difference = wrong[0]
-        key = mask_ids(difference.record.key)
-        records = [record for record in self.records[effect] if describe_container(record) == container]
-        values = [
-            text for record in records if mask_ids(record.key) == key for text in _values_at(record, difference.path)
-        ]
+        for difference in differences:
+            has_name = bool(difference.path or difference.record.key)
+            if describe_container(difference.record) == container and has_name and not difference.is_whole_record:
+                return self._describe_field(effect, difference)
+        return ""
+
+    def _describe_field(self, effect: Effect, difference: Difference) -> str:
+        """Return the values that these effects have in the field at which some others differ."""
+        wanted = describe_container(difference.record), mask_ids(difference.record.key)
+        values = []
+        for record in self.records[effect]:
+            if (describe_container(record), mask_ids(record.key)) == wanted:
+                values += _values_at(record, difference.path)
         if not values and effect is not Effect.CHANGED:
             return ""
         name = ".".join(filter(None, (difference.record.key, difference.path)))
@@ -102,16 +107,12 @@ def _values_at(record: Record, path: str) -> list[str]:
 
 def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float) -> Effects:
     """Return what leads from one dump to the other."""
-    old, new = (
-        _by_identity(map(_without_random_database, _subtract(*sides))) for sides in ((before, after), (after, before))
-    )
+    old = _by_identity(_subtract(before, after), now_s)
+    new = _by_identity(_subtract(after, before), now_s)
     records: dict[Effect, list[Record]] = {effect: [] for effect in Effect}
     retimed = set()
     for identity in sorted(old.keys() | new.keys()):
-        old_records, new_records = (
-            [replace(record, value=_without_times(record.value, now_s)) for record in side[identity]]
-            for side in (old, new)
-        )
+        old_records, new_records = old[identity], new[identity]
         for old_record, new_record in _take_versions(old_records, new_records):
             if old_record.value != new_record.value:
                 fields = _changed_fields(old_record.value, new_record.value)
@@ -147,10 +148,12 @@ def _without_random_database(record: Record) -> Record:
     return replace(record, resource=f"{LONG_ID.sub('*', database)}/{table}")
 
 
-def _by_identity(records: Iterable[Record]) -> dict[tuple[str, str, str], list[Record]]:
+def _by_identity(records: Iterable[Record], now_s: float) -> dict[tuple[str, str, str], list[Record]]:
+    """Group records by their service, resource and key, without what differs in every run."""
     groups = defaultdict(list)
-    for record in records:
-        groups[record.service, record.resource, record.key].append(record)
+    for record in map(_without_random_database, records):
+        timeless = replace(record, value=_without_times(record.value, now_s))
+        groups[record.service, record.resource, record.key].append(timeless)
     return groups
 
 

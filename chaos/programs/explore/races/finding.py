@@ -133,9 +133,13 @@ class RaceFinding(Finding):
 
     @property
     def _causes(self) -> set[Hashable]:
-        steps = () if self.cause is UNKNOWN else self.diagnosis.steps
-        reads = (step.request for step in steps if not step.request.message.is_write)
-        return {self.cause_key, *((self.pairing.routes, _code_of(read)) for read in reads), *self.other_causes}
+        """The write that is to blame, and each read of its story together with the routes."""
+        causes = {self.cause_key, *self.other_causes}
+        if self.cause is not UNKNOWN:
+            for step in self.diagnosis.steps:
+                if not step.request.message.is_write:
+                    causes.add((self.pairing.routes, _code_of(step.request)))
+        return causes
 
     def shares_cause_with(self, other: RaceFinding) -> bool:
         is_unexplained = UNKNOWN in (self.cause, other.cause)
@@ -196,9 +200,8 @@ class RaceFinding(Finding):
             case Harm.LOSER_FAILS:
                 return f"{self._describe_losers()}; the data stays right"
             case Harm.BOTH_SUCCEED | Harm.BOTH_DELETE:
-                actual, serial = (
-                    _statuses(side) for side in (self.trial.outcome.statuses, self._serial.example.statuses)
-                )
+                actual = _statuses(self.trial.outcome.statuses)
+                serial = _statuses(self._serial.example.statuses)
                 caveat = ", but a token that is valid only once would be used twice"
                 harm = f"the requests get {actual} instead of {serial}; the data stays right"
                 return harm + caveat if self.harm_kind is Harm.BOTH_DELETE else harm
@@ -210,7 +213,8 @@ class RaceFinding(Finding):
 
     def _describe_damage(self) -> list[str]:
         deviations = sorted(self.verdict.deviations, key=lambda entry: self.damage.index(entry.difference))
-        clauses = list(dict.fromkeys(filter(None, (_describe_deviation(entry, deviations) for entry in deviations))))
+        descriptions = [_describe_deviation(entry, deviations) for entry in deviations]
+        clauses = list(dict.fromkeys(filter(None, descriptions)))  # Related deviations share a clause.
         shown = clauses[:DIFFERENCES_IN_SUMMARY]
         if len(clauses) > len(shown):
             shown[-1] += f" (and {len(clauses) - len(shown):,} more)"
@@ -272,9 +276,8 @@ class RaceFinding(Finding):
 def _describe_deviation(deviation: Deviation, deviations: Sequence[Deviation]) -> str:
     """Return a clause that the related `deviations` share, or "" if one of those says it better."""
     difference = deviation.difference
-    if not deviation.is_return and any(
-        other.is_return and other.difference.place == difference.place for other in deviations
-    ):
+    places_with_return = {other.difference.place for other in deviations if other.is_return}
+    if not deviation.is_return and difference.place in places_with_return:
         return ""  # A record that is back also counts as changed.
     record = difference.record
     lost = [other.difference.path for other in deviations if other.is_lost_field and other.difference.record == record]

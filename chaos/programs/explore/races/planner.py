@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterator, Sequence
 from http import HTTPStatus
-from itertools import islice
+from itertools import islice, product
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -61,7 +61,8 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
         for candidate in (*double_submits, *_resends(http), *_overlaps(http, later_requests)):
             assert candidate.request is not None
             if selection.includes(candidate.plan[0], candidate.request):
-                candidate.round = Round.REST if candidate.class_id in known_classes else candidate.round
+                if candidate.class_id in known_classes:
+                    candidate.round = Round.REST
                 known_classes.add(candidate.class_id)
                 yield candidate
 
@@ -175,13 +176,14 @@ def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpR
 
 
 def _conflict(first: HttpRequest, second: HttpRequest) -> bool:
-    ours, theirs = (
-        {(request.point.shape, *request.message.keys): request for request in http.requests}.values()
-        for http in (first, second)
-    )
-    return any(
-        one.conflicts_with(other)
-        for one in ours
-        for other in theirs
-        if not vocabulary.is_commit(one) and not vocabulary.is_commit(other)
-    )
+    pairs = product(_distinct_requests(first), _distinct_requests(second))
+    return any(ours.conflicts_with(theirs) for ours, theirs in pairs)
+
+
+def _distinct_requests(http: HttpRequest) -> list[Request]:
+    """Return one store request for each shape and key. A commit would only repeat its transaction's conflicts."""
+    distinct = {}
+    for request in http.requests:
+        if not vocabulary.is_commit(request):
+            distinct[request.point.shape, *request.message.keys] = request
+    return list(distinct.values())

@@ -159,26 +159,51 @@ class SerialOrder:
         return is_cache_entry(record, self.example.run.trace)
 
     def _describe(self, effect: Effect, difference: Difference, effects: Effects) -> str:
-        record, is_missing = difference.record, difference.change is Change.MISSING
-        container = describe_container(record)
-        name = f"{container}/{record.key}" if record.key else f"a record of {container}"
-        if not difference.is_whole_record:
-            is_lost = effect is Effect.CHANGED and difference.text.endswith(" is missing")
-            return (
-                f"the change of {difference.text.removesuffix(' is missing')} is lost" if is_lost else difference.text
-            )
-        content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
-        if effect is Effect.DELETED:
-            return f"{name} exists although it was deleted" if is_missing else f"{name} is deleted too"
-        if effect is Effect.CHANGED and isinstance(record.value, dict) and content != to_text(record.value):
-            fields = shorten(", ".join(record.value), VALUE_CHARACTERS_MAX)  # The values are too long to show.
-            return f"the change of {fields} of {name} is lost" if is_missing else f"{name} has a change of {fields}"
+        """Return a clause about a difference between `effects` and those of this order."""
         if effect is Effect.CHANGED:
-            return f"the change of {name} to {content} is lost" if is_missing else f"{name} is changed to {content}"
-        count, usual_count = (side.counts()[container, effect] for side in (effects, self.example.effects))
-        if count != usual_count and usual_count:
+            return _describe_change(difference)
+        if not difference.is_whole_record:
+            return difference.text
+        if effect is Effect.ADDED:
+            return self._describe_addition(difference, effects)
+        if difference.change is Change.MISSING:
+            return f"{_name_of(difference.record)} exists although it was deleted"
+        return f"{_name_of(difference.record)} is deleted too"
+
+    def _describe_addition(self, difference: Difference, effects: Effects) -> str:
+        record = difference.record
+        container = describe_container(record)
+        count = effects.counts()[container, Effect.ADDED]
+        usual_count = self.example.effects.counts()[container, Effect.ADDED]
+        if usual_count and count != usual_count:
             return f"{container} gains {format_count(count, 'record')} instead of {usual_count:,}"
-        return f"{container} {'lacks' if is_missing else 'gains'} {' = '.join(filter(None, (record.key, content)))}"
+        content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
+        if record.key:
+            content = f"{record.key} = {content}"
+        verb = "lacks" if difference.change is Change.MISSING else "gains"
+        return f"{container} {verb} {content}"
+
+
+def _describe_change(difference: Difference) -> str:
+    """A changed record has only its changed fields. So if one of them is missing, its change is lost."""
+    if not difference.is_whole_record:
+        if difference.text.endswith(" is missing"):
+            return f"the change of {difference.text.removesuffix(' is missing')} is lost"
+        return difference.text
+    record = difference.record
+    name = _name_of(record)
+    is_lost = difference.change is Change.MISSING
+    content = shorten(to_text(record.value), VALUE_CHARACTERS_MAX)
+    are_values_too_long = content != to_text(record.value)
+    if are_values_too_long and isinstance(record.value, dict):
+        fields = shorten(", ".join(record.value), VALUE_CHARACTERS_MAX)
+        return f"the change of {fields} of {name} is lost" if is_lost else f"{name} has a change of {fields}"
+    return f"the change of {name} to {content} is lost" if is_lost else f"{name} is changed to {content}"
+
+
+def _name_of(record: Record) -> str:
+    container = describe_container(record)
+    return f"{container}/{record.key}" if record.key else f"a record of {container}"
 
 
 def without_referring_rows(deviations: Sequence[Deviation]) -> list[Deviation]:

@@ -94,7 +94,8 @@ class Trial:
     def _statuses_alone(self) -> dict[Lane, int]:
         alone: dict[Lane, int] = {}
         for order in self.orders:
-            alone |= order.example.statuses if order.is_alone else {}
+            if order.is_alone:
+                alone |= order.example.statuses
         if self.is_copy and alone:
             alone[Lane.B] = alone[Lane.A]
         return alone
@@ -231,13 +232,15 @@ RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
 
 def judge_overlap(trial: Trial) -> Verdict:
     """Judge two requests that have overlapped."""
-    if verdict := next(filter(None, (rule(trial) for rule in RULES)), None):
-        return verdict
+    for rule in RULES:
+        verdict = rule(trial)
+        if verdict is not None:
+            return verdict
     losers = trial.losers
-    # What a loser has left shows best beside the other one alone.
-    alone = [order for order in trial.orders if order.is_alone and (trial.is_copy or order.lanes[0] not in losers)]
-    orders = (alone if losers else trial.pair_orders) or trial.orders
-    closest = min(orders, key=lambda order: len(trial.deviations[order]))
+    orders: Sequence[SerialOrder] = trial.pair_orders
+    if losers:  # What a loser has left shows best beside the other one alone.
+        orders = [order for order in trial.orders if order.is_alone and (trial.is_copy or order.lanes[0] not in losers)]
+    closest = min(orders or trial.orders, key=lambda order: len(trial.deviations[order]))
     deviations = without_referring_rows(trial.deviations[closest])
     return Verdict(Harm.HALF_DONE if losers else Harm.WRONG_DATA, closest, deviations)
 
