@@ -38,9 +38,11 @@ def parse_structure(text: str) -> Structure:
         tables=tuple(dict.fromkeys(name for tree in trees for name in _table_names(tree))),
         has_all_tables=all(isinstance(tree, (exp.Query, *WRITES)) for tree in trees),
         assigned_columns=_assigned_columns(only),
+        inserted_columns=_inserted_columns(only),
         returned_columns=_returned_columns(only),
         selecting_columns=_selecting_columns(only),
         accumulates=any(_accumulates(assignment) for node in nodes for assignment in _assignments(node)),
+        aggregates=any(isinstance(node, exp.AggFunc) and node.parent_select is only for node in nodes),
         is_upsert=any(conflict.expressions for conflict in conflicts),
         has_condition=bool(conflicts) or has_compound_filter,
         locks_rows=any(lock.args.get("update") for lock in locks),
@@ -127,6 +129,12 @@ def _assigned_columns(tree: exp.Expr | None) -> frozenset[str]:
     if not isinstance(tree, exp.Update):
         return frozenset()
     return _column_names(assignment.left for assignment in _assignments(tree))
+
+
+def _inserted_columns(tree: exp.Expr | None) -> tuple[str, ...]:
+    if not isinstance(tree, exp.Insert):
+        return ()
+    return tuple(column.name for column in tree.this.expressions)
 
 
 def _accumulates(assignment: exp.EQ) -> bool:

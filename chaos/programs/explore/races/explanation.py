@@ -20,6 +20,7 @@ from types import MappingProxyType
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import names_same_row, overlaps
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.causes.conflicts import deadlock
@@ -76,6 +77,8 @@ def _explanations(race: Race) -> Iterator[Diagnosis | None]:
     for decision in others:
         if race.is_answered_otherwise(decision.read):
             yield _explain_decision(race, decision)
+    for write in decisions.harmful_writes(race):
+        yield _explain_deleted_parent(race, write)
 
 
 def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diagnosis:
@@ -115,7 +118,28 @@ def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
     remedy = remedies.for_stale_decision(CAUSES[kind], read, rival, write, own)
     if was_uncommitted and _unlocks_before_commit(race, rival):
         remedy = remedies.EARLY_UNLOCK
-    return Diagnosis(CAUSES[kind], write, steps, remedy=remedy)
+    return Diagnosis(CAUSES[kind], write, steps, remedy=_remedy_for_leftover(race, write) or remedy)
+
+
+def _remedy_for_leftover(race: Race, write: Request) -> str | None:
+    """Handling the error of a rejected write is not enough if an earlier write of its request has done the harm."""
+    if write.status is not Status.ERROR:
+        return None
+    for earlier in race.of_lane(lane_of(write)):
+        if earlier in race.lasting and race.precedes(earlier, write) and race.touches_wrong_data(earlier):
+            return remedies.for_leftover(earlier, write)
+    return None
+
+
+def _explain_deleted_parent(race: Race, write: Request) -> Diagnosis | None:
+    """List the deletes before a write whose foreign key was rejected. Without a read, that is no check then act."""
+    if write.outcome != decisions.FOREIGN_KEY_VIOLATION or operations.is_deletion(write):
+        return None
+    deletions = filter(operations.is_deletion, race.lasting_of_other(write))
+    steps = [_step(deletion) for deletion in deletions if race.precedes(deletion, write)]
+    if not steps or race.verdict.deviations:  # Wrong data needs the list of its writes.
+        return None
+    return Diagnosis(UNKNOWN, write, [*steps[-FACTS_MAX:], _step(write)], remedy=remedies.DELETED_PARENT)
 
 
 def _remark_on_write(race: Race, decision: Interleaving, kind: StaleKind) -> str:

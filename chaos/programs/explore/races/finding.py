@@ -34,6 +34,7 @@ from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Seria
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
@@ -187,7 +188,7 @@ class RaceFinding(Finding):
             case Harm.CHECK_FAILS if failure is not None:
                 return ", and ".join([*self._describe_damage(), describe_failure(failure)])
             case Harm.HALF_DONE:
-                damage = self._describe_damage() or [f"the data has {self.trial.outcome.effects}"]
+                damage = self._describe_damage() or [f"the data has {self.trial.outcome.own_effects}"]
                 if find_deadlock(self.trial.outcome):
                     return f"Postgres aborts a transaction, {self._describe_losers()}, and {', and '.join(damage)}"
                 return f"{', and '.join(damage)}; {self._describe_losers()}"
@@ -290,7 +291,11 @@ def _describe_deviation(deviation: Deviation, deviations: Sequence[Deviation]) -
 def _code_of(request: Request) -> Hashable:
     """Return what two store requests share if the same code has sent them. One helper may send every statement."""
     site = request.call_site
-    return request.point.shape, site and (site.path, site.line)
+    line = site and (site.path, site.line)
+    structure = sql.structure_of(request.message)
+    if vocabulary.is_insertion(request) and structure.tables:  # The rest of its text varies with the number of rows.
+        return request.point.shape.process, structure.tables[0], structure.inserted_columns, line
+    return request.point.shape, line
 
 
 def _statuses(statuses: dict[Lane, int]) -> str:

@@ -1,4 +1,9 @@
-"""Choose the remedy for a race from its requests, so that it never advises what the trace shows to be in use."""
+"""Choose the remedy for a race from its requests, so that it never advises what the trace shows to be in use.
+
+The terms are those of `decisions.py`: a read, the rival that outdates it, and the write that does the harm. A remedy
+must remove the finding when it is followed to the letter. `SELECT ... FOR UPDATE`, for example, is no remedy for a row
+that does not exist yet, nor for a count. tests/process/test_race_remedies.py applies them on a real Postgres.
+"""
 
 from __future__ import annotations
 
@@ -6,9 +11,12 @@ from collections.abc import Sequence
 from types import MappingProxyType
 
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.causes.addressing import may_share_rows
 from tenfold.chaos.programs.explore.causes.definition import Cause
 from tenfold.chaos.programs.explore.causes.operations import only_inserts
 from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
+from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 
 UNKNOWN = "The result depends on how the two requests interleave. Let one lock cover all steps of each."
@@ -26,6 +34,15 @@ HANG = (
 VANISHED_ROW = (
     "The row that the first read has found may be gone at the later statement. Handle that there, and answer as if the "
     "first read had found nothing."
+)
+DELETED_PARENT = (
+    "The row that this write refers to was deleted meanwhile. Create both in one transaction, or handle the error and "
+    "answer with 404 or 409."
+)
+WRITE_SKEW = (
+    "The check covers rows that this request does not change, so a condition on its write does not help. Before the "
+    "check, let every such request lock one common row, such as their parent, with SELECT ... FOR UPDATE in the "
+    "transaction that writes. Or make the transactions SERIALIZABLE, and repeat one that fails."
 )
 SERIALIZATION_FAILURE = "40001"
 ATOMIC_FORMS = MappingProxyType(
@@ -102,12 +119,23 @@ def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, o
     # Only a statement of this very request can carry the condition, and only before the write that does the harm.
     changes = (request for request in own[own.index(read) :] if request.message.operation in ("UPDATE", "DELETE"))
     claim = next((request for request in changes if request.message.resources[:1] == [table]), None)
+    changes_other_row = claim is not None and not may_share_rows(claim, rival)
+    if changes_other_row or sql.structure_of(read.message).aggregates:
+        return WRITE_SKEW
     if claim is None:
         return f"{lock[0].upper()}{lock[1:]}."
     statement = f"the {claim.message.operation} of {table}"
     if own.index(claim) > own.index(write):
         return f"Send {statement} first, with the condition in its WHERE clause. Stop if it affects no row. Or {lock}."
     return f"Put the condition into the WHERE clause of {statement}, and stop if it affects no row. Or {lock}."
+
+
+def for_leftover(leftover: Request, rejected: Request) -> str:
+    """Return the remedy for a request whose write `leftover` stays, although a store has rejected a later one."""
+    first, second = describe_request(leftover), describe_request(rejected)
+    if leftover.message.protocol == rejected.message.protocol == "postgres":
+        return f"Send {first} and {second} in one transaction, and roll it back if the second is rejected."
+    return f"Send {first} only once {second} has succeeded, and handle the rejection of that."
 
 
 def for_stale_copy(read: Request) -> str:

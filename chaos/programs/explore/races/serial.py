@@ -81,12 +81,27 @@ class Outcome:
     def __str__(self) -> str:
         return self.describe()
 
+    @property
+    def own_effects(self) -> Effects:
+        """The effects without the rows that only refer to a changed row, which a dump shows in place of their key."""
+        writes = [request for http in self.requests.values() for request in http.requests if request.has_changed_data]
+        changed = self.effects.records[Effect.CHANGED]
+
+        def only_refers(record: Record) -> bool:
+            if record.service != "postgres" or record not in changed or not isinstance(record.value, dict):
+                return False
+            is_written = any(vocabulary.touches(write, record) for write in writes if not vocabulary.is_commit(write))
+            return not is_written and all(isinstance(field, dict) for field in record.value.values())
+
+        return self.effects.without(only_refers)
+
     def describe(self, deviations: Sequence[Deviation] = ()) -> str:
         """Return the statuses and the effects, with the values of the fields that `deviations` are about."""
         statuses = ", ".join(f"{lane} {http.status or 'does not end'}" for lane, http in self.requests.items())
         if self.unended:
             return statuses
-        return f"{statuses}; {self.effects.describe(deviations)}"
+        effects = self.effects if deviations else self.own_effects  # A trigger may have written the wrong value.
+        return f"{statuses}; {effects.describe(deviations)}"
 
 
 class Deviation(NamedTuple):

@@ -663,6 +663,7 @@ def test_a_loser_whose_new_row_the_winner_deletes_is_only_a_warning():
     exploration = explore_box_deleted_while_filled(charges=False)
     assert exploration.findings == []
     assert only(exploration.warnings).harm == "A fails with 500; the data stays right"
+    assert only(exploration.warnings).story[0] == "B sends `DELETE boxes 1`."
 
 
 def test_a_loser_whose_new_row_the_winner_deletes_is_a_finding_if_its_charge_stays():
