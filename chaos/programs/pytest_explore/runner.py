@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
+from collections import defaultdict
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -308,19 +309,27 @@ class CaseRunner:
                 elapsed_s -= timeout_s
 
     def _add_origins(self, trace: Trace) -> None:
-        """Give each request its call site, and mark the test as concurrent if several threads have sent requests."""
+        """Give each request its call site, and mark the test as concurrent if one thread may overtake another."""
         for branch in trace.branches:
             self._add_origins(branch)
-        threads = set()
         # A long trace keeps different requests in each of these places.
         first_attempts = (request for calls in trace.shapes.values() for request in calls.kept)
-        for request in (*trace.hits.values(), *trace.requests, *first_attempts):
-            origin = self.origin_of(request)
-            request.call_site = self._call_site_of(origin)
-            if origin.thread:
-                threads.add(origin.thread)
-        if len(threads) > 1:
+        requests = [*trace.hits.values(), *trace.requests, *first_attempts]
+        for request in requests:
+            request.call_site = self._call_site_of(self.origin_of(request))
+        if self._has_parallel_threads(requests):
             trace.concurrent_actors.add(PROCESS)
+
+    def _has_parallel_threads(self, requests: Collection[Request]) -> bool:
+        """A test waits for its HTTP request, and that for the thread which runs its synchronous parts."""
+        threads: dict[object, set[int]] = defaultdict(set)  # by the part of the test that they share
+        has_worker = False
+        for request in requests:
+            origin = self.origin_of(request)
+            if origin.thread:
+                threads[request.http, request.http is not None and origin.is_awaited].add(origin.thread)
+                has_worker |= request.http is None and origin.is_from_other_thread
+        return any(len(group) > 1 for group in threads.values()) or (has_worker and len(threads) > 1)
 
     def _call_site_of(self, origin: Origin) -> CallSite | None:
         return CallSite(*origin.site, origin.context) if origin.site else None

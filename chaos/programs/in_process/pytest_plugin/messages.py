@@ -325,6 +325,8 @@ class Origin:
     thread: int = 0
     number: int = 0
     step: int = 0
+    is_awaited: bool = False
+    """Whether its thread only runs functions for which an event loop waits."""
     is_from_child: bool = False
     """Whether another process than pytest's has sent it. Its place is then unknown."""
     is_from_other_thread: bool = False

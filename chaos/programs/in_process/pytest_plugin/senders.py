@@ -192,7 +192,15 @@ def _origin_of(stack: _Stack) -> Origin | None:
     names = [frame.site.function for frame in callers if frame.source is sender.source and not _is_comprehension(frame)]
     context = " ".join((sender.text, *names))
     sites = tuple(frame.site for frame in callers)
-    return Origin(layer, sender.site, context, sites, stack.thread, own_callers=own_callers(stack.frames, callers))
+    origin = Origin(layer, sender.site, context, sites, stack.thread, own_callers=own_callers(stack.frames, callers))
+    return replace(origin, is_awaited=_is_awaited(stack.thread))
+
+
+def _is_awaited(ident: int) -> bool:
+    """Return whether a thread is one of AnyIO's, in which Starlette and FastAPI run a request's synchronous parts."""
+    return any(
+        thread.ident == ident and type(thread).__module__.startswith("anyio.") for thread in threading.enumerate()
+    )
 
 
 def _innermost_layer(own: list[Frame]) -> tuple[Layer, list[Frame]]:
