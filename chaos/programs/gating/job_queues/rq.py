@@ -14,7 +14,8 @@ it there after a minute or more (`intermediate_queue.py`, `registry.py`). It run
 is *parked* in that case. Without retries it is moved to the failed jobs, so its work is lost.
 
 A worker with several queues takes jobs with `BLPOP`, and has no intermediate list. Its first four requests are then the
-*handover*, at which a failure loses the job. `interface.py` says what the explorer does with each of these terms.
+*handover*, at which a failure loses the job. With one queue, only the move is, since none of the application's
+code can learn of its lost reply. `interface.py` says what the explorer does with each of these terms.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ class Rq:
     @property
     def handover_note(self) -> str:
         if not self.has_several_queues:
-            return ""
+            return (
+                "an RQ worker leaves a job in its intermediate list if it fails while taking it (LMOVE), and only a "
+                "job with `retry` runs after that; this request gets only the faults that --faults names"
+            )
         return (
             "an RQ worker with several queues loses a job if it fails between taking it (BLPOP) and marking it as "
             "started, whatever your code does; those requests get only the faults that --faults names"
@@ -97,7 +101,7 @@ class Rq:
 
     def is_handover(self, message: TracedRequest) -> bool:
         if not self.has_several_queues:
-            return False
+            return message.operation in ("BLMOVE", "LMOVE") and self._count_keys(message, "queue:") > 0
         fetches_job = message.operation == "HGETALL" and self._count_keys(message, "job:") > 0
         registers_job = self._count_keys(message, "execution:") > 0 and not self._count_keys(message, "job:")
         return self._pops_job(message) or fetches_job or registers_job or self._starts_job(message)

@@ -45,7 +45,16 @@ def test_a_job_that_rq_pops_and_never_starts_is_dropped_only_without_an_intermed
     pop, start = redis_request("BLPOP", "rq:queue:a", "rq:queue:b"), redis_request("EXEC", "rq:worker:w", "rq:job:1")
     several = Rq(has_several_queues=True)
     assert (several.count_dropped_jobs([pop]), several.count_dropped_jobs([pop, start])) == (1, 0)
-    assert not RQ.is_handover(redis_request("BLMOVE", "rq:queue:a", "rq:queue:a:intermediate"))
+    assert not RQ.count_dropped_jobs([redis_request("BLMOVE", "rq:queue:a", "rq:queue:a:intermediate")])
+
+
+def test_the_move_with_which_rq_takes_a_job_is_its_handover():
+    assert RQ.is_handover(redis_request("LMOVE", "rq:queue:a", "rq:queue:a:intermediate"))
+
+
+def test_the_applications_own_move_and_the_later_steps_of_rq_are_no_handover():
+    assert not RQ.is_handover(redis_request("LMOVE", "jobs", "jobs:intermediate"))
+    assert not RQ.is_handover(redis_request("HGETALL", "rq:job:1"))
 
 
 @pytest.mark.parametrize(
