@@ -154,6 +154,11 @@ class Exploration:
         self.was_interrupted = True
         self.unknown_reason = "the search was interrupted"
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether the verdict is one that further plans could not change."""
+        return self.verdict not in (Verdict.OK, Verdict.UNKNOWN)
+
     def note_unconfirmed(self, observation: str) -> None:
         """Rule out `ok`, because a run looked wrong and no time was left to find out whether it is."""
         self.rule_out_ok(f"the budget ended before this could be confirmed: {observation}")

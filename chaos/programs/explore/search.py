@@ -48,7 +48,7 @@ from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, CALLS_MAX, Operation
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
-from tenfold.chaos.programs.runtime.selection import Selection
+from tenfold.chaos.programs.runtime.selection import DEFAULT, Choice, Selection
 from tenfold.client.core.tasks import LoopClock
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import ChannelBroken, Clock
@@ -82,6 +82,8 @@ class Settings:
     """Which data is only a log. The searches of a suite share what they learn about that."""
     confirmed_races: list[RaceFinding] = field(default_factory=list)
     """They also share these, so that each cause is repeated in only one test."""
+    tried_choices: set[Choice] = field(default_factory=set)
+    """And these, which are the faults of `selection` that some plan has tried."""
 
     @property
     def criteria(self) -> Criteria:
@@ -130,7 +132,14 @@ class Search:
         context = RaceContext(self._clean, self._clock, settings.logs, settings.rules.ignore)
         races = self._races = RaceExaminer(context, exploration, settings.accepted, settings.confirmed_races)
         self._executor = Executor(
-            exploration, self._agenda, self._clean, self._investigation, races, journal or Journal(), settings.selection
+            exploration,
+            self._agenda,
+            self._clean,
+            self._investigation,
+            races,
+            journal or Journal(),
+            settings.selection,
+            settings.tried_choices,
         )
         self._estimate: Sequence[Candidate] = ()
         self._busy_runners = 0
@@ -357,7 +366,8 @@ class Search:
     def _note_untried_faults(self) -> None:
         """Add a note for each kind of fault that the user may wrongly believe to have been tried."""
         exploration, clean = self.exploration, self.knowledge.clean
-        if choices := self._executor.untried_choices:
+        named = {choice for choice in self._settings.selection.choices if choice.name != DEFAULT}
+        if choices := named - self._settings.tried_choices:
             names = ", ".join(sorted(map(str, choices)))
             exploration.add_note("choices", f"these faults of --faults were not tried on any request: {names}")
         if exploration.call_count > CALLS_MAX:

@@ -131,7 +131,7 @@ class CaseReport:
                 commits=self.commits,
                 test_passes=is_unnoticed or isinstance(entry, HalfDoneFinding),
             )
-            replays.append(Replay(path, shlex.join(self.options.replay_command(path))))
+            replays.append(Replay(path, shlex.join(self.options.replay_command(path, self.case.path))))
         return replays
 
     def _failure_text(self, report: Report) -> str:

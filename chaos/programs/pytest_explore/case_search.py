@@ -82,6 +82,7 @@ class SharedKnowledge(NamedTuple):
     noted_gaps: set[str]
     """The half-done work that some test has a note for. Many routes show the same gap before a session's write."""
     confirmed_races: list[RaceFinding]
+    tried_choices: set[Choice]
 
 
 class CaseSearch:
@@ -93,7 +94,7 @@ class CaseSearch:
         self.case = case
         self._options = options
         self._runner = runner
-        self._ledger, self._logs, self._sites, self._noted_gaps, confirmed_races = shared
+        self._ledger, self._logs, self._sites, self._noted_gaps, confirmed_races, self._tried_choices = shared
         self._confirmed_races = [] if case.is_marked else confirmed_races  # A marked test keeps all its findings.
         self._is_started = False
         self._tried_routes: set[str] = set()
@@ -130,6 +131,7 @@ class CaseSearch:
             shortcuts=frozenset({Shortcut.SHORT_BACKOFF}),  # A test has no other, and the trial of one costs runs.
             chains=False,
             logs=self._logs,
+            tried_choices=set() if self.case.is_marked else self._tried_choices,
             confirmed_races=self._confirmed_races,
         )
         self._search = Search([self._runner], settings, lambda _: None)

@@ -6,6 +6,7 @@ because the parsers of durations, faults and finding files need Tenfold, which p
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +23,7 @@ from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 
 DEFAULT_BUDGET_S = 600.0
 DEFAULT_TIMEOUT_S = 30.0
+PATHS_KEPT_MAX = 2
 
 
 @dataclass(frozen=True)
@@ -46,11 +48,31 @@ class Options:
         """How the user writes an option: for `tenfold pytest`, or for pytest itself."""
         return "--" if self.pytest_command[0] == "tenfold" else "--tenfold-"
 
-    def replay_command(self, path: Path) -> list[str]:
+    def replay_command(self, path: Path, test_file: str) -> list[str]:
         """Return the command that replays the finding in the file at `path`."""
         # The replay of a race reports its finding again, with a new file.
         words = [word for word in self.pytest_command if not word.startswith("--tenfold-replay=")]
-        return [*words, f"--tenfold-replay={path}"]
+        return [*_without_other_tests(words, test_file), f"--tenfold-replay={path}"]
+
+
+def _without_other_tests(command: Sequence[str], test_file: str) -> list[str]:
+    """Replace a long list of tests by their common folder and one file. A replay runs only its own test anyway.
+
+    pytest finds its configuration from that folder, and the options of a conftest.py from the file.
+    """
+    first = command.index("pytest") + 1
+    paths = {}  # by their positions in the command
+    for position, word in enumerate(command[first:], first):
+        previous = command[position - 1]
+        may_be_value = previous.startswith("-") and previous != "--" and "=" not in previous
+        path = word.partition("::")[0]
+        if not may_be_value and os.path.exists(path):
+            paths[position] = os.path.abspath(path)
+    if len(paths) <= PATHS_KEPT_MAX:
+        return list(command)
+    kept = dict.fromkeys(map(os.path.relpath, (os.path.commonpath(list(paths.values())), test_file)))
+    words = [word for position, word in enumerate(command) if position not in paths]
+    return [*words[: min(paths)], *kept, *words[min(paths) :]]
 
 
 def parse_options(start: Start) -> Options:

@@ -13,7 +13,7 @@ from tenfold.chaos.programs.explore.races.pair_judge import NEVER_OVERLAPPED, SH
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS, route_of
 from tenfold.chaos.programs.gating.trace import HttpRequest
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import RaceObstacle, UnracedRequest
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import ONLY_FIXTURE_SENDS, RaceObstacle, UnracedRequest
 from tenfold.chaos.programs.pytest_explore.recording import Recording
 
 OWN_CONNECTIONS = (
@@ -56,7 +56,7 @@ ADVICE = MappingProxyType(
             "--serve`"
         ),
         RaceObstacle.OTHER_EVENT_LOOP: "two requests can run only in asyncio; run the test with that backend",
-        RaceObstacle.SENT_BY_FIXTURE: "only a fixture sends this request; add a test that sends it itself",
+        RaceObstacle.SENT_BY_FIXTURE: ONLY_FIXTURE_SENDS,
         RaceObstacle.UNKNOWN_CLIENT: (
             "the request comes through a live server, another thread or a client that Tenfold cannot copy it from; "
             "send it with the framework's test client, or use `tenfold chaos explore --serve`"
@@ -104,12 +104,13 @@ def _route_of(request: UnracedRequest) -> str:
 
 
 def _routes_that_may_write(clean: Recording) -> list[str]:
-    """Return the routes that an obstacle keeps from being raced. No write to SQLite is seen, so methods count."""
+    """Return the routes that an obstacle keeps from being raced. If writes may be unseen, methods count."""
+    may_miss_writes = bool(clean.ending.race_obstacles)  # as those to SQLite; a fixture's transaction hides none
     routes = []
     for http in clean.trace.http:
         has_written = any(request.message.is_write for request in http.requests)
         was_accepted = http.status is not None and http.status < 400
-        if has_written or (was_accepted and http.call.method not in SAFE_METHODS):
+        if has_written or (may_miss_writes and was_accepted and http.call.method not in SAFE_METHODS):
             routes.append(http.route)
     return list(dict.fromkeys(routes))
 

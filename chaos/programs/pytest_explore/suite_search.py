@@ -43,6 +43,7 @@ from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Resources
 from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
 from tenfold.chaos.programs.pytest_explore.sites import Sites
+from tenfold.chaos.programs.runtime.selection import Choice
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
@@ -79,6 +80,7 @@ class SuiteSearch:
         self._sites = Sites()
         self._noted_gaps: set[str] = set()
         self._confirmed_races: list[RaceFinding] = []
+        self._tried_choices: set[Choice] = set()
         self._progress = SuiteProgress(resources.process.show, options.budget_s)
 
     async def run_once(self, case: Case) -> CaseResult | None:
@@ -109,7 +111,9 @@ class SuiteSearch:
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
         ledger = self._ledger_in(Path(case.directory))
-        shared = SharedKnowledge(ledger, self._logs, self._sites, self._noted_gaps, self._confirmed_races)
+        shared = SharedKnowledge(
+            ledger, self._logs, self._sites, self._noted_gaps, self._confirmed_races, self._tried_choices
+        )
         return CaseSearch(case, self._options, runner, first, shared)
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:

@@ -28,7 +28,7 @@ from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.explaining.findings import Finding
-from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration, Verdict
+from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration
 from tenfold.chaos.programs.explore.reporting.page import Replay, write_page
 from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_plan, describe_shape
 from tenfold.chaos.programs.explore.runs import Result
@@ -155,7 +155,8 @@ class Report:
     def summary(self) -> str:
         """Return the text for the terminal."""
         exploration = self.exploration
-        lines = [f"incomplete: {exploration.shortfall}", ""] if exploration.shortfall else []
+        label = "note" if exploration.has_failed else "incomplete"
+        lines = [f"{label}: {exploration.shortfall}", ""] if exploration.shortfall else []
         lines += [*self._entry_lines(), *self._race_lines()]
         lines += [f"accepted {identifier}: {summary}" for identifier, summary in exploration.accepted.items()]
         lines += self._excuse_lines()
@@ -186,11 +187,9 @@ class Report:
         exploration = self.exploration
         verdict = f"verdict: {exploration.verdict}: {exploration.reason}"
         page = f"report:  {self.directory / HTML_REPORT}"
-        if not exploration.ran_out_in_first_round:
-            return [verdict, page]
-        if exploration.verdict is Verdict.OK:
+        if exploration.ran_out_in_first_round and not exploration.has_failed:
             return [page, f"incomplete: {exploration.reason}"]
-        return [verdict, page, "incomplete: the budget ended before each fault was tried once"]
+        return [verdict, page]
 
     def _race_lines(self) -> list[str]:
         """Return a count of the notes, and the races that could not be judged."""

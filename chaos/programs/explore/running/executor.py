@@ -38,14 +38,14 @@ from tenfold.chaos.programs.explore.running.journal import Entry, Journal
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run, Runner
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
-from tenfold.chaos.programs.runtime.selection import DEFAULT, Selection
+from tenfold.chaos.programs.runtime.selection import Choice, Selection
 
 SURVIVED = (Result.PASSED, Result.GAVE_UP, Result.DELAYED, Result.UNCONFIRMED)
 """The results of a fault that took effect and showed no bug. Only then can a further fault show something new."""
 
 
 class Executor:
-    """Takes candidates from `agenda`, and records their results in `exploration` and `journal`."""
+    """Takes candidates from `agenda`, and records their results in `exploration`, `journal` and `tried_choices`."""
 
     def __init__(
         self,
@@ -56,9 +56,9 @@ class Executor:
         races: RaceExaminer,
         journal: Journal,
         selection: Selection,
+        tried_choices: set[Choice],
     ) -> None:
-        self.untried_choices = {choice for choice in selection.choices if choice.name != DEFAULT}
-        """The faults that `--faults` names, and that no plan has tried so far."""
+        self._tried_choices = tried_choices
         self._exploration = exploration
         self._agenda = agenda
         self._clean = clean
@@ -241,7 +241,7 @@ class Executor:
         if lists_excuses:
             exploration.add_excuses(entry.excuses, candidate.plan)
         if entry.result in TRIED:
-            self.untried_choices = {choice for choice in self.untried_choices if not choice.names(candidate.plan[-1])}
+            self._tried_choices.update(choice for choice in self._selection.choices if choice.names(candidate.plan[-1]))
             if entry.is_judged:
                 exploration.coverage.judged += 1
         if entry.gave_up and len(exploration.gave_up) < EXAMPLES_MAX:

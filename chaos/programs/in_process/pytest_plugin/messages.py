@@ -15,6 +15,8 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any, NamedTuple
 
+ONLY_FIXTURE_SENDS = "only a fixture sends this request; add a test that sends it itself"
+"""Why a test has not judged a route. It holds for the suite only if no other test sends that request."""
 LAUNCH_VARIABLE = "TENFOLD_LAUNCH"
 
 

@@ -10,7 +10,7 @@ the results of all workers of xdist.
 
 The *first round* gives each fault to the first call of each kind. Until it has ended, the absence of findings says
 little: one plan of 745 may have run. Such a session keeps its verdict in the JSON, on which scripts rely, but the
-terminal calls it `incomplete`.
+terminal calls it `incomplete`, unless it has a violation.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from .adapters.advice import describe_tried_ports
-from .messages import CaseResult, CaseStatus
+from .messages import ONLY_FIXTURE_SENDS, CaseResult, CaseStatus
 
 
 class Verdict(str, Enum):
@@ -91,8 +91,14 @@ class Summary:
 
     @property
     def has_budget_ended(self) -> bool:
-        """A test that cannot be repeated is incomplete too, but more time would not help it."""
-        return any(not result.complete and result.status is not CaseStatus.UNREPEATABLE for result in self.results)
+        return any(map(_lacked_time, self.results))
+
+    @property
+    def routes_without_time(self) -> list[str]:
+        """The routes that were not raced only because the budget ended."""
+        cut_short = [result for result in self.results if _lacked_time(result)]
+        waiting = {route for result in cut_short for route in result.routes}
+        return [route for route in self.unraced_routes if route in waiting and route not in self.unjudged_races]
 
     @property
     def verdict(self) -> Verdict:
@@ -121,7 +127,9 @@ class Summary:
         if self.statuses[CaseStatus.REPRODUCED]:
             return "the test fails under the plan"
         if set(self.statuses) == {CaseStatus.NO_REQUESTS}:
-            return "no test reached the cluster; use the variables of `tenfold env`, or --tenfold-isolate"
+            about_sqlite = (reason for reason in self.unjudged_races.values() if "SQLite" in reason)
+            advice = next(about_sqlite, "use the variables of `tenfold env`, or --tenfold-isolate")
+            return f"no test reached the cluster; {advice}"
         clauses = self._describe_plans()
         if self.warnings:
             clauses.append(format_count(len(self.warnings), "warning"))
@@ -193,6 +201,11 @@ class Summary:
         self.path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
 
 
+def _lacked_time(result: CaseResult) -> bool:
+    """A test that cannot be repeated is incomplete too, but more time would not help it."""
+    return not result.complete and result.status is not CaseStatus.UNREPEATABLE
+
+
 def _merge_entries(entries: Iterable[tuple[CaseResult, dict[str, Any]]]) -> list[dict[str, Any]]:
     """Return one finding or warning for each defect, the worst first.
 
@@ -214,13 +227,21 @@ def _rank(entry: dict[str, Any]) -> tuple[bool, list[int]]:
 
 def _unjudged_races(results: list[CaseResult]) -> dict[str, str]:
     """Return, by route, why its races were not judged. A route counts as judged if any test had no trouble with it."""
-    judged = {
-        route
-        for result in results
-        for route, is_judged in result.routes.items()
-        if is_judged and route not in result.unjudged_races
-    }
-    return {route: text for result in results for route, text in result.unjudged_races.items() if route not in judged}
+    judged = set()
+    sent_by_tests = set()
+    for result in results:
+        for route, is_judged in result.routes.items():
+            if is_judged and route not in result.unjudged_races:
+                judged.add(route)
+            if result.unjudged_races.get(route) != ONLY_FIXTURE_SENDS:
+                sent_by_tests.add(route)
+    reasons = {}
+    for result in results:
+        for route, reason in result.unjudged_races.items():
+            is_refuted = reason == ONLY_FIXTURE_SENDS and route in sent_by_tests
+            if route not in judged and not is_refuted:
+                reasons[route] = reason
+    return reasons
 
 
 def format_count(number: int, noun: str) -> str:

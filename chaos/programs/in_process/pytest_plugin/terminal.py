@@ -33,7 +33,7 @@ STATUS_TEXTS = {
 """Each follows a count, as in "3 tests"."""
 CONTROL_CHARACTERS = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 """The lines quote the user's data and errors, which must not drive the terminal."""
-ENTRIES_MAX = 12
+ENTRIES_MAX = 4
 """Of each list, so that the section fits on about one screen. report.json has the rest."""
 COMMON_ERRORS_MAX = 3
 ROUTES_SHOWN = 3
@@ -41,8 +41,7 @@ ROUTES_SHOWN = 3
 
 def section_lines(summary: Summary) -> list[str]:
     lines = [*_test_lines(summary), *_remark_lines(summary), *_race_lines(summary), *_coverage_lines(summary)]
-    is_premature_ok = summary.verdict is Verdict.OK and not summary.has_ended_first_round
-    if not is_premature_ok:
+    if closing_line(summary) is None:
         lines.append(f"verdict: {summary.verdict.value}: {summary.reason}")
     lines.append(f"report:  {summary.path}")
     return [_printable(line) for line in lines]
@@ -51,9 +50,9 @@ def section_lines(summary: Summary) -> list[str]:
 def closing_line(summary: Summary) -> str | None:
     """Return the line that follows pytest's own last one, whose green "passed" would look like a verdict.
 
-    Returns None if the first round has ended.
+    Returns None if the first round has ended, or a violation is the verdict.
     """
-    if summary.has_ended_first_round:
+    if summary.has_ended_first_round or summary.verdict is Verdict.VIOLATION:
         return None
     if summary.has_stopped_early:
         return f"incomplete: {summary.reason}; pytest stopped before its last test"
@@ -97,8 +96,8 @@ def _remark_lines(summary: Summary) -> list[str]:
     if summary.adapters:
         lines.append(f"adapters: {', '.join(summary.adapters)}")
     lines += [f"note: {text}" for text in summary.notes]
-    lines += _limited([f"note: {result.test}: {text}" for result in summary.results for text in result.notes])
-    lines += [f"accepted {identifier}: {text}" for identifier, text in summary.accepted.items()]
+    lines += _limited(_notes_of_tests(summary))
+    lines += _limited([f"accepted {identifier}: {text}" for identifier, text in summary.accepted.items()])
     counts: Counter[str] = Counter()
     for excuse in summary.excused:
         counts[excuse["rule"]] += excuse["count"]
@@ -107,18 +106,33 @@ def _remark_lines(summary: Summary) -> list[str]:
     return lines
 
 
+def _notes_of_tests(summary: Summary) -> list[str]:
+    """Return each distinct note once, however many tests have it."""
+    tests_by_note: dict[str, list[str]] = {}
+    for result in summary.results:
+        for text in result.notes:
+            tests_by_note.setdefault(text, []).append(result.test)
+    return [
+        f"note: {tests[0] if len(tests) == 1 else format_count(len(tests), 'test')}: {text}"
+        for text, tests in tests_by_note.items()
+    ]
+
+
 def _race_lines(summary: Summary) -> list[str]:
     """Return the warnings, and what is known about the routes that write."""
     lines = []
     for number, warning in enumerate(summary.warnings, 1):
         ids, command = " ".join(warning["ids"]), warning["replay_command"]
         lines.append(f"warning {number}: {warning['headline']} Id {ids}; replay with {command}")
+    lines = _limited(lines)
     if summary.harmless_races:
         lines.append(f"note: the report lists {format_count(len(summary.harmless_races), 'minor race')}")
     routes_by_reason: dict[str, list[str]] = {}  # One fixture or setting usually concerns all routes.
     for route, reason in summary.unjudged_races.items():
         routes_by_reason.setdefault(reason, []).append(route)
     lines += _limited([f"not judged: {_list_routes(routes)}: {reason}" for reason, routes in routes_by_reason.items()])
+    if summary.routes_without_time:
+        lines.append(f"not raced for lack of time: {_list_routes(summary.routes_without_time)}")
     if summary.routes:
         raced_count = len(summary.routes) - len(summary.unraced_routes)
         lines.append(f"races: judged in {raced_count:,} of {format_count(len(summary.routes), 'route')} with writes")
@@ -141,7 +155,7 @@ def _coverage_lines(summary: Summary) -> list[str]:
 
 
 def _limited(lines: list[str]) -> list[str]:
-    if len(lines) <= ENTRIES_MAX:
+    if len(lines) <= ENTRIES_MAX + 1:
         return lines
     return [*lines[:ENTRIES_MAX], f"  and {len(lines) - ENTRIES_MAX:,} more in the report"]
 

@@ -309,7 +309,7 @@ def test_a_search_that_runs_out_of_time_is_headed_incomplete(tmp_path, requires_
 @pytest.mark.parametrize(
     ("budget_s", "closing_line"),
     [
-        (5, "incomplete: the budget ended before each fault was tried once"),
+        (5, "incomplete: no plan was tried, because the budget ended"),
         (35, "incomplete: nothing was found in 1 of 4 plans for 4 requests; the budget ended first"),
         (45, "report: "),
     ],

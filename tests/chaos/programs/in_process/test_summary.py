@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 import pytest
 
-from tenfold.chaos.programs.in_process.pytest_plugin.messages import CaseResult, CaseStatus
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import ONLY_FIXTURE_SENDS, CaseResult, CaseStatus
 from tenfold.chaos.programs.in_process.pytest_plugin.summary import Summary, Verdict
 from tenfold.chaos.programs.in_process.pytest_plugin.terminal import closing_line, section_lines
 
@@ -73,3 +73,43 @@ def test_tests_that_miss_their_database_are_told_to_create_it(tmp_path, name, ad
     summary = Summary(published, tmp_path, has_failures=True, has_stopped_early=False, requires_complete=False)
     (note,) = [line for line in section_lines(summary) if line.startswith("note:")]
     assert advice in note
+
+
+def summary_of(directory, *results):
+    published = [json.dumps({"result": asdict(result)}) for result in results]
+    return Summary(published, directory, has_failures=False, has_stopped_early=False, requires_complete=False)
+
+
+def unraced(status, reason=None, **fields):
+    reasons = {"POST /notes": reason} if reason else {}
+    return CaseResult("test", status, routes={"POST /notes": False}, unjudged_races=reasons, **fields)
+
+
+@pytest.mark.parametrize(
+    ("others", "line"),
+    [
+        ([], f"not judged: POST /notes: {ONLY_FIXTURE_SENDS}"),
+        ([unraced(CaseStatus.NO_TIME, complete=False)], "not raced for lack of time: POST /notes"),
+        ([unraced(CaseStatus.NO_REQUESTS, "it uses SQLite")], "not judged: POST /notes: it uses SQLite"),
+    ],
+    ids=["alone", "no time", "SQLite"],
+)
+def test_a_fixture_is_the_reason_for_an_unraced_route_only_if_no_test_sends_it(tmp_path, others, line):
+    summary = summary_of(tmp_path, *others, unraced(CaseStatus.NO_REQUESTS, ONLY_FIXTURE_SENDS))
+    assert [shown for shown in section_lines(summary) if "POST /notes" in shown] == [line]
+    assert ("SQLite" in summary.reason) == ("SQLite" in line)
+
+
+def test_a_violation_is_the_only_verdict_of_an_unfinished_search(tmp_path):
+    summary = summarize(tmp_path, complete=False, first_round_complete=False, failure="finding 1")
+    assert closing_line(summary) is None
+    assert section_lines(summary)[-2].startswith("verdict: violation")
+
+
+def test_the_summary_of_a_large_suite_fits_one_screen_and_has_each_note_once(tmp_path):
+    results = [
+        CaseResult(f"test_{n}", CaseStatus.EXPLORED, notes=["common", f"own {n}"], sites={f"site {n}": False})
+        for n in range(100)
+    ]
+    lines = section_lines(summary_of(tmp_path, *results))
+    assert len(lines) <= 24 and [line for line in lines if "common" in line] == ["note: 100 tests: common"]

@@ -238,7 +238,7 @@ class Suite:
             accepted=frozenset(accepted),
             replay=replay,
             standard_ports=False,
-            replay_command=lambda path: ["replay", str(path)],
+            replay_command=lambda path, test_file: ["replay", str(path)],
         )
         resources = mock.Mock(suite=self, fixtures=mock.Mock(refusal=""))
 

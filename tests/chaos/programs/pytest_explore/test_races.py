@@ -1,9 +1,11 @@
 """Races between HTTP requests across the tests of a suite."""
 
 import itertools
+from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.programs.pytest_explore.options import Options
 from tests.chaos.programs.pytest_explore.suite_world import Suite, http
 
 
@@ -44,3 +46,20 @@ def test_a_test_that_passes_only_once_is_not_judged_by_its_branches(tmp_path):
 
     result = Suite({"a": [http("POST /once", once)]}).explore(tmp_path, "double-submit").results["a"]
     assert result.judged == 0 and "when it is run again without a fault" in result.reason
+
+
+def test_a_fault_is_noted_as_untried_only_if_no_test_has_tried_it(tmp_path):
+    tests = {"a": [http("POST /a", deposit_atomically)], "b": [http("PUT /b", deposit_atomically)]}
+    suite = Suite(tests, keys={"balance": 5}).explore(tmp_path, "double-submit,resend,overlap")
+    assert set(suite.notes) == {"these faults of --faults were not tried on any request: overlap"}
+
+
+def test_a_replay_command_keeps_the_options_and_leaves_out_the_other_tests(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "tests").mkdir()
+    files = [f"tests/test_{number}.py" for number in range(30)]
+    for name in (*files, "ci.ini"):
+        (tmp_path / name).touch()
+    options = SimpleNamespace(pytest_command=["tenfold", "pytest", "--", *files, "-c", "ci.ini"])
+    command = " ".join(Options.replay_command(options, "finding-1.yaml", files[7]))
+    assert command == "tenfold pytest -- tests tests/test_7.py -c ci.ini --tenfold-replay=finding-1.yaml"
