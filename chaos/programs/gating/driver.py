@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from typing import assert_never
 
@@ -82,6 +82,7 @@ class Driver:
         self._inspections: Counter[tuple[Sender, str]] = Counter()  # by sender and operation
         self._may_restart: dict[Sender, asyncio.Event] = {}  # for each killed sender
         self._tasks: list[asyncio.Task[None]] = []  # the kills and expiries
+        self._visits: list[asyncio.Future[None]] = []
 
     @property
     def delay_s(self) -> float:
@@ -104,12 +105,17 @@ class Driver:
         try:
             yield
         finally:
-            for task in (watcher, *self._tasks):
+            for task in (watcher, *self._tasks, *self._visits):
                 task.cancel()
-            results = await asyncio.gather(watcher, *self._tasks, return_exceptions=True)
+            results = await asyncio.gather(watcher, *self._tasks, *self._visits, return_exceptions=True)
         for result in results:
             if isinstance(result, Exception):
                 raise result
+
+    async def within_run(self, visit: Awaitable[None]) -> None:
+        """Await a visitor, which is cancelled if the run ends first. It would restore its data during the next run."""
+        self._visits.append(asyncio.ensure_future(visit))
+        await self._visits[-1]
 
     def note_start(self) -> None:
         """Measure idleness from now on, since the setup and the preloading may have taken long."""

@@ -174,7 +174,9 @@ class Front:
             return False
         try:
             send_requests = partial(self._send_requests, live=live, settles=False)
-            await self._visitor(_Branches(self._driver, self._source, checkpoint, send_requests))
+            await self._driver.within_run(
+                self._visitor(_Branches(self._driver, self._source, checkpoint, send_requests))
+            )
         finally:
             await checkpoint.discard()
         return True

@@ -18,7 +18,6 @@ balance that is kept in memory makes it write 130 where the first wrote 110, whi
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
@@ -78,8 +77,6 @@ class _Visit:
     first_controls: dict[Pairing, Outcome] = field(default_factory=dict)
     last_controls: dict[Pairing, Outcome] = field(default_factory=dict)
     error: Exception | None = None
-    task: asyncio.Task[object] | None = None
-    """Is set while the visit is under way."""
 
 
 _Work = Callable[[PairJudge, _Visit], Awaitable[list[Judgement]]]
@@ -145,22 +142,15 @@ class Branching:
             async def send(fault: PlannedFault, *, shifts_sequences: bool = False) -> Run:
                 return Run((fault,), await point.branch(fault, shifts_sequences=shifts_sequences))
 
-            visit = visits[point.trunk] = _Visit(task=asyncio.current_task())
+            visit = visits[point.trunk] = _Visit()
             try:
                 visit.judgements = await work(PairJudge(send, self._context), visit)
             except Exception as error:  # It is raised below, once the run has ended in the usual way.
                 visit.error = error
-            finally:
-                visit.task = None
 
         clean = self._context.clean
         pacing = replace(clean.pacing, visitor=visitor, restarts_servers=restarts_servers)
-        try:
-            run = await clean.run(runner, (serial_fault(first_order_of(fault)),), pacing)
-        finally:
-            for unended in visits.values():
-                if unended.task is not None:  # A further branch would restore its data in the middle of another run.
-                    unended.task.cancel()
+        run = await clean.run(runner, (serial_fault(first_order_of(fault)),), pacing)
         if run.trace not in visits:
             raise NoCheckpoint(run)
         visit = visits[run.trace]
