@@ -1,4 +1,4 @@
-"""Keeps the sessions of a restore for the next one, which follows at once in a suite of short tests.
+"""Keeps the sessions of a restore or a dump for the next one, which follows at once in a suite of short tests.
 
 Most of a small restore's time goes into starting a backend, filling its caches and planning the queries of marks.
 
@@ -9,7 +9,7 @@ FORCE it ends them, which only a superuser may do to these.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 
 import psycopg
@@ -25,14 +25,15 @@ KEPT_S = 1.0
 class KeptSessions:
     """Only a disposable server whose clients are superusers keeps any."""
 
-    def __init__(self, server: Server) -> None:
+    def __init__(self, server: Server, settings: Mapping[str, str] = SESSION_SETTINGS) -> None:
+        self._settings = settings
         self._server = server
         self._kept: dict[str, tuple[Connection, asyncio.TimerHandle]] = {}  # by database
 
     @asynccontextmanager
     async def open(self, database: str) -> AsyncIterator[Connection]:
         """Raises ServerError."""
-        connection = await self._take(database) or await connect(self._server.socket_path, database, SESSION_SETTINGS)
+        connection = await self._take(database) or await connect(self._server.socket_path, database, self._settings)
         connection.prepare_threshold = 1
         is_kept = False
         try:

@@ -32,8 +32,9 @@ from tenfold.node.engines.dump_source import (
     too_much_data,
 )
 from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.kept_sessions import KeptSessions
 from tenfold.node.engines.postgres.server import Server
-from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE, connect
+from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE
 from tenfold.node.protocols.postgres.proxy import Proxy
 
 SESSION_SETTINGS = {
@@ -69,6 +70,13 @@ NUMBER_TYPES = frozenset(("smallint", "integer", "bigint", "numeric", "real", "d
 
 Row = dict[int, str | None]
 """The text of each value, by the number of its column."""
+
+
+class DumpSessions(KeptSessions):
+    """A part of the node. A search for races dumps many times a second."""
+
+    def __init__(self, server: Server) -> None:
+        super().__init__(server, SESSION_SETTINGS)
 
 
 class Column(NamedTuple):
@@ -109,7 +117,7 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
     databases = [MAINTENANCE_DATABASE]
     for database in databases:  # The first one extends the list.
         try:
-            async with await connect(source.host.parts[Server].socket_path, database, SESSION_SETTINGS) as connection:
+            async with source.host.parts[DumpSessions].open(database) as connection:
                 if database == MAINTENANCE_DATABASE:
                     databases += [
                         name async for (name,) in await connection.execute(LIST_DATABASES) if name != database

@@ -30,6 +30,7 @@ from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
 from tenfold.node.protocols.postgres.client_connection import ClientConnection
+from tenfold.node.protocols.postgres.dump import DumpSessions
 from tenfold.node.protocols.postgres.errors import INVALID_AUTHORIZATION, PostgresError
 from tenfold.node.protocols.postgres.handoff import HandoffListener
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy
@@ -128,6 +129,7 @@ def _register_callbacks(endpoints: Endpoints, member: Member, proxy: Proxy, serv
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
     endpoints.parts.add(proxy)
     endpoints.parts.add(server)
+    endpoints.parts.add(DumpSessions(server))
     endpoints.reset_hooks["postgres"] = PostgresReset(proxy, endpoints.settings, server)
 
 

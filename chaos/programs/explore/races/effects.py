@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+import msgspec
+
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, Difference, describe_container
@@ -107,6 +109,7 @@ def _values_at(record: Record, path: str) -> list[str]:
 
 def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float) -> Effects:
     """Return what leads from one dump to the other."""
+    before, after = _of_changed_resources(before, after)
     old = _by_identity(_subtract(before, after), now_s)
     new = _by_identity(_subtract(after, before), now_s)
     records: dict[Effect, list[Record]] = {effect: [] for effect in Effect}
@@ -122,6 +125,21 @@ def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float
         records[Effect.ADDED] += new_records
         records[Effect.DELETED] += [replace(record, value={}) for record in old_records]
     return Effects(records, frozenset(retimed))
+
+
+def _of_changed_resources(before: Sequence[Record], after: Sequence[Record]) -> tuple[list[Record], list[Record]]:
+    """Leave out the tables that were not written, which are most. Comparing their records one by one is slow."""
+    old, new = _by_resource(before), _by_resource(after)
+    # Unlike Python, JSON tells 1 from true.
+    changed = [name for name in {**old, **new} if msgspec.json.encode(old[name]) != msgspec.json.encode(new[name])]
+    return [record for name in changed for record in old[name]], [record for name in changed for record in new[name]]
+
+
+def _by_resource(records: Iterable[Record]) -> dict[tuple[str, str], list[Record]]:
+    groups = defaultdict(list)
+    for record in records:
+        groups[record.service, record.resource].append(record)
+    return groups
 
 
 def _subtract(records: Sequence[Record], others: Sequence[Record]) -> list[Record]:
