@@ -41,8 +41,10 @@ from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Pairing, Planned
 from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
 
 NUMBER = re.compile(r"-?\d+(\.\d+)?")
-VISIT_S_MAX = 2.0
-"""After this long, the further plans of a pair wait for another run, so that other routes get their turn."""
+VISIT_S_MIN = 2.0
+VISIT_S_PER_START_S = 2
+"""The plans of a pair may take twice as long as the run up to the first of them did, and `VISIT_S_MIN` in any case. The
+others then wait for a further run, so that other routes get their turn."""
 
 
 class NoCheckpoint(Exception):
@@ -92,15 +94,17 @@ class Branching:
     async def try_plans(self, runner: Runner, faults: Sequence[PlannedFault], whole: PairJudge) -> list[Judgement]:
         """Judge the first of these plans of one pair, and as many further ones as fit. `whole` makes whole runs."""
         clock = self._context.clock
+        start_s = clock.monotonic()
         pairing = pairing_of(faults[0])
 
         async def work(judge: PairJudge, visit: _Visit) -> list[Judgement]:
-            end_s = clock.monotonic() + VISIT_S_MAX
             if all(map(tries_partner_alone, faults)):
                 partner = await judge.sample(pairing.alone(Lane.B), 1)
                 if partner is not None and not partner.effects:  # The first branch of a run needs no control.
                     return [Judgement(partner.run, Result.NO_EFFECT)] * len(faults)
             await self._run_first_controls(judge, pairing, visit)
+            now_s = clock.monotonic()
+            end_s = now_s + max(VISIT_S_MIN, VISIT_S_PER_START_S * (now_s - start_s))
             judgements = []
             for fault in faults:
                 judgements.append(await judge.try_plan(fault))
