@@ -142,13 +142,11 @@ def test_an_overlap_and_a_resent_request_have_findings_that_replay(explore, tmp_
 
 @pytest.mark.extended
 @pytest.mark.long
-@pytest.mark.parametrize(("status", "deviation"), [(409, "gets 409"), (200, "leaves out a write")])
-def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore, status, deviation):
+@pytest.mark.parametrize("status", [409, 200])
+def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore, status):
     result = explore(f"--env REMEMBERS={status} --faults double-submit", "/redeem/C1")
     assert [finding["cause"] for finding in result["findings"]] == ["check-then-act"]
-    assert any(
-        f"POST /redeem/{{id}} {deviation} if they have served an earlier run" in note for note in result["notes"]
-    )
+    assert any("POST /redeem/{id} need whole runs" in note for note in result["notes"])
 
 
 @pytest.mark.extended
