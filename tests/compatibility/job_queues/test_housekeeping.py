@@ -26,7 +26,7 @@ while not redis.Redis.from_url(os.environ["REDIS_URL"]).exists("{DONE}"): time.s
 
 # The steps of the worker. Those with "!" are the handover, and the only SET is the job's own.
 CELERY_STEPS = ["BRPOP!", "EXEC!", "SET", "GET", "EXEC", "EXEC"]
-RQ_STEPS = ["BLMOVE", "HGETALL", "EXEC", "EXEC", "SET", "HSET", "SMEMBERS", "EXEC"]
+RQ_STEPS = ["BLMOVE!", "HGETALL", "EXEC", "EXEC", "SET", "HSET", "SMEMBERS", "EXEC"]
 RQ_STEPS_WITH_TWO_QUEUES = ["BLPOP!", "HGETALL!", "EXEC!", "EXEC!", *RQ_STEPS[4:]]
 BULLMQ_STEPS = ["EVAL", "SET", "EVAL"]
 
