@@ -180,10 +180,15 @@ class ChunkInspector:
         return True
 
     async def _can_serve(self, node: str, name: str) -> bool:
-        """Return whether a node delivers a whole file, whose checksums it verifies as it reads."""
+        """Return whether a node delivers a whole file. Raises RecoveryError if it delivers a corrupted byte."""
+        offset, original = self.original_bytes.get((node, name), (-1, 0))
         try:
-            async for _ in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
-                pass
+            async for data in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
+                if 0 <= offset < len(data) and data[offset] != original:
+                    problem = f"{node} delivered the corrupted blob file {name} as if it were intact"
+                    self._recorder.record(PROBE, "fail", REPAIR_EVENT, note=problem)
+                    raise RecoveryError(problem)
+                offset -= len(data)
         except CHUNK_STORE_ERRORS:
             return False
         return True
