@@ -21,9 +21,9 @@ steps:
   - say: >
       Now use three replicas, which acknowledge a write without waiting for fsync. Clients write, all nodes lose power,
       and every key is read back.
-    run: tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults power --no-sync > unsynced.txt 2>&1
-    fails: true
-  - run: grep -m 6 -E '^(power|verdict|  acknowledged|  lost)' unsynced.txt
+    run: |
+      tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults power --no-sync > unsynced.txt 2>&1 || true
+      grep -m 6 -E '^(power|verdict|  acknowledged|  lost)' unsynced.txt
     expect: ['^verdict: violation', 'acknowledged writes +\d+, (?P<lost>\d+) lost']
     require: [lost > 0]
     then: The last writes were on three nodes, but only in their memory.

@@ -58,7 +58,7 @@ async def test_an_exit_during_a_start_is_reported_although_another_task_reaped_t
         child.poll.return_value = 4
         launcher.processes(["n1"])
 
-    def spawn(directory, log, *, die_with_parent):
+    def spawn(directory, log, **options):
         asyncio.get_running_loop().call_soon(exit_and_be_reaped)  # This runs between two polls of the child.
         return child
 
