@@ -109,7 +109,12 @@ def test_kv_commands_have_the_expected_output_and_exit_codes(cluster_dir, tmp_pa
         (("scan", "--cursor", "junk", *in_cluster), 64, b"", b" --cursor: malformed;"),
         (("scan", "--limit", "0", *in_cluster), 64, b"", b" --limit: 0, must be at least 1\n"),
         (("put", "c/1", "x", "--ttl-ms", "0", *in_cluster), 64, b"", b" --ttl-ms: 0, must be 1 to"),
-        (("load", bad, "--format", "lines", "--key", "id", *in_cluster), 64, b"", b" --key: a line file has no columns"),
+        (
+            ("load", bad, "--format", "lines", "--key", "id", *in_cluster),
+            64,
+            b"",
+            b" --key: a line file has no columns",
+        ),
         (("watch", *in_cluster), 64, b"", b"pass either KEY or --prefix"),
         (("get", "c/1", *in_cluster, "--deadline", "nan"), 64, b"", b"InvalidArgument: --deadline: nan"),
         (("get", "c/1", *in_cluster, "--deadline", "-1"), 64, b"", b"InvalidArgument: --deadline: -1"),
