@@ -71,11 +71,15 @@ def check_notifications(evidence: Evidence, history: History) -> None:
             elif not excuses.has_worker_fault(holder, start_ns, call.done_ns):
                 evidence.report_undecided(Invariant.NOTICE, f"{call.key}: {text}")
 
+    last_events_ns: dict[int | None, int] = {}  # by shard
     for event in history.feed:
         if event.f == "gap" or event.lock is None:
             continue
         committed_ns = evidence.committed_by_ns(event.shard or 0, event.lock.index)
-        if is_late(event.shard or 0, committed_ns, event.time, FEED_DELAY_MS_MAX):
+        # A slow observer falls behind although the feed keeps delivering. Only strict timing counts that backlog.
+        due_ns = committed_ns if evidence.is_strict else max(committed_ns, last_events_ns.get(event.shard, 0))
+        last_events_ns[event.shard] = event.time
+        if is_late(event.shard or 0, due_ns, event.time, FEED_DELAY_MS_MAX):
             text = f"the change feed reported index {event.lock.index} {(event.time - committed_ns) / 1e6:.0f} ms late"
             evidence.report(Invariant.NOTICE, event.key or "", text)
 

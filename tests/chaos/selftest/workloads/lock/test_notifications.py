@@ -52,3 +52,17 @@ def test_a_waiter_whose_grant_has_expired_may_be_queued_anew():
 )
 def test_a_new_place_in_the_queue_excuses_no_silence(story):
     assert violated_invariants(f"{story} done b fail error=TIMED_OUT") == "notice"
+
+
+TWO_COMMITS = "leads n1 4; heard n1; 100 a:ask A; granted a 5; 200 release A 6;"
+
+
+def test_a_feed_that_keeps_delivering_its_backlog_is_only_slow():
+    story = f"{TWO_COMMITS} 8000 held A 5; 16000 free 6"
+    assert Script(strict_timing=False).play(story).violated_invariants() == ""
+    assert Script(strict_timing=True).play(story).violated_invariants() == "notice"
+
+
+def test_a_feed_that_stays_silent_about_a_commit_is_a_violation_on_any_host():
+    story = f"{TWO_COMMITS} 5000 held A 5; 16000 free 6"
+    assert Script(strict_timing=False).play(story).violated_invariants() == "notice"
