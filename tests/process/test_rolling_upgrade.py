@@ -22,6 +22,7 @@ from tests.process.hosts.network import why_unavailable
 pytestmark = pytest.mark.alone
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
+RELEASES = ("9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 
 
@@ -74,6 +75,7 @@ def extended(*values, **options):
         extended("23879dc1", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
         extended("23879dc1", f"jobs postgres mongodb cassandra bank{GRAPH}", id="0.3.0-databases"),
         extended("23879dc1", "redis memcached search", id="0.3.0-caches"),
+        *(extended(commit, "kv lock", id=f"{commit}-keys-and-locks") for commit in RELEASES),
         extended("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )

@@ -51,11 +51,12 @@ class Observer(LockClients):
         await run_together(self._slot.start(drill, "drill") for drill in drills)
 
     async def _repeat(self, script: Script, shards: Iterable[int]) -> None:
+        intensity = self._context.processes.intensity if self._context.processes is not None else 1.0
         for shard in itertools.cycle(shards):
             resources = drill_resources(self._context.seed, script.__name__, shard, self._context.shards)
             self._drilled[resources[0]] = None
             await Drill(self, self._slot, self._calls_by_slot[0], resources).perform(script)
-            if await self.wait_for_stop(DRILL_PAUSE_S):
+            if await self.wait_for_stop(DRILL_PAUSE_S / intensity):
                 return
 
     async def read_back(self) -> None:
