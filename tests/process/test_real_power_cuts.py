@@ -22,6 +22,9 @@ MOMENTS_BY_NODES = {
 }
 
 
+MACHINE_S_MAX = 1800  # Ten cuts of three nodes take a quarter of an hour on an overloaded host.
+
+
 @pytest.fixture
 def cut_power(tmp_path):
     """A function that runs a new machine through the moments, and returns its exit code and its output."""
@@ -37,7 +40,7 @@ def cut_power(tmp_path):
     def run(file_system, nodes, moments, seed=1):
         options = [f"--nodes={nodes}", f"--seed={seed}", f"--keep={tmp_path / 'image'}"]
         command = [sys.executable, "-m", "tests.process.power.machine", file_system, *moments, *options]
-        process = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True)
+        process = subprocess.run(command, cwd=REPOSITORY, stdout=subprocess.PIPE, text=True, timeout=MACHINE_S_MAX)
         print(process.stdout)
         return process.returncode, process.stdout
 
