@@ -43,7 +43,7 @@ class Facades:
 
     @cached_property
     def cache(self) -> Cache:
-        """Configure the Redis-compatible cache and load values through it."""
+        """Get, put and delete values in the Redis-compatible cache, and configure it."""
         from tenfold.client.cache import Cache
 
         return Cache(self._context, self.kv)
@@ -130,7 +130,7 @@ class SyncFacades:
 
     @property
     def cache(self) -> SyncCache:
-        """Configure the Redis-compatible cache and load values through it."""
+        """Get, put and delete values in the Redis-compatible cache, and configure it."""
         from tenfold.client.cache import SyncCache
 
         client, loop = self._require_connection()
