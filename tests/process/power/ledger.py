@@ -27,8 +27,8 @@ from tenfold import SyncClient
 TIMEOUT_S = 60
 WRITE_INTERVAL_S = 0.25
 RETRY_INTERVAL_S = 0.3
-ADMIN_INTERVAL_S = 0.3
-"""A further pause after a write that makes every node reload its credentials."""
+ADMIN_INTERVAL_S = 0.55
+"""The pause after a write that makes every node reload its credentials."""
 HOUR_S = 3600
 
 
@@ -36,6 +36,7 @@ class Store(NamedTuple):
     write: Callable[[str], object]
     read: Callable[[list[str]], Iterable[str]]
     """Returns at least those of the given keys that are stored intact."""
+    interval_s: float = WRITE_INTERVAL_S
     is_consumed: bool = False
     """Whether a key can be read only once."""
 
@@ -235,10 +236,9 @@ def access(clients):
     credentials = clients.native.access
 
     def write(key):
-        time.sleep(ADMIN_INTERVAL_S)
         credentials.create(key, "read:kv")
 
-    return Store(write, lambda _: [credential.name for credential in credentials.list()])
+    return Store(write, lambda _: [credential.name for credential in credentials.list()], interval_s=ADMIN_INTERVAL_S)
 
 
 def edge(clients):
@@ -279,7 +279,7 @@ class Ledger:
                         store.write(key)
                         file.write(f"{key}\n".encode())
                         self.written[name] += 1
-                        time.sleep(WRITE_INTERVAL_S)
+                        time.sleep(store.interval_s)
                 except Exception as error:  # Some moments kill a node before the cut.
                     self.last_errors[name] = error
                     time.sleep(RETRY_INTERVAL_S)
