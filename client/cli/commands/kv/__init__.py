@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, NamedTuple
 
 import typer
 
-from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, was_passed
 from tenfold.client.cli.interrupts import clear_cancellation
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.values import bytes_field, parse_text, parse_text_or_stdin
@@ -322,6 +322,7 @@ def _format_event(event: WatchEvent, json: bool) -> bytes:
 @command(app)
 async def load(
     output: Output,
+    context: typer.Context,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The file to load.")],
     prefix: Annotated[
         str | None,
@@ -354,7 +355,8 @@ async def load(
     from tenfold.client.cli.commands.kv.records import RecordFile, choose_format, is_dump, put_all
     from tenfold.client.cli.loading import loader
 
-    file_format = choose_format(file, file_format, key_field)
+    if not was_passed(context, "file_format"):
+        file_format = choose_format(file, file_format, key_field)
     if prefix is None:
         restores_dump = file_format == "jsonl" and key_field is None and is_dump(file)
         prefix = "" if restores_dump else file.name
