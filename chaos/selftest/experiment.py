@@ -47,6 +47,7 @@ from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, POWER, plan_faults
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
+    PROBE,
     Header,
     Recorder,
     make_header,
@@ -307,10 +308,15 @@ class _Experiment:
         return workload
 
     def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
-        """Return the runner of the workloads' probes, or None if they have none. `stack` closes it."""
+        """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""
         options = self._options
         probes = [probe for group in probes_by_workload(options.workloads).values() for probe in group]
         if not probes:
+            return None
+        if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:  # On a saturated host, most probes miss their occasion.
+            advice = f"run fewer than {WARM_UP_WORKLOADS_MIN} workloads at once"
+            for probe in probes:
+                recorder.record(PROBE, "info", probe.name, note=advice)
             return None
         new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
         runner = ProbeRunner(
