@@ -1,6 +1,6 @@
 """The guarantees of keys, each with the probe that exercises it across a failover.
 
-`side_checks.py` and `watcher.py` check several of them all the time as well, whatever the faults.
+`watcher.py` checks watches all the time as well. In a run of few workloads, `side_checks.py` does so for three more.
 """
 
 from __future__ import annotations

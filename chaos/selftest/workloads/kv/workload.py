@@ -37,6 +37,9 @@ class KvWorkload(RegisterWorkload):
             context.recorder, stores, context.shards, context.seed, RegisterOptions(rate_per_s=context.rate_per_s)
         )
         self._kv = stores[-1]
+        # Beside many other workloads, even one shard's side checks would send more than all registers together.
+        has_full_rate = context.processes is None or context.processes.intensity == 1
+        self._side_checked_shards = SIDE_CHECKED_SHARDS_MAX if has_full_rate else 0
         self._prefix = f"chaos/{context.seed}/"
         self._writes: list[Operation] = []
         self._watcher = Watcher(context.shards)
@@ -57,7 +60,7 @@ class KvWorkload(RegisterWorkload):
         await self._watcher.started.wait()
 
     async def run(self) -> None:
-        lanes = self.lanes[:SIDE_CHECKED_SHARDS_MAX]
+        lanes = self.lanes[: self._side_checked_shards]
         checks = [self._side_checks.checks[name](self._kv, lane.shard) for lane in lanes for name in SIDE_CHECKS]
         await self.run_clients([super().run(), *checks])
 
