@@ -1,7 +1,8 @@
 """A pytest plugin that records each test's outcome in a *journal*, and leaves out the tests that have passed in it.
 
 A journal has one JSON object a line. A line is written once the test's fixtures have been torn down, so a test that was
-interrupted has none, and runs again.
+interrupted has none, and runs again. The report of a failure goes to `failures.log` beside the journal at once, because
+pytest prints it only at the end of a run, which may be hours later or never.
 """
 
 import json
@@ -68,12 +69,20 @@ class Recorder:
     def pytest_runtest_logreport(self, report):
         reports = self._reports_by_test.setdefault(report.nodeid, [])
         reports.append(report)
+        if report.failed:
+            self._log_failure(report)
         if report.when in ("setup", "call"):
             return
         outcomes = [UNDECIDED if phase.skipped else phase.outcome for phase in reports]
         seconds = sum(phase.duration for phase in reports)
         entry = Entry(report.nodeid, max(outcomes, key=OUTCOMES.index), self._commit, seconds)
         write_journal(self._path, [entry], mode="a")
+
+    def _log_failure(self, report):
+        with self._path.with_name("failures.log").open("a") as log:
+            print(f"=== {report.nodeid} at {self._commit}", report.longreprtext, sep="\n", file=log)
+            for title, output in report.sections:
+                print(f"--- {title}", output, sep="\n", file=log)
 
     def pytest_sessionfinish(self, session):
         if session.exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED and self._passed_earlier:

@@ -74,6 +74,14 @@ def test_a_second_release_check_repeats_only_the_test_that_did_not_pass(release_
     assert release_check("--again", "other") == (0, ["other"], "passed 2 0 0")
 
 
+@pytest.mark.long
+def test_the_report_of_a_failure_is_kept_after_its_test_has_passed(release_check):
+    release_check(trouble="failure")
+    assert release_check()[0] == 0
+    (log,) = Path("build").rglob("failures.log")
+    assert "test_second at" in log.read_text() and "assert 'failure' != 'failure'" in log.read_text()
+
+
 def test_the_release_check_does_not_pass_while_a_target_has_not_run(release_check):
     assert release_check("--run", "other") == (1, ["other"], "not run 0 0 0")
 
