@@ -183,3 +183,26 @@ def test_the_writes_of_a_streamed_response_are_raced_and_those_of_its_reader_are
     assert [finding["routes"] for finding in report["findings"]] == [["POST /progress/<int:steps>"]], output
     assert "Check then act" in output and "A 500" not in output, output
     assert "1 failed, 1 passed" in output and not report["unjudged_races"], output
+
+
+WEBHOOKS = """from app import app
+
+def test_bonus():
+    app.test_client().post("/bonus/ann", json={"cents": 10})
+
+def test_claim():
+    app.test_client().post("/claim/spring", headers={"Stripe-Signature": "t=1"})
+"""
+
+
+@pytest.mark.long
+def test_a_redelivered_route_is_a_finding_that_replays_and_the_suite_gets_each_note_once(project):
+    project.write(WEBHOOKS)
+    options = ("--tenfold-redelivered=POST /bonus/*", "--tenfold-redelivered=POST /typo")
+    report, output = explore(project, "--tenfold-faults=resend", *options)
+    (finding,) = report["findings"]
+    unmatched, suggestion = (note for note in report["notes"] if "redelivered" in note)
+    assert "'POST /typo' matches no route" in unmatched
+    assert suggestion.endswith("add --tenfold-redelivered 'POST /claim/<code>'")
+    output = project.run(f"--tenfold-replay={finding['replay']}")
+    assert project.exit_code == 1 and 'is "20" instead of "10"' in output and "the event's id" in output, output

@@ -6,6 +6,9 @@ import re
 from dataclasses import dataclass, field
 
 IDEMPOTENCY_HEADER = re.compile(r"(?i)(x-)?idempotency-(key|token)")
+IDEMPOTENT_METHODS = ("PUT", "DELETE")
+SIGNATURE_HEADER = re.compile(r"(?i).*(signature|hmac).*|paypal-transmission-sig|x-gitlab-token")
+"""As in Stripe-Signature, X-Hub-Signature-256 and X-Shopify-Hmac-Sha256."""
 
 
 @dataclass(frozen=True)
@@ -27,6 +30,16 @@ class HttpCall:
     @property
     def has_idempotency_key(self) -> bool:
         return any(IDEMPOTENCY_HEADER.fullmatch(name) for name, _ in self.headers)
+
+    @property
+    def is_idempotent(self) -> bool:
+        """Whether its sender may expect that a repeat has no further effect."""
+        return self.has_idempotency_key or self.method in IDEMPOTENT_METHODS
+
+    @property
+    def signature_header(self) -> str | None:
+        """The name of the header with which the sender of a webhook proves its identity, if there is one."""
+        return next((name.title() for name, _ in self.headers if SIGNATURE_HEADER.fullmatch(name)), None)
 
     def has_same_arguments(self, other: HttpCall) -> bool:
         return (self.method, self.target, self.body) == (other.method, other.target, other.body)

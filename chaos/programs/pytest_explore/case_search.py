@@ -102,7 +102,8 @@ class CaseSearch:
         self._prospects: dict[Candidate, Prospect] = {}
         self._is_disturbed: dict[str, bool] = {}  # by the sites of the plans that have run
         self._first = first
-        self._has_chosen_races = any(_selects_races(choice) for choice in self._chosen_faults.choices)
+        self._has_chosen_races = any(map(_selects_races, self._chosen_faults.choices))
+        self._has_chosen_races |= any(map(options.redelivery.includes, first.run.trace.http))
         has_written = any(request.message.is_write for request in first.run.trace.requests)
         self._tries_to_commit = first.recording.ending.can_commit and has_written
         self._plan_from(first)
@@ -119,7 +120,10 @@ class CaseSearch:
         obstacle = obstacle_of(clean, ignores_transaction=self._tries_to_commit) if self._has_chosen_races else None
         self._code = CodeUnderTest(clean.trace, self._runner.origin_of)
         selection = SelectionForTest(
-            self._chosen_faults.choices, code=self._code, allows_request_races=obstacle is None
+            self._chosen_faults.choices,
+            redelivery=self._options.redelivery,
+            code=self._code,
+            allows_request_races=obstacle is None,
         )
         rules = ExploreRules(strict=self.case.strict)
         # The test's assertions are the check. A chain would run plans that the ledger has not been asked about.
@@ -424,6 +428,8 @@ class CaseSearch:
         result.routes = self.routes.is_judged
         result.tried_routes = sorted(self._tried_routes)
         result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
+        result.redelivered = self._options.redelivery.matched_patterns(self._first.run.trace)
+        result.signed_routes = self._options.redelivery.signed_routes(self._first.run.trace)
         result.hides_commits = self.hides_commits
         result.half_done = [entry.summary for entry in self.exploration.entries if isinstance(entry, HalfDoneFinding)]
         return result

@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.chaos.programs.explore.command.command_line import Redelivered
 from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Option, Ports, parse_isolation
 from tenfold.client.cli.command import command
 
@@ -48,6 +49,7 @@ def explore_suite(
     isolate: Isolate = False,
     port: Ports = None,
     allow_host_servers: AllowHostServers = False,
+    redelivered: Redelivered = None,
 ) -> int:
     """Find retry bugs with the pytest suite that you already have.
 
@@ -61,6 +63,7 @@ def explore_suite(
     values = {"setup": setup, "budget": budget, "aws-fallback": aws_fallback}
     options = [Option(name, value) for name, value in values.items() if value is not None]
     options += parse_isolation(isolate, port, allow_host_servers).as_options()
+    options += [Option("redelivered", route) for route in redelivered or ()]
     if require_complete:
         options.append(Option("require-complete"))
     return run_pytest(python, options, arguments or [])

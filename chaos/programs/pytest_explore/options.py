@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from tenfold.chaos.programs.explore.explaining.accepted import read_accepted
@@ -17,6 +17,7 @@ from tenfold.chaos.programs.isolation.options import Isolation, parse_isolation
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS
 from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile, read_replay
 from tenfold.chaos.programs.runtime.options import parse_duration_option
+from tenfold.chaos.programs.runtime.redelivery import Redelivery, parse_redelivery
 from tenfold.chaos.programs.runtime.selection import CRASH, parse_selection
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
@@ -42,6 +43,7 @@ class Options:
     isolation: Isolation
     worker_count: int
     """The number of xdist's workers, or 0."""
+    redelivery: Redelivery = field(default_factory=Redelivery)
 
     @property
     def option_prefix(self) -> str:
@@ -93,6 +95,7 @@ def parse_options(start: Start) -> Options:
         pytest_command=start.pytest_command,
         isolation=parse_isolation(start.isolate, start.port, start.allow_host_servers),
         worker_count=start.worker_count,
+        redelivery=parse_redelivery(start.redelivered or ()),
     )
 
 

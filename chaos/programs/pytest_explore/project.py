@@ -34,7 +34,7 @@ PACKAGE = "tenfold_in_process"
 """The name under which the project's interpreter imports `in_process`."""
 PYTHON_MIN = (3, 9)
 PYTEST_MAJOR_MIN = 7
-PATH_OPTIONS = ("--tenfold-accepted", "--tenfold-out", "--tenfold-replay", "--tenfold-setup")
+PATH_OPTIONS = ("--tenfold-accepted", "--tenfold-out", "--tenfold-redelivered", "--tenfold-replay", "--tenfold-setup")
 SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
 INSPECT_TIMEOUT_S = 60.0

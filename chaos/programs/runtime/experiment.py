@@ -249,6 +249,8 @@ class ExploreRules:
     no_preload: bool = False
     sources: tuple[str, ...] = ()
     """The files and directories that programs other than Python load. `--resume` cannot see those for itself."""
+    redelivered: tuple[str, ...] = ()
+    """Patterns for the routes whose requests may be delivered twice."""
 
 
 @dataclass(frozen=True)

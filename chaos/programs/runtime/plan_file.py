@@ -40,7 +40,9 @@ def read_exploration(fields: Mapping[str, Value], experiment: Experiment) -> Exp
         experiment = replace(experiment, explore=_read_rules(fields["explore"]))
         senders = [*experiment.processes, "command"]
         with fields["explore"].locating_errors():  # An option may still allow crashes of the command.
-            parse_selection(experiment.explore.faults, senders, senders, experiment.dependencies)
+            parse_selection(
+                experiment.explore.faults, senders, senders, experiment.dependencies, experiment.explore.redelivered
+            )
     if "plan" not in fields:
         return experiment
     if others := [key for key in ("faults", "timeline") if key in fields]:
@@ -65,7 +67,8 @@ def crashable_processes(experiment: Experiment) -> set[str]:
 
 def _read_rules(value: Value) -> ExploreRules:
     fields = value.fields(
-        "`explore`", ("rerun", "strict", "ignore", "faults", "preload", "thorough", "no_preload", "sources")
+        "`explore`",
+        ("rerun", "strict", "ignore", "faults", "preload", "thorough", "no_preload", "sources", "redelivered"),
     )
 
     def words(key: str) -> tuple[str, ...]:
@@ -80,6 +83,7 @@ def _read_rules(value: Value) -> ExploreRules:
         thorough="thorough" in fields and fields["thorough"].boolean(),
         no_preload="no_preload" in fields and fields["no_preload"].boolean(),
         sources=words("sources"),
+        redelivered=words("redelivered"),
     )
 
 

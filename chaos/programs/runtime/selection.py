@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.chaos.programs.gating.plan import CRASHES, REQUEST_RACES, GateFault, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.runtime.experiment import KILL, NODE_NAME, PAUSE, NodeChoice, describe_unknown
+from tenfold.chaos.programs.runtime.redelivery import Redelivery, parse_redelivery
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import EXPLORE, TEST, describe_other_commands
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
@@ -59,6 +60,8 @@ class Selection:
     choices: tuple[Choice, ...] = (Choice(DEFAULT),)
     crashable: Collection[str] = ()
     """The processes that may be killed."""
+    redelivery: Redelivery = field(default_factory=Redelivery)
+    """The routes that get `resend`, whatever the `choices` are."""
 
     def includes(self, fault: PlannedFault, request: Request) -> bool:
         """Return whether a fault is to be tried at this request."""
@@ -66,6 +69,8 @@ class Selection:
             return False
         if fault.action in request.offered and request.rule_for(fault.action).is_illegal:
             return False
+        if fault.action.kind == GateFault.RESEND and request.http and self.redelivery.includes(request.http):
+            return True
         if any(choice.names(fault) for choice in self.choices):
             return True
         if request.is_handover:
@@ -88,9 +93,16 @@ def _describe_alternatives(name: str) -> str:
 
 
 def parse_selection(
-    text: str | None, processes: Collection[str], crashable: Collection[str], dependencies: Collection[str] = ()
+    text: str | None,
+    processes: Collection[str],
+    crashable: Collection[str],
+    dependencies: Collection[str] = (),
+    redelivered: Collection[str] = (),
 ) -> Selection:
-    """Parse the value of `--faults`, or None for the default faults. Raises InvalidArgument."""
+    """Parse the value of `--faults`, or None for the default faults, and those of `--redelivered`.
+
+    Raises InvalidArgument.
+    """
     targets = [*processes, *dependencies, *PROTOCOL_NAMES]
     choices = []
     for entry in (DEFAULT if text is None else text).split(","):
@@ -110,4 +122,4 @@ def parse_selection(
         if name == CRASH and (not crashable or (target in processes and target not in crashable)):
             raise invalid("faults", "a crash of the command needs --rerun or --invariant")
         choices.append(Choice(name, target))
-    return Selection(tuple(choices), crashable)
+    return Selection(tuple(choices), crashable, parse_redelivery(redelivered))

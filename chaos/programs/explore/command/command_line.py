@@ -60,6 +60,14 @@ NoPreload = Annotated[
         help="Start each command afresh, instead of forking Python with its imports and keeping servers between races.",
     ),
 ]
+Redelivered = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="ROUTE",
+        help="Send each request of this route again after it has ended, as the sender of a webhook may, and expect no "
+        "further effect. Write it as 'POST /webhooks/*'. May be repeated.",
+    ),
+]
 Thorough = Annotated[
     bool,
     typer.Option(
@@ -148,6 +156,7 @@ async def chaos_explore(
     isolate: Isolate = False,
     port: Ports = None,
     allow_host_servers: AllowHostServers = False,
+    redelivered: Redelivered = None,
 ) -> int:
     """Try every fault at every kind of request of your program, and explain what broke.
 
@@ -181,7 +190,17 @@ async def chaos_explore(
         isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
-    rules = ExploreRules(rerun, strict, tuple(ignore or ()), faults, modules, thorough, no_preload, tuple(source or ()))
+    rules = ExploreRules(
+        rerun,
+        strict,
+        tuple(ignore or ()),
+        faults,
+        modules,
+        thorough,
+        no_preload,
+        tuple(source or ()),
+        tuple(redelivered or ()),
+    )
     options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
     experiment = build_explored_experiment(options)
     guard_fresh_cluster(experiment, jobs or 1)

@@ -72,7 +72,9 @@ async def explore(experiment: Experiment, options: ExploreOptions) -> Report:
     earlier = [*_read_earlier_searches(options.out, name, experiment), *([resumed] if resumed else [])]
     settings = replace(
         settings_for(experiment),
-        selection=parse_selection(experiment.explore.faults, processes, crashable, experiment.dependencies),
+        selection=parse_selection(
+            experiment.explore.faults, processes, crashable, experiment.dependencies, experiment.explore.redelivered
+        ),
         budget_s=parse_duration_option("budget", options.budget) or DEFAULT_BUDGET_S,
         judged_plans_max=options.judged_plans_max,
         fail_fast=options.fail_fast,
@@ -159,6 +161,7 @@ def build_explored_experiment(options: ExploreOptions) -> Experiment:
         thorough=experiment.explore.thorough or options.rules.thorough,
         no_preload=experiment.explore.no_preload or options.rules.no_preload,
         sources=(*experiment.explore.sources, *options.rules.sources),
+        redelivered=(*experiment.explore.redelivered, *options.rules.redelivered),
     )
     if options.rules.preload and options.rules.no_preload:
         raise invalid("preload", "cannot be combined with --no-preload")

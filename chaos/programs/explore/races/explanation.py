@@ -83,14 +83,12 @@ def _explanations(race: Race) -> Iterator[Diagnosis | None]:
 
 def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diagnosis:
     race = Race(trial, verdict)
-    remedy = remedies.for_resend(trial.outcome.requests[Lane.A])
+    remedy = remedies.for_resend(trial.outcome.requests[Lane.A], only_fails=verdict.harm is Harm.LOSER_FAILS)
     for repeat in filter(race.touches_wrong_data, race.lasting):
         original = next(write for write in race.lasting if write.point.shape == repeat.point.shape)
         if lane_of(original) is Lane.A and lane_of(repeat) is Lane.B:
             steps = [_step(original), _step(repeat, ", so it takes effect twice")]
             return Diagnosis(non_idempotent_retry, repeat, steps, remedy=remedy)
-    if verdict.harm is Harm.LOSER_FAILS:  # Nothing has overlapped, so no lock would help.
-        remedy = remedies.FAILED_REPEAT
     return replace(_list_facts(race, first_write), remedy=remedy)
 
 

@@ -45,7 +45,6 @@ HELD_ITERATIONS_MAX = 2
 """Of a write in a loop, this many iterations are held: the first in round 1 of the search, the second in round 2."""
 LOOKAHEAD_MAX = 50
 """A request that lies further ahead mostly depends on those in between."""
-IDEMPOTENT_METHODS = ("PUT", "DELETE")
 
 
 def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candidate]:
@@ -58,7 +57,7 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
         later_requests = requests[position + 1 : position + 1 + LOOKAHEAD_MAX]
         copies_class = (_class_of(http), _precedes_refusal(http, later_requests))
         double_submits = _holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, copies_class)
-        for candidate in (*double_submits, *_resends(http), *_overlaps(http, later_requests)):
+        for candidate in (*double_submits, *_resends(http, selection), *_overlaps(http, later_requests)):
             assert candidate.request is not None
             if selection.includes(candidate.plan[0], candidate.request):
                 if candidate.class_id in known_classes:
@@ -148,9 +147,9 @@ def _rank_after(previous: Request | None) -> int:
     return AFTER_WRITE if previous.message.is_write else AFTER_READ
 
 
-def _resends(http: HttpRequest) -> Iterator[Candidate]:
+def _resends(http: HttpRequest, selection: Selection) -> Iterator[Candidate]:
     """A client may repeat only a request that is meant to be idempotent. Any other rightly takes effect twice."""
-    if http.call.has_idempotency_key or http.call.method in IDEMPOTENT_METHODS:
+    if http.call.is_idempotent or selection.redelivery.includes(http):
         write = _writes(http)[0]
         plan = _plan(GateFault.RESEND, Point(write.point.shape), Pairing(http.point, http.point))
         yield Candidate(plan, digest((GateFault.RESEND.value, _class_of(http))), Round.FIRST, AFTER_WRITE, write)

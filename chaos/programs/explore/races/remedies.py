@@ -27,6 +27,11 @@ EARLY_UNLOCK = "The lock is released before the transaction commits, so its next
 FAILED_REPEAT = (
     "A client repeats this request after a lost response. Answer the repeat like the first, or with a 4xx such as 404."
 )
+REDELIVERY = (
+    "Record the event's id under a unique key, in the same transaction or atomic step as its effect. If the id is "
+    "already there, change nothing and answer with a 2xx."
+)
+FAILED_REDELIVERY = "The sender delivers an event again until it gets a 2xx. Answer a known event with a 2xx."
 HANG = (
     "Each request may be waiting for a lock or a connection that the other has. Take them in one order everywhere, and "
     "give each wait a timeout."
@@ -146,7 +151,12 @@ def for_stale_copy(read: Request) -> str:
     return "If the copy must be current, let one lock cover the read of its source and the write."
 
 
-def for_resend(http: HttpRequest) -> str:
+def for_resend(http: HttpRequest, *, only_fails: bool) -> str:
+    """`only_fails` says that the repeat has changed nothing, but was answered with a 5xx."""
+    if not http.call.is_idempotent:  # Only --redelivered repeats such a request.
+        return FAILED_REDELIVERY if only_fails else REDELIVERY
+    if only_fails:
+        return FAILED_REPEAT
     if http.call.has_idempotency_key:
         return (
             "Store the idempotency key with the response, in the transaction of the write. Answer a request with a "

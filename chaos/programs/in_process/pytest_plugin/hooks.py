@@ -75,6 +75,8 @@ class ExploreHooks:
         self._launch = read_launch(list(map(str, config.invocation_params.args)))
         self._link = ExplorerLink(self._launch, config)
         self._resources.callback(self._link.close)
+        self.option_prefix = "--" if self._launch.command[0] == "tenfold" else "--tenfold-"
+        """How the user writes an option: for `tenfold pytest`, or for pytest itself."""
         self._web = WebContext()
         self.runner = ItemRunner(self._link, self._run_setup, self._web)
 
@@ -84,7 +86,7 @@ class ExploreHooks:
         If the suite must be isolated first, this does not return: pytest starts again in a network namespace.
         """
         options = vars(self._arguments)
-        names = ("budget", "timeout", "faults", "accepted", "replay", "aws_fallback", "standard_ports")
+        names = ("budget", "timeout", "faults", "accepted", "replay", "aws_fallback", "standard_ports", "redelivered")
         typed = {name: options[f"tenfold_{name}"] for name in (*names, "isolate", "port", "allow_host_servers")}
         # A replay repeats the whole command, whose paths and options choose the configuration. Workers prevent --pdb.
         command = [*self._launch.command, *(["-n0"] if "PYTEST_XDIST_WORKER" in os.environ else [])]

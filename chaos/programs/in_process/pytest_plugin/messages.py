@@ -56,6 +56,7 @@ class Start:
     """Why pytest's process could not follow a `Restart`."""
     pytest_command: list[str]
     """The start of the command that replays a finding."""
+    redelivered: list[str] | None = None
 
 
 @dataclass(frozen=True)
@@ -222,6 +223,10 @@ class CaseResult:
     """Whether this test has judged a race of each of its routes that write."""
     tried_routes: list[str] = field(default_factory=list)
     """The routes within which this test has run a plan of any kind."""
+    redelivered: list[str] = field(default_factory=list)
+    """The patterns of --redelivered that match one of its requests."""
+    signed_routes: dict[str, str] = field(default_factory=dict)
+    """The signature header of each other route that looks like a webhook."""
     accepted: dict[str, str] = field(default_factory=dict)
     excused: list[dict[str, Any]] = field(default_factory=list)
     half_done: list[str] = field(default_factory=list)

@@ -51,6 +51,10 @@ OPTIONS = {
     "out": ("DIR", "Write the reports to a new directory in this one. Default: build/chaos."),
     "replay": ("FILE", "Run the test of a finding once, with its faults. Add --pdb to debug it."),
 }
+REPEATABLE_OPTIONS = {
+    "port": ("PROTOCOL=PORT", "Also serve a protocol on this port, as in postgres=54321."),
+    "redelivered": ("ROUTE", "Send each request of a route such as 'POST /webhooks/*' twice, and expect one effect."),
+}
 
 
 class ExplorationResults:
@@ -82,12 +86,15 @@ class ExplorationResults:
         from .summary import Summary, Verdict
         from .terminal import closing_line, section_lines
 
+        options, hooks = session.config.option, explore_hooks(session.config)
         summary = Summary(
             self._results,
             self.directory,
             has_failures=session.exitstatus != pytest.ExitCode.OK,
             has_stopped_early=self._finished_count < session.testscollected,
-            requires_complete=session.config.option.tenfold_require_complete,
+            requires_complete=options.tenfold_require_complete,
+            redelivered=() if options.tenfold_replay else options.tenfold_redelivered or (),  # A replay has one test.
+            option_prefix=hooks.option_prefix if hooks else "--tenfold-",
         )
         summary.write()
         self._lines = [*section_lines(summary), f"page:    {write_page(summary, read_launch(()))}"]
@@ -119,8 +126,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         group.addoption(f"--tenfold-{name}", action="store_true", help=help_text)
     for name, (metavar, help_text) in OPTIONS.items():
         group.addoption(f"--tenfold-{name}", metavar=metavar, help=help_text)
-    port_help = "Also serve a protocol on this port, as in postgres=54321. May be repeated."
-    group.addoption("--tenfold-port", action="append", metavar="PROTOCOL=PORT", help=port_help)
+    for name, (metavar, help_text) in REPEATABLE_OPTIONS.items():
+        group.addoption(f"--tenfold-{name}", action="append", metavar=metavar, help=f"{help_text} May be repeated.")
 
 
 def explore_hooks(config: pytest.Config) -> ExploreHooks | None:

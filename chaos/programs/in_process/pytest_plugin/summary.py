@@ -23,6 +23,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
+from ..redelivery_notes import redelivery_notes
 from .adapters.advice import describe_tried_ports
 from .messages import ONLY_FIXTURE_SENDS, CaseResult, CaseStatus
 
@@ -44,6 +45,8 @@ class Summary:
         has_failures: bool,
         has_stopped_early: bool,
         requires_complete: bool,
+        redelivered: Iterable[str] = (),
+        option_prefix: str = "--",
     ) -> None:
         documents = [json.loads(text) for text in published]
         results = [CaseResult(**document["result"]) for document in documents]
@@ -77,6 +80,9 @@ class Summary:
         tried_ports = {port for document in documents for port in document.get("tried_ports", ())}
         if tried_ports and not self.sites:
             self._advice.append(describe_tried_ports(tried_ports))
+        unmatched = set(redelivered).difference(*(result.redelivered for result in results))
+        signed_routes = {route: header for result in results for route, header in result.signed_routes.items()}
+        self._advice += redelivery_notes(sorted(unmatched), signed_routes, f"{option_prefix}redelivered")
         self._has_failures = has_failures
         self._requires_complete = requires_complete
 

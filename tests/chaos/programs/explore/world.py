@@ -389,7 +389,7 @@ def explore(
     processes = {name.partition(".")[0] for name in program.workers}
     crashable = processes | ({"command"} if program.invariant else set())
     settings = Settings(
-        parse_selection(faults, [*processes, "command"], crashable, ["payments"]),
+        parse_selection(faults, [*processes, "command"], crashable, ["payments"], settings.pop("redelivered", ())),
         ExploreRules(strict=strict),
         has_check=program.check is not None,
         has_invariant=program.invariant is not None,

@@ -32,6 +32,7 @@ from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRunner
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS, Recording
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
 from tenfold.chaos.programs.pytest_explore.units import Boundary, Moment
+from tenfold.chaos.programs.runtime.redelivery import Redelivery
 from tenfold.cluster.faults.rule import Rule
 from tests.chaos.programs.explore import world
 from tests.chaos.programs.explore.world import Checkpoint, Client, Program, World, in_virtual_time
@@ -235,6 +236,7 @@ class Suite:
     def explore(self, directory, faults, *, strict=False, accepted=(), replay=None):
         options = SimpleNamespace(
             budget_s=1e6,
+            redelivery=Redelivery(),
             accepted=frozenset(accepted),
             replay=replay,
             standard_ports=False,
