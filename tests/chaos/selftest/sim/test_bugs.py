@@ -1,11 +1,12 @@
 """The catalogue of planted bugs, its documentation, and the order of the search."""
 
+import inspect
 from itertools import islice
 from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS, CATALOGUE
 from tenfold.chaos.selftest.sim.bugs.patch import Patch, inject_bug, patched
 from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
 from tenfold.chaos.selftest.sim.faults.profiles import PROFILES, profile_for_seed
@@ -39,6 +40,21 @@ def test_injecting_a_bug_is_reverted():
         with inject_bug(bug):
             pass
     assert (RaftCore.step, Sessions.admit, core.HANDLERS) == before
+
+
+def test_every_planted_function_takes_the_arguments_of_the_one_that_it_replaces():
+    """Otherwise each call raises TypeError, and the failed run passes for a finding of the bug."""
+    unfit = []
+    for bug in ALL_BUGS.values():
+        for patch in bug.patches:
+            original = inspect.getattr_static(patch.owner, patch.name)
+            if inspect.isfunction(original):
+                parameters = inspect.getfullargspec(original)
+                try:
+                    inspect.signature(patch.value).bind(*parameters.args, **dict.fromkeys(parameters.kwonlyargs))
+                except TypeError as error:
+                    unfit.append(f"{bug.name}: {error}")
+    assert unfit == []
 
 
 def test_static_and_inherited_methods_are_restored_as_they_were():

@@ -292,7 +292,7 @@ def new_leaders_restart_leases(applier: Applier, entry: Entry, *, want_results: 
     return ORIGINAL_APPLY_ENTRY(applier, entry, want_results=want_results)
 
 
-@plant(LockMachine, "_release", simulated=False)
+@plant(LockMachine, "_release")
 def waiters_cannot_withdraw(machine: LockMachine, request: LockRelease, stamp: Stamp, view: View) -> LockResult:
     """A cancelled acquire stays in the queue."""
     if (request.lease, request.attempt) in machine.waiters and not request.reason:

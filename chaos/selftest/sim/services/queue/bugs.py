@@ -49,10 +49,10 @@ def queues_hide_nothing(store: Store, op: TxnOp, now_ms: int, database: Database
 
 @plant(MessageTable, "select_ready", workload="queue")
 def queues_last_in_first_out(
-    table: MessageTable, queue: str, now_ms: int, limit: int, settings: QueueSettings, several_groups: bool = False
+    table: MessageTable, queue: str, now_ms: int, limit: int, settings: QueueSettings, *options: bool
 ) -> list[MessageRow]:
     """The newest ready message is delivered first."""
-    oldest_first = ORIGINAL_SELECT_READY(table, queue, now_ms, limit + SKIPPED_MESSAGES_MAX, settings, several_groups)
+    oldest_first = ORIGINAL_SELECT_READY(table, queue, now_ms, limit + SKIPPED_MESSAGES_MAX, settings, *options)
     return oldest_first[-limit:]
 
 

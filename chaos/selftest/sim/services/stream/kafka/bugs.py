@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import replace
-
-from kio.schema.offset_fetch.v9.request import OffsetFetchRequest
-from kio.static.protocol import Entity
+from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, MemberIdentity
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.offsets import OffsetHandlers
+
+if TYPE_CHECKING:  # Imported before the Kafka package, kio would spend seconds on loading Hypothesis.
+    from kio.schema.offset_fetch.v9.request import OffsetFetchRequest
+    from kio.static.protocol import Entity
 
 ORIGINAL_OFFSET_FETCH = OffsetHandlers.offset_fetch
 
