@@ -179,7 +179,7 @@ def test_the_interpreter_is_the_named_one_then_the_active_one_then_the_local_one
     ("facts", "problem"),
     [
         (([3, 8], "8.0"), "is Python 3.8, and 3.9 or later is needed"),
-        (([3, 9], "6.2.5"), "has pytest 6.2.5; install pytest 7 or later"),
+        (([3, 9], "6.2.5"), "has only pytest 6.2.5; run: .*python -m pip install 'pytest>=7'"),
         (([3, 9], None), "has no pytest"),
         (None, "does not run as a Python interpreter"),
     ],

@@ -50,6 +50,12 @@ def explore_suite(
     port: Ports = None,
     allow_host_servers: AllowHostServers = False,
     redelivered: Redelivered = None,
+    postgres: Annotated[
+        bool,
+        typer.Option(
+            "--postgres", help="Replace the SQLite databases of Django and SQLAlchemy by the cluster's Postgres."
+        ),
+    ] = False,
 ) -> int:
     """Find retry bugs with the pytest suite that you already have.
 
@@ -64,6 +70,8 @@ def explore_suite(
     options = [Option(name, value) for name, value in values.items() if value is not None]
     options += parse_isolation(isolate, port, allow_host_servers).as_options()
     options += [Option("redelivered", route) for route in redelivered or ()]
+    if postgres:
+        options.append(Option("postgres"))
     if require_complete:
         options.append(Option("require-complete"))
     return run_pytest(python, options, arguments or [])

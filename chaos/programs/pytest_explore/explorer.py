@@ -28,6 +28,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     Cluster,
     Done,
     Explore,
+    KeepData,
     Leave,
     Refused,
     Restart,
@@ -134,6 +135,8 @@ async def _answer(request: object, suite: SuiteSearch, resources: Resources) -> 
         case Leave():
             await resources.fixtures.prepare(None, is_fresh=True)
             resources.fixtures.note_unwatched_run()
+        case KeepData():
+            await resources.fixtures.save_as_initial()
         case Explore():
             results = await suite.explore(has_time=request.has_time)
             if results:

@@ -128,6 +128,13 @@ class FixtureData:
             self._layers.append(_Layer(change.finished_fixture, snapshot))
             process.has_changed_data = snapshot is None  # The data equals the top layer only if that was saved.
 
+    async def save_as_initial(self) -> None:
+        """Make the present data the first layer. No shared fixture may be set up."""
+        for layer in self._layers:
+            if layer.snapshot:
+                await self._cluster.discard_snapshot(layer.snapshot)
+        self._layers = [_Layer(INITIAL, await self._save())]
+
     def may_have_broken_fixtures(self) -> bool:
         """Return whether a test whose ordinary run got a client's error should have another with fresh fixtures.
 

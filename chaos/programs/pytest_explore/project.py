@@ -24,9 +24,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.programs import in_process
+from tenfold.chaos.programs.in_process.install_command import DRIVER_PACKAGES, install_command
 from tenfold.chaos.programs.in_process.pytest_plugin.interrupts import hold_interrupts, release_interrupts
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import LAUNCH_VARIABLE, Launch
 from tenfold.chaos.programs.isolation.options import Option
+from tenfold.chaos.programs.pytest_explore.django_project import DjangoNeeds, find_django_needs
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.wire.core_settings import without_core_settings
 
@@ -34,7 +36,14 @@ PACKAGE = "tenfold_in_process"
 """The name under which the project's interpreter imports `in_process`."""
 PYTHON_MIN = (3, 9)
 PYTEST_MAJOR_MIN = 7
-PATH_OPTIONS = ("--tenfold-accepted", "--tenfold-out", "--tenfold-redelivered", "--tenfold-replay", "--tenfold-setup")
+PATH_OPTIONS = (
+    "--tenfold-accepted",
+    "--tenfold-manage-py",
+    "--tenfold-out",
+    "--tenfold-redelivered",
+    "--tenfold-replay",
+    "--tenfold-setup",
+)
 SIGNAL_EXIT_BASE = 128
 """A shell reports a process that a signal has ended as this plus the signal's number."""
 INSPECT_TIMEOUT_S = 60.0
@@ -45,6 +54,9 @@ if sys.version_info >= (3, 8):
     from importlib import metadata, util
     import os
     facts["pytest_version"] = next((d.version for d in metadata.distributions(name="pytest")), None)
+    modules = ("django", "pytest_django", "sqlalchemy", "aiosqlite", "psycopg", "psycopg2", "asyncpg")
+    facts["modules"] = [name for name in modules if util.find_spec(name)]
+    facts["has_old_sqlalchemy"] = any(d.version.startswith("1.") for d in metadata.distributions(name="sqlalchemy"))
     spec = util.find_spec("tenfold")
     if spec and spec.origin:
         plugin = os.path.dirname(spec.origin) + "/chaos/programs/in_process/pytest_plugin"
@@ -61,6 +73,10 @@ class Installation(NamedTuple):
     pytest_version: str | None
     has_old_plugin: bool
     """Whether an earlier release of Tenfold is installed. Its plugin would define the same options a second time."""
+    modules: Sequence[str] = ()
+    """Those of the frameworks and drivers that are installed."""
+    has_old_sqlalchemy: bool = False
+    """Version 1 cannot use psycopg 3."""
 
 
 def run_pytest(python: Path | None, options: Sequence[Option], arguments: Sequence[str]) -> int:
@@ -71,13 +87,15 @@ def run_pytest(python: Path | None, options: Sequence[Option], arguments: Sequen
     interpreter = find_python(python)
     environment = without_core_settings(os.environ)
     installation = _inspect(interpreter, environment)
-    _require_supported(interpreter, installation)
     arguments = attach_values(arguments)
+    django = find_django_needs(arguments) if "django" in installation.modules else DjangoNeeds()
+    replaces_sqlite = Option("postgres") in options or "--tenfold-postgres" in arguments
+    _require_supported(interpreter, installation, django, replaces_sqlite=replaces_sqlite)
     launch = Launch(sys.executable, environment.get("PYTHONPATH", ""), _own_command(python, options, arguments))
     plugins = ["-p", f"{PACKAGE}.pytest_plugin.plugin"]
     if installation.has_old_plugin:
         plugins += ["-p", "no:tenfold"]
-    plugin_options = ["--tenfold-explore", *map(_as_plugin_option, options)]
+    plugin_options = ["--tenfold-explore", *map(_as_plugin_option, options), *django.arguments]
     with tempfile.TemporaryDirectory(prefix="tenfold-plugin-") as folder:
         Path(folder, PACKAGE).symlink_to(Path(in_process.__file__).parent)
         environment[LAUNCH_VARIABLE] = json.dumps(launch)
@@ -144,15 +162,42 @@ def _inspect(interpreter: Path, environment: Mapping[str, str]) -> Installation:
         raise invalid("python", f"{interpreter} does not run as a Python interpreter") from None
 
 
-def _require_supported(interpreter: Path, installation: Installation) -> None:
-    """Raise InvalidArgument unless the plugin can run there."""
+def _require_supported(
+    interpreter: Path, installation: Installation, django: DjangoNeeds, *, replaces_sqlite: bool
+) -> None:
+    """Raise InvalidArgument unless the plugin can run there. The error has one command for all missing packages."""
     if tuple(installation.python_version) < PYTHON_MIN:
         present, needed = (".".join(map(str, version)) for version in (installation.python_version, PYTHON_MIN))
         raise invalid("python", f"{interpreter} is Python {present}, and {needed} or later is needed")
-    version = installation.pytest_version
+    version, modules = installation.pytest_version, installation.modules
+    if replaces_sqlite and "django" not in modules and "sqlalchemy" not in modules:
+        raise invalid("postgres", f"applies to Django and SQLAlchemy, and {interpreter} has neither")
+    problems, packages = [], []
     if version is None or int(version.partition(".")[0]) < PYTEST_MAJOR_MIN:
-        present = f"pytest {version}" if version else "no pytest"
-        raise invalid("python", f"{interpreter} has {present}; install pytest {PYTEST_MAJOR_MIN} or later there")
+        problems.append(f"only pytest {version}" if version else "no pytest")
+        packages.append(f"pytest>={PYTEST_MAJOR_MIN}" if version else "pytest")
+    if django.needs_plugin and "pytest_django" not in modules:
+        problems.append("no pytest-django")
+        packages.append("pytest-django")
+    if replaces_sqlite and (drivers := _missing_drivers(installation)):
+        problems.append("no driver for Postgres")
+        packages += [DRIVER_PACKAGES[driver] for driver in drivers]
+    if problems:
+        command = install_command(str(interpreter), packages)
+        raise invalid("python", f"{interpreter} has {' and '.join(problems)}; run: {command}")
+
+
+def _missing_drivers(installation: Installation) -> list[str]:
+    """Return nothing if some driver may do. Only the suite's run shows whether its engines are asynchronous."""
+    modules = set(installation.modules)
+    if installation.has_old_sqlalchemy and "django" not in modules:
+        modules.discard("psycopg")
+    may_be_async = {"sqlalchemy", "aiosqlite"} <= modules
+    if modules & {"psycopg", "psycopg2"} or (may_be_async and "asyncpg" in modules):
+        return []
+    if not may_be_async:
+        return ["psycopg2"]
+    return ["psycopg2", "asyncpg"] if installation.has_old_sqlalchemy else ["psycopg"]
 
 
 def _run(words: Sequence[str], environment: Mapping[str, str]) -> int:

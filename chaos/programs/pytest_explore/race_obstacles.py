@@ -34,12 +34,10 @@ COPY_TAKES_OTHER_PATH = (
 ADVICE = MappingProxyType(
     {
         RaceObstacle.SQLITE_IN_DJANGO: (
-            "Django's settings name SQLite, whose statements Tenfold cannot hold; in the tests' DATABASES, set ENGINE "
-            'to "django.db.backends.postgresql" and NAME to any name, and leave HOST empty'
+            "Django's settings name SQLite, whose statements Tenfold cannot hold; run `tenfold pytest --postgres`"
         ),
         RaceObstacle.SQLITE_IN_SQLALCHEMY: (
-            "the engine of SQLAlchemy uses SQLite, whose statements Tenfold cannot hold; in the tests, create it from "
-            'os.environ["DATABASE_URL"]'
+            "SQLAlchemy's engine uses SQLite, whose statements Tenfold cannot hold; run `tenfold pytest --postgres`"
         ),
         RaceObstacle.SQLITE: (
             "the request uses SQLite, whose statements Tenfold cannot hold; in the tests, connect to the Postgres of "

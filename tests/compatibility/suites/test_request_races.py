@@ -87,4 +87,4 @@ def test_django_passes_with_a_row_lock(tmp_path):
 def test_django_on_sqlite_is_not_called_safe(tmp_path):
     report = explore(tmp_path, "django_coupons", DJANGO, "--ds=settings", ENGINE="sqlite3")
     assert report["verdict"] == "unknown"
-    assert all("django.db.backends.postgresql" in report["unjudged_races"][route] for route in DJANGO_ROUTES)
+    assert all("--postgres" in report["unjudged_races"][route] for route in DJANGO_ROUTES)

@@ -32,9 +32,13 @@ import pytest
 from ..refused_ports import NAMESPACE_VARIABLE, RefusedPorts
 from .adapters import Adapters
 from .adapters.advice import describe_tried_ports
+from .databases.drivers import advise_on_driver
+from .databases.hooks import DatabaseHooks
+from .databases.server import Server
 from .item_run import ItemRun, ignore_leaks
 from .item_runner import ItemRunner, release
 from .link import ExplorerLink, read_launch
+from .manage_py import load_settings
 from .marker import Marker, marker_error, read_marker
 from .messages import (
     Case,
@@ -43,6 +47,7 @@ from .messages import (
     CheckFaults,
     Cluster,
     Explore,
+    KeepData,
     Leave,
     Refused,
     Restart,
@@ -54,6 +59,7 @@ from .stacks import DRIVERS
 from .variables import variables_applied
 from .web import install_web_adapters
 from .web.http_run import WebContext
+from .web.sqlite import announce_first_write
 from .workers import count_workers, isolate_workers
 
 SETUP_OUTPUT_CHARACTERS_MAX = 4000
@@ -72,6 +78,7 @@ class ExploreHooks:
         self._initial_variables: set[str] = set()
         self._waiting: dict[str, ItemRun] = {}  # the ordinary runs whose reports are held back
         self._adapters: Adapters | None = None
+        self._databases: DatabaseHooks | None = None
         self._launch = read_launch(list(map(str, config.invocation_params.args)))
         self._link = ExplorerLink(self._launch, config)
         self._resources.callback(self._link.close)
@@ -106,17 +113,48 @@ class ExploreHooks:
         self.cluster = Cluster(**answer.result)
         self._web.postgres_port = self.cluster.ports.get("postgres")
         install_web_adapters(self._web)
+        announce_first_write(self._web, self._link.status.announce, self.option_prefix)
         # The explorer has inherited this variable. A pytest that a test starts must not take the namespace for its own.
         namespace = os.environ.pop(NAMESPACE_VARIABLE, None)
         if self.is_enabled:
             self._resources.enter_context(variables_applied(self.cluster.variables))
             self._initial_variables = set(os.environ)
             self._adapters = Adapters(self.cluster, RefusedPorts(namespace) if namespace else None)
+            self._provide_databases(config)
         if self._arguments.tenfold_setup:
             with self._showing("running the setup"):
                 self._run_setup()
         elif self._may_use_postgres(setup=""):  # It then starts while pytest collects the tests.
             self._link.exchange(WarmUp(["postgres"], waits_for_postgres=False))
+        if script := self._arguments.tenfold_manage_py:
+            if not os.path.isfile(script):
+                raise pytest.UsageError(f"--tenfold-manage-py: {script} is not a file")
+            self.cluster.notes.extend(load_settings(script, options.get("ds")))
+
+    def _provide_databases(self, config: pytest.Config) -> None:
+        replaces_sqlite = self._arguments.tenfold_postgres
+        if "postgres" not in self.cluster.ports:
+            if replaces_sqlite:
+                raise pytest.UsageError(f"{self.option_prefix}postgres needs Postgres's server; see `tenfold doctor`")
+            return
+        databases = self._databases = DatabaseHooks(
+            Server.of(self.cluster), self.cluster.notes, replaces_sqlite=replaces_sqlite
+        )
+        if replaces_sqlite:
+            with self._showing("starting Postgres"):
+                self._link.exchange(WarmUp(["postgres"]))
+                databases.create_initial_data()
+        databases.install()
+        config.pluginmanager.register(databases)
+        self._resources.callback(databases.close)
+        self.runner.on_run_start = databases.begin_run
+
+    def _keep_new_databases(self, session: pytest.Session) -> None:
+        """Add a database that a test has asked for to the initial data, since dropping it would break pools."""
+        if self._databases is not None and self._databases.has_unsaved_database:
+            self.runner.request(Leave(), session)
+            self._databases.create_initial_data()
+            self.runner.request(KeepData(), session)
 
     @contextmanager
     def _showing(self, stage: str) -> Iterator[None]:
@@ -125,6 +163,8 @@ class ExploreHooks:
             yield
 
     def _run_setup(self) -> None:
+        if self._databases is not None:  # The cluster may have been emptied.
+            self._databases.create_initial_data()
         command = self._arguments.tenfold_setup
         if not command:
             return
@@ -137,7 +177,12 @@ class ExploreHooks:
             )
         if process.returncode:
             output = process.stdout.decode(errors="replace")[-SETUP_OUTPUT_CHARACTERS_MAX:]
-            hint = describe_tried_ports(self._adapters.tried_ports()) if self._adapters else ""
+            if self._databases is not None and self._databases.create_for_setup(output):
+                self._run_setup()
+                return
+            hint = advise_on_driver(output) or describe_tried_ports(
+                self._adapters.tried_ports() if self._adapters else ()
+            )
             raise pytest.UsageError(f"the setup `{command}` exited with code {process.returncode}:\n{output}{hint}")
 
     def _may_use_postgres(self, setup: str) -> bool:
@@ -204,6 +249,7 @@ class ExploreHooks:
         with self._cluster_variables():
             result = self.runner.request(self._case(item, marker), item.session)
         run = self.runner.first_runs.pop(item.nodeid)
+        self._keep_new_databases(item.session)
         if self.has_own_faults:
             self.has_own_faults = False
             return self._run_on_own_cluster(item)

@@ -47,7 +47,7 @@ from .web.http_run import HttpRun, WebContext
 
 
 class ItemRunner:
-    """A plugin. `on_run_end` is called after each run."""
+    """A plugin. `on_run_start` and `on_run_end` are called around each run."""
 
     def __init__(self, link: ExplorerLink, run_setup: Callable[[], None], web: WebContext) -> None:
         self.first_runs: dict[str, ItemRun] = {}
@@ -55,6 +55,7 @@ class ItemRunner:
         self.current: ItemRun | None = None
         self.has_open_request = False
         """It stays True if an exception, such as Ctrl-C, has interrupted a request."""
+        self.on_run_start: Callable[[], None] = lambda: None
         self.on_run_end: Callable[[], None] = lambda: None
         self._run_setup = run_setup
         self._link = link
@@ -109,6 +110,7 @@ class ItemRunner:
             checkpoints=command.checkpoints,
             on_checkpoint=lambda step: self._link.exchange(Checkpoint(step)),
         )
+        self.on_run_start()
         self.current = run
         self._link.observer = run.observer
         self._phase = Phase.FIXTURE

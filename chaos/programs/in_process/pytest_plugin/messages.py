@@ -97,6 +97,11 @@ class Leave:
 
 
 @dataclass(frozen=True)
+class KeepData:
+    """After `Leave`: begin all further runs with the present data."""
+
+
+@dataclass(frozen=True)
 class Explore:
     """Explore the tests that have no result yet. The result lists their `CaseResult`s."""
 

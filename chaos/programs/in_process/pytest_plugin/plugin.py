@@ -39,6 +39,7 @@ FLAGS = {
     "require-complete": "Exit with 2 instead of 0 if the budget ends before the search does.",
     "isolate": "Run the session in a network namespace with only loopback, where the cluster has the standard ports.",
     "allow-host-servers": "Do not isolate, although a test with a fixed address can then write to this host's servers.",
+    "postgres": "Replace the SQLite databases of Django and SQLAlchemy by the cluster's Postgres.",
     "strict": "Report a finding also if an injected error reaches the test.",
 }
 OPTIONS = {
@@ -47,6 +48,7 @@ OPTIONS = {
     "faults": ("NAMES", "Try only these comma-separated faults, such as lose-reply:sqs. Default: default."),
     "setup": ("CMD", "Run this shell command once before the tests, for example to migrate a database."),
     "aws-fallback": ("URL", "Forward the AWS services that Tenfold lacks to the local emulator at this address."),
+    "manage-py": ("FILE", "Load Django's settings as this script does for its command `test`."),
     "accepted": ("FILE", "Do not count the findings whose ids this file lists."),
     "out": ("DIR", "Write the reports to a new directory in this one. Default: build/chaos."),
     "replay": ("FILE", "Run the test of a finding once, with its faults. Add --pdb to debug it."),
@@ -115,12 +117,14 @@ class ExplorationResults:
             terminal.line(self._closing_line, yellow=True, bold=True)
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
     if any(name in os.environ for name in STARTED_BY_TENFOLD_VARIABLES):  # This is the first hook that pytest calls.
+        from .driver_advice import DriverAdvice
         from .interrupts import hide_traceback_of_interrupt, release_interrupts
 
         hide_traceback_of_interrupt()
         release_interrupts()
+        pluginmanager.register(DriverAdvice())
     group = parser.getgroup("tenfold", "exploring tests with Tenfold")
     for name, help_text in FLAGS.items():
         group.addoption(f"--tenfold-{name}", action="store_true", help=help_text)
@@ -157,6 +161,8 @@ def _start_if_asked(config: pytest.Config, arguments: Namespace) -> None:
     is_asked = arguments.tenfold_explore or arguments.tenfold_replay
     if arguments.tenfold_standard_ports and not is_asked:  # The tests would reach whatever is on those ports.
         raise pytest.UsageError("--tenfold-standard-ports needs --tenfold-explore")
+    if (arguments.tenfold_postgres or arguments.tenfold_manage_py) and not is_asked:  # A marker is found too late.
+        raise pytest.UsageError("--tenfold-postgres and --tenfold-manage-py need --tenfold-explore")
     # The marked tests of an isolated session need the cluster from the start too, since nothing else has its ports.
     is_isolated = arguments.tenfold_isolate or NAMESPACE_VARIABLE in os.environ
     # A further port must be guarded and served also if no test is marked.

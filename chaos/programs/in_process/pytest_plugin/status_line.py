@@ -73,6 +73,12 @@ class StatusLine:
                 self._stage, self._logged_s = stage, clock_gettime(CLOCK_MONOTONIC)
                 self._write(f"{self._end_of_dots()}{text}\n")
 
+    def announce(self, text: str) -> None:
+        """Print a line that stays, at once, although pytest captures the output. Any thread may call this."""
+        with self._lock:
+            erased = BELOW_CURSOR.format("") if self._is_drawn else ""
+            self._write(f"{erased}{self._end_of_dots()}Tenfold: {text}\n")
+
     def _may_debug(self) -> bool:
         options = vars(self._config.option)
         return bool(options.get("usepdb") or options.get("trace"))

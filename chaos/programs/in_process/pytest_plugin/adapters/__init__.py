@@ -33,7 +33,7 @@ class Adapters:
         if refused_ports is not None:
             refused_ports.take()  # Those so far come from the cluster's own start.
         self._context = Context(cluster)
-        self._fixed_advice = list(cluster.notes)
+        self._fixed_advice: list[str] = []
         for adapter in ADAPTERS:
             ImportHook(adapter.PATCHES, partial(self._patch, adapter.PATCHES)).install()
 
@@ -55,4 +55,4 @@ class Adapters:
 
     def advice(self) -> list[str]:
         """Return sentences that say which parts of the imported suite cannot reach the cluster, and what to change."""
-        return [*self._fixed_advice, *advice.about_imports(self._context.cluster)]
+        return [*self._context.cluster.notes, *self._fixed_advice, *advice.about_imports(self._context.cluster)]

@@ -76,7 +76,9 @@ def _about_containers() -> Iterator[str]:
 def _about_django(databases: dict[str, dict[str, object]]) -> Iterator[str]:
     for alias, database in databases.items():
         engine, host = str(database.get("ENGINE")), str(database.get("HOST") or "")
-        if engine.endswith(("sqlite3", "mysql", "oracle")):
+        if engine.endswith("sqlite3"):
+            yield f"Django's database `{alias}` is in SQLite, and gets no faults; run `tenfold pytest --postgres`"
+        elif engine.endswith(("mysql", "oracle")):
             yield f"Django's database `{alias}` gets no faults; give it the ENGINE django.db.backends.postgresql"
         elif host not in LOOPBACK_NAMES and not host.startswith("/"):  # A path is that of a Unix socket.
             yield f"Django's database `{alias}` is on the host {host}, not in the cluster; leave its HOST empty"
