@@ -37,6 +37,8 @@ BUSY_S_MAX = 10.0
 """Computing counts as progress for this long after the last useful request, which bounds the wait for a busy loop."""
 BUSY_SAMPLES_MIN = 2
 """A process that polls is often running in one sample, but seldom in consecutive ones."""
+REQUEST_GAP_S = 0.2
+"""A program that computes for longer than this is doing more than preparing its next request."""
 
 
 class RecentRequests:
@@ -68,6 +70,7 @@ class Activity:
         self._last_progress_s = now_s  # of those, or of a repeated write
         self._last_request_s = now_s  # of any request but an empty poll or a heartbeat
         self._last_busy_s = now_s
+        self._last_sample_s = now_s
         self._busy_samples = 0  # in a row
         self._recent = RecentRequests()
         self._polls = Counter[str]()  # by resource, since the last progress
@@ -98,13 +101,18 @@ class Activity:
         self._last_progress_s = self._last_new_s = self._clock.monotonic()
         self._repeated_writes.clear()
 
-    def note_sample(self, is_busy: bool) -> None:
-        """Record whether any process of the program is running at this moment."""
+    def note_sample(self, is_busy: bool) -> float:
+        """Record whether any process of the program is running at this moment.
+
+        Returns the time since the previous sample if the program has only computed in it, and otherwise 0.
+        """
         now_s = self._clock.monotonic()
         self._busy_samples = self._busy_samples + 1 if is_busy else 0
         is_computing = self._busy_samples >= BUSY_SAMPLES_MIN
         if is_computing and now_s - self._last_progress_s < BUSY_S_MAX:
             self._last_busy_s = now_s
+        elapsed_s, self._last_sample_s = now_s - self._last_sample_s, now_s
+        return elapsed_s if is_computing and now_s - self._last_request_s > REQUEST_GAP_S else 0.0
 
     def note_reply(self, request: Request) -> bool:
         """Record a finished request, and return whether it was progress."""

@@ -32,6 +32,18 @@ BLOCKED_SILENCE_S = 2.0
 """A running request may be waiting for a lock of the held client, or may only be slow, so it gets twice as long."""
 ORDER_WAIT_S_MAX = 4.5
 """How long a request waits for its predecessors. It is just below the shortest default timeout, redis-py's 5 s."""
+GRACE_S_MAX = 10.0
+"""By how much those two limits grow at most while the program computes."""
+
+
+def extend_wait(pending: Pending, computing_s: float) -> None:
+    """Do not count the time in which the program has only computed against a waiting request, if its client can wait.
+
+    A worker imports the code of its first job between taking it and reading its data, which on a busy host takes
+    seconds. Only the clients of Postgres have no timeout by default.
+    """
+    if pending.request.message.protocol == "postgres":
+        pending.grace_s = min(pending.grace_s + computing_s, GRACE_S_MAX)
 
 
 @dataclass
@@ -56,7 +68,7 @@ class Hold:
         `silent_s` is the time since the program's last activity, and `pause_s` is its longest pause in a run without
         faults. `is_serving` says whether a service is still working on another request.
         """
-        if self.first_overtaken_s is not None and now_s - self.first_overtaken_s > HOLD_S_MAX:
+        if self.first_overtaken_s is not None and now_s - self.first_overtaken_s > HOLD_S_MAX + self.pending.grace_s:
             return True
         if is_serving:
             return silent_s > BLOCKED_SILENCE_S

@@ -13,7 +13,7 @@ from enum import StrEnum
 
 from tenfold.chaos.programs.gating.branch_point import Visitor
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
-from tenfold.chaos.programs.gating.plan import Plan, Shape
+from tenfold.chaos.programs.gating.plan import Plan, Point, Shape
 from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation, Request
 
 EXTRA_WAIT_S = 4.0
@@ -48,6 +48,8 @@ class Pacing:
     """The libraries that earlier runs have shown, so that their rules apply from the first request."""
     contested_reads: frozenset[Shape] = frozenset()
     """The reads at which clients have raced without any fault, and at which they now take turns (`turns.py`)."""
+    harmless_order: tuple[Point, ...] = ()
+    """The order of a job and an HTTP request that have raced without any fault. A plan for a race has its own."""
     recorded: Sequence[HttpRequest] = ()
     """The HTTP requests of a clean run. They give parallel callers their order, and `overlap` its second request."""
     recorded_writes: Sequence[Request] = ()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.gating.events import Sender
 from tenfold.chaos.programs.gating.plan import PlannedFault
@@ -25,6 +25,8 @@ class Pending:
     """If this is a retry that may run, the fault that hit the previous attempt."""
     holds_reply: bool = False
     """Whether the gate waits for a second decision before it writes the reply."""
+    grace_s: float = field(default=0.0, kw_only=True)
+    """How much longer than usual it may wait, because its rivals were computing meanwhile (`holds.py`)."""
     waits_since_s: float | None = None
     """Set while the scheduler keeps the request from running."""
 

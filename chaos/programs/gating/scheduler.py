@@ -39,7 +39,7 @@ from tenfold.chaos.programs.gating.activity import Activity
 from tenfold.chaos.programs.gating.chain import Chain
 from tenfold.chaos.programs.gating.events import Command, Decide, Input, Kill, Restart, Sender
 from tenfold.chaos.programs.gating.holdings import Acquisitions, AfterExpiry, Expiries, Expiry
-from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order
+from tenfold.chaos.programs.gating.holds import ORDER_WAIT_S_MAX, Hold, Order, extend_wait
 from tenfold.chaos.programs.gating.http_requests import RunningRequests
 from tenfold.chaos.programs.gating.loops import Loops
 from tenfold.chaos.programs.gating.overlap_hold import OverlapHold
@@ -97,7 +97,9 @@ class Scheduler:
 
         self._pending: dict[tuple[int, int], Pending] = {}  # by gate and id
         self._hold: Hold | None = None
-        self._order = Order([point for fault in plan for point in fault.order])
+        is_race = any(fault.action.kind in HOLDS or fault.pairing for fault in plan)
+        planned_order = [point for fault in plan for point in fault.order]
+        self._order = Order(planned_order if is_race or planned_order else pacing.harmless_order)
         self._turns = Turns(pacing.contested_reads)
         self._out_of_turn: list[Pending] = []  # waiting for their place in the order, or for their turn
 
@@ -522,7 +524,7 @@ class Scheduler:
 
     def _abandon_order_if_stuck(self) -> None:
         now_s = self._clock.monotonic()
-        waits_s = (now_s - (pending.waits_since_s or now_s) for pending in self._out_of_turn)
+        waits_s = (now_s - (pending.waits_since_s or now_s) - pending.grace_s for pending in self._out_of_turn)
         if max(waits_s, default=0.0) > ORDER_WAIT_S_MAX:
             self._order.abandon()
             self._turns.abandon()
@@ -616,7 +618,11 @@ class Scheduler:
     # -- time, and the end of a run ------------------------------------------------------------------------------------
 
     def _on_tick(self, is_busy: bool) -> None:
-        self._activity.note_sample(is_busy)
+        computing_s = self._activity.note_sample(is_busy)
+        for pending in self._out_of_turn:
+            extend_wait(pending, computing_s)
+        if self._hold is not None and not self._hold.has_conflict:
+            extend_wait(self._hold.pending, computing_s)
         self._end_hold_if_over()
         self._end_overlap_if_over()
         self._abandon_order_if_stuck()

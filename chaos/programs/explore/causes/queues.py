@@ -60,9 +60,11 @@ def _delayed_writes(run: FailedRun) -> list[Request]:
 
 
 def _send_ahead_of(write: Request, run: FailedRun) -> Request | None:
-    """Return the job that the sender of a write queued before committing it, in the same round of its loop."""
+    """Return the job that the sender of a write queued before committing it, in one HTTP request or loop round."""
     receipts = list(filter(run.is_receipt, run.clean.requests))
     for earlier in run.earlier_requests(run.timeline.commit_of(write)):
+        if earlier.http is not write.http:  # The job of another request does not wait for this write.
+            continue
         if earlier.point.shape == write.point.shape and earlier not in run.timeline.transaction_of(write):
             break
         is_send = run.is_application_write(earlier) and any(_is_same_queue(earlier, other) for other in receipts)

@@ -26,6 +26,7 @@ from typing import NamedTuple
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.planning.contested_edits import contested_edits
 from tenfold.chaos.programs.explore.planning.early_messages import announced_writes
 from tenfold.chaos.programs.explore.planning.fault_options import (
     CRASH_AFTER,
@@ -68,6 +69,10 @@ class Planner:
 
     def single_faults(self) -> Iterator[Candidate]:
         """Yield the plans with one fault, in the order of the program's requests."""
+        # These come first, since the agenda keeps one plan for each hold, and the others lack the order.
+        for contest in contested_edits(self._clean.latest):
+            if self._selection.includes(contest.fault, contest.write):
+                yield Candidate((contest.fault,), digest(contest.fault), Round.FIRST, SUSPECTED, contest.write)
         for shape, calls in self._clean.calls.items():
             # The first clean run may have sent this before it showed the job queue.
             if self._clean.latest.job_queues.is_housekeeping(calls[0].message):

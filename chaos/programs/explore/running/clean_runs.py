@@ -30,6 +30,7 @@ from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge
 from tenfold.chaos.programs.explore.judging.samples import Samples
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
+from tenfold.chaos.programs.explore.planning.contested_edits import contested_edits
 from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_request, describe_shape
 from tenfold.chaos.programs.explore.running.shortcuts import EXACT_SHORTCUTS, NO_SHORTCUTS, ShortcutTrial
 from tenfold.chaos.programs.explore.runs import Run, Runner
@@ -104,7 +105,7 @@ class CleanRuns:
 
     async def run(self, runner: Runner, plan: Plan, pacing: Pacing) -> Run:
         """Perform a run of any plan. If its check came while a process was at work, repeat it with a longer wait."""
-        pacing = replace(pacing, contested_reads=self.pacing.contested_reads)
+        pacing = replace(pacing, contested_reads=self.pacing.contested_reads, harmless_order=self.pacing.harmless_order)
         run = await self._perform(runner, plan, pacing)
         if not plan and self._set_aside_if_racing(run):
             self._samples.initial = run.initial_data or self._samples.initial
@@ -123,6 +124,11 @@ class CleanRuns:
         """Return whether a clean run has a race at a new read. A check that has passed vouches for the run."""
         if run.setup_failure or (self._criteria.has_check and not run.failure) or len(self._own_races) >= RACES_MAX:
             return False
+        raced_edit = next((contest for contest in contested_edits(run.trace) if contest.has_raced), None)
+        if raced_edit is not None and not self.pacing.harmless_order:
+            self._own_races.append((run, Interleaving(raced_edit.read, raced_edit.commit, raced_edit.write)))
+            self.pacing = replace(self.pacing, harmless_order=raced_edit.harmless_order)
+            return True
         known = self.pacing.contested_reads
         races = [race for race in find_overwrites(run.trace) if race.read.point.shape not in known]
         if races:
