@@ -76,18 +76,19 @@ class Record:
     contract: Contract = Contract.EXACT
 
 
-async def dump(client: Client) -> list[Record]:
+async def dump(client: Client, *, with_generated: bool = False) -> list[Record]:
     """Return all records, sorted by service, resource and key. This needs admin rights.
 
     The messages of one queue or partition keep their order. Background work is finished first. The result is not a
-    snapshot, so other clients must not write meanwhile.
+    snapshot, so other clients must not write meanwhile. `with_generated` keeps the ids and times that Postgres, MongoDB
+    and Elasticsearch have chosen, which differ from run to run.
 
     Raises InvalidArgument if a node has too much data, and DeadlineExceeded if some data stays out of reach.
     """
     decode = msgspec.json.Decoder(Record).decode
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            while (replies := await _try_to_read(client)) is None:
+            while (replies := await _try_to_read(client, with_generated)) is None:
                 await asyncio.sleep(RETRY_PAUSE_S)
     except TimeoutError:
         reason = "a node hangs, a shard has no leader, Postgres has no primary, or clients are still writing"
@@ -133,13 +134,14 @@ async def browse(client: Client, nodes: Iterable[str], request: BrowseRequest) -
     return Excerpt(dict(sorted(counts.items())[:BROWSED_MAX]), records[:BROWSED_MAX], sorted(unread))
 
 
-async def _try_to_read(client: Client) -> list[DumpReadReply] | None:
+async def _try_to_read(client: Client, with_generated: bool) -> list[DumpReadReply] | None:
     """Return the nodes' records, or None if there was background work or if any data is missing."""
     settled: list[DumpSettleReply] = await _call_all_nodes(client, "Settle", DumpSettleRequest())
     if not _cover_each_shard_once(client, settled):
         return None
     protocols = {name for reply in settled for name in reply.protocols}
-    replies: list[DumpReadReply] = await _call_all_nodes(client, "Read", DumpReadRequest(protocols=protocols))
+    request = DumpReadRequest(protocols=protocols, with_generated=with_generated)
+    replies: list[DumpReadReply] = await _call_all_nodes(client, "Read", request)
     has_all_protocols = protocols == {name for reply in replies for name in reply.protocols}
     return replies if has_all_protocols and _cover_each_shard_once(client, replies) else None
 

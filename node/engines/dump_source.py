@@ -46,6 +46,8 @@ class DumpSource:
     """The data shards that this node leads."""
     reported_key_prefixes: list[bytes] = field(default_factory=list)
     """The parts of the key-value store that a protocol has reported as its own data. Protocols are read first."""
+    with_generated: bool = False
+    """Whether records keep the ids and times that the server has chosen."""
 
     def select(self, statement: str) -> list[Any]:
         """Return the rows of a query from the databases of all `replicas`."""

@@ -66,6 +66,9 @@ class DumpReadRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PROTOCOLS_FIELD_NUMBER: _builtins.int
+    WITH_GENERATED_FIELD_NUMBER: _builtins.int
+    with_generated: _builtins.bool
+    """keep the ids and times that a server has chosen"""
     @_builtins.property
     def protocols(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """those that are in use on any node"""
@@ -74,10 +77,11 @@ class DumpReadRequest(_message.Message):
         self,
         *,
         protocols: _abc.Iterable[_builtins.str] | None = ...,
+        with_generated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["protocols", b"protocols"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["protocols", b"protocols", "with_generated", b"with_generated"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

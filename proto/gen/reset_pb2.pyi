@@ -271,18 +271,22 @@ class RestoreServiceRequest(_message.Message):
 
     SNAPSHOT_FIELD_NUMBER: _builtins.int
     SERVICE_FIELD_NUMBER: _builtins.int
+    ONLY_ROWS_FIELD_NUMBER: _builtins.int
     snapshot: _builtins.str
     service: _builtins.str
     """such as "postgres" """
+    only_rows: _builtins.bool
+    """the caller has seen no change of a schema or a role, so a quicker way may be taken"""
     def __init__(
         self,
         *,
         snapshot: _builtins.str = ...,
         service: _builtins.str = ...,
+        only_rows: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "snapshot", b"snapshot"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["only_rows", b"only_rows", "service", b"service", "snapshot", b"snapshot"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -19,7 +19,7 @@ from tenfold.node.engines.postgres.saved_database import SESSION_SETTINGS
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.superuser import connect
 
-KEPT_S = 1.0
+KEPT_S = 2.0
 
 
 class KeptSessions:
@@ -30,6 +30,10 @@ class KeptSessions:
         self._server = server
         self._kept: dict[str, tuple[Connection, asyncio.TimerHandle]] = {}  # by database
 
+    @property
+    def keeps_sessions(self) -> bool:
+        return self._server.is_disposable and self._server.has_superuser_clients
+
     @asynccontextmanager
     async def open(self, database: str) -> AsyncIterator[Connection]:
         """Raises ServerError."""
@@ -38,7 +42,7 @@ class KeptSessions:
         is_kept = False
         try:
             yield connection
-            is_kept = self._server.is_disposable and self._server.has_superuser_clients and database not in self._kept
+            is_kept = self.keeps_sessions and database not in self._kept
         finally:
             if is_kept:
                 self._kept[database] = connection, asyncio.get_running_loop().call_later(KEPT_S, self._close, database)

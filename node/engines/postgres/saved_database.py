@@ -44,6 +44,8 @@ FIND_OBSTACLES = """
         where tgisinternal and tgenabled = 'D'"""
 """The last is left by `DISABLE TRIGGER ALL`. pg_dump omits it, so a restore would enable the constraint."""
 UNKNOWN_MARK = ""
+UNDONE_BYTES_MAX = MIB
+"""Deleted rows keep their space, and every scan passes them. After so many, the tables are truncated."""
 
 
 @dataclass
@@ -56,6 +58,9 @@ class SavedDatabase:
     columns: dict[str, str] = field(default_factory=dict)
     """Each table's list for COPY. pg_dump may create the columns of an inheriting table in another order."""
     set_sequences: list[sql.Composable] = field(default_factory=list)
+    undone_marks: Marks = field(default_factory=dict)
+    """Those of the tables that have the saved rows again, although they were not truncated."""
+    undone_bytes: int = 0
 
     async def save_rows(self, connection: Connection) -> None:
         """Raises NotRestorable or psycopg.Error."""
@@ -67,7 +72,8 @@ class SavedDatabase:
                 [state] = await fetch(connection, sql.SQL(f"select last_value, is_called from {name}"))
                 if is_cached:  # Unlike setval, this discards the numbers that other sessions have cached.
                     self.set_sequences.append(sql.SQL(f"alter sequence {name} restart"))
-                self.set_sequences.append(sql.SQL("select setval({}, {}, {})").format(name, *state))
+                statement = sql.SQL("select setval({}, {}, {})").format(name, *state)
+                self.set_sequences.append(sql.SQL(statement.as_string(connection)))
             else:
                 self.columns[name] = columns or ""
                 self.rows[name] = await _copy_out(connection, name, bytes_left)
@@ -78,9 +84,34 @@ class SavedDatabase:
         """Have the next restore replace every table, because they have been created again."""
         self.marks = dict.fromkeys(self.marks, UNKNOWN_MARK)
 
+    async def try_undoing_rows(self, connection: Connection) -> bool:
+        """Refill the changed tables after a DELETE, and return whether each has its rows in their order again.
+
+        TRUNCATE creates new files for the table, for all that refer to it and for their indexes, which is far slower.
+        """
+        relations = {"pg_class": self.schema.marks["pg_class"]}  # A function may have created a table.
+        changed = await find_changed(connection, self.marks | self.undone_marks | relations)
+        if "pg_class" in changed or self.undone_bytes > UNDONE_BYTES_MAX:
+            return False
+        deletions = [sql.SQL(f"delete from only {table}") for table in changed]
+        await connection.execute(sql.SQL(";").join([*deletions, *self.set_sequences]))
+        for table in filter(self.rows.get, changed):
+            await self._copy_in(connection, table)
+            self.undone_bytes += len(self.rows[table])
+            has_several_rows = self.rows[table].count(b"\n") > 1
+            if has_several_rows and await _copy_out(connection, table, ROW_BYTES_MAX) != self.rows[table]:
+                return False
+        self.undone_marks |= await read_marks(connection, changed) if changed else {}
+        return True
+
+    async def _copy_in(self, connection: Connection, table: str) -> None:
+        async with connection.cursor().copy(sql.SQL(f"copy {table} {self.columns[table]} from stdin")) as copy:
+            await copy.write(self.rows[table])
+
     async def restore_rows(self, connection: Connection) -> None:
         """Put back the tables that have changed, and the sequences. The schema must be the saved one."""
         marks = self.marks
+        self.undone_marks, self.undone_bytes = {}, 0
         async with connection.transaction():
             if changed := await find_changed(connection, marks):
                 # Unlike DELETE, this gives later rows the same physical order in every run.
@@ -90,10 +121,7 @@ class SavedDatabase:
                 filled = {table: mark for table, mark in marks.items() if self.rows[table]}
                 emptied = await find_changed(connection, filled)
                 for table in emptied:
-                    async with connection.cursor().copy(
-                        sql.SQL(f"copy {table} {self.columns[table]} from stdin")
-                    ) as copy:
-                        await copy.write(self.rows[table])
+                    await self._copy_in(connection, table)
                 marks = marks | await read_marks(connection, {*changed, *emptied})
             if self.set_sequences:
                 await connection.execute(sql.SQL(";").join(self.set_sequences))

@@ -18,6 +18,7 @@ import re
 import subprocess
 import tempfile
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -178,6 +179,24 @@ class SavedServer(SavedState):
             log.info("cannot restore in place", reason=str(reason))
             await self._start_over()
         self._context.latest = self
+
+    async def restore_rows(self) -> None:
+        """Undo a few writes without reading all catalogs. The databases stay in use, so the next restore reads them."""
+        with suppress(ServerError, psycopg.Error):
+            if self._context.latest is self and await self._try_undoing_rows():
+                return
+        await self.restore()
+
+    async def _try_undoing_rows(self) -> bool:
+        await self._context.roll_back_sessions()
+        for name in list(self._server.used_databases):
+            if name not in self._databases:
+                return False
+            async with self._sessions.open(name) as connection:
+                await connection.execute(END_BUSY_SESSIONS)
+                if not await self._databases[name].try_undoing_rows(connection):
+                    return False
+        return True
 
     async def _restore_in_place(self) -> None:
         await self._context.roll_back_sessions()

@@ -155,7 +155,7 @@ class ResetService:
     ) -> reset_pb2.RestoreServiceReply:
         await self._serving.wait()
         try:
-            await self._snapshots.restore_service(request.snapshot, request.service)
+            await self._snapshots.restore_service(request.snapshot, request.service, only_rows=request.only_rows)
         except NotRestorable as reason:
             return reset_pb2.RestoreServiceReply(refusal=str(reason))
         return reset_pb2.RestoreServiceReply()

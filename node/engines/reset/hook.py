@@ -44,6 +44,10 @@ class SavedState:
     async def restore(self) -> None:
         """Put the state back, in place of `wipe_own_data`, once the shards are restored. Raises NotRestorable."""
 
+    async def restore_rows(self) -> None:
+        """Like `restore`, for a caller that has seen only rows change."""
+        await self.restore()
+
     def discard(self) -> None:
         """Release what was kept for the snapshot."""
 

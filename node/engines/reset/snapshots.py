@@ -58,13 +58,13 @@ class Snapshots:
         """Make a reset that has not begun restore a snapshot. Raises NotRestorable."""
         self._restore = Restore(reset, self._restorable(snapshot_id))
 
-    async def restore_service(self, snapshot_id: str, service: str) -> None:
+    async def restore_service(self, snapshot_id: str, service: str, *, only_rows: bool = False) -> None:
         """Restore one service that keeps all its data outside the shards, without a reset. Raises NotRestorable."""
         snapshot = self._restorable(snapshot_id)
         state = snapshot.states.get(service)
         if state is None or not state.is_independent:
             raise NotRestorable(f"{service!r} cannot be restored from this snapshot alone")
-        await state.restore()
+        await (state.restore_rows() if only_rows else state.restore())
 
     def _restorable(self, snapshot_id: str) -> DataSnapshot:
         self._require_one_node()

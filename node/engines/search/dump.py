@@ -27,7 +27,7 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
     now_ms = source.host.node.ports.clock.wall_ms()
     for number, document_id, document in rows:
         if number in names:
-            key = "" if _is_generated(document_id, now_ms) else document_id
+            key = "" if _is_generated(document_id, now_ms) and not source.with_generated else document_id
             yield Record("elasticsearch", names[number], key, plain(json.loads(document)))
 
 

@@ -6,7 +6,9 @@ import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
+from functools import cached_property
 from pathlib import Path
+from types import ModuleType
 
 import msgspec
 
@@ -37,10 +39,25 @@ class DumpService:
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
+        self._modules: dict[str, ModuleType] = {}
+
+    async def _load(self, name: str) -> ModuleType:
+        """A search dumps many times a second, and each import is a round trip to another thread."""
+        if name not in self._modules:
+            self._modules[name] = await load_module(name)
+        return self._modules[name]
+
+    @cached_property
+    def _protocols(self) -> list[str]:
+        return protocols_with_dump()
+
+    @cached_property
+    def _engines(self) -> list[str]:
+        return engines.engines_with("dump")
 
     async def settle(self, request: DumpSettleRequest, context: object) -> DumpSettleReply:
         """Finish the background work of the shards that this node leads, and return those that had none."""
-        reply = DumpSettleReply(protocols=filter(self._endpoints.is_in_use, protocols_with_dump()))
+        reply = DumpSettleReply(protocols=filter(self._endpoints.is_in_use, self._protocols))
         for replica in self._led_replicas():
             if not await finish_now(replica, self._endpoints.client):
                 reply.shards.append(replica.shard)
@@ -48,16 +65,16 @@ class DumpService:
 
     async def read(self, request: DumpReadRequest, context: object) -> DumpReadReply:
         """Return the records of the shards that this node leads. Raises InvalidArgument if they exceed a limit."""
-        await load_module("tenfold.node.engines.dump_source")
+        await self._load("tenfold.node.engines.dump_source")
         from tenfold.node.engines import dump_source
 
-        source = dump_source.DumpSource(self._endpoints, self._led_replicas())
+        source = dump_source.DumpSource(self._endpoints, self._led_replicas(), with_generated=request.with_generated)
         reply = DumpReadReply(shards=[replica.shard for replica in source.replicas])
         size = 0
 
         async def collect(package: str) -> None:
             nonlocal size
-            module = await load_module(f"{package}.dump")
+            module = await self._load(f"{package}.dump")
             async with aclosing(module.dump(source)) as records:
                 async for record in records:
                     reply.records.append(encoded := msgspec.json.encode(record))
@@ -67,13 +84,13 @@ class DumpService:
                     if len(reply.records) % RECORDS_PER_TURN == 0:
                         await asyncio.sleep(0)
 
-        for name in protocols_with_dump():
+        for name in self._protocols:
             if name in request.protocols:
                 await self._endpoints.start_and_wait(name)  # Its clients may have used only other nodes.
                 with suppress(dump_source.StoredElsewhere):
                     await collect(f"{PROTOCOLS_PACKAGE}.{name}")
                     reply.protocols.append(name)
-        for name in engines.engines_with("dump"):
+        for name in self._engines:
             await collect(f"{engines.__name__}.{name}")
         return reply if source.replicas == self._led_replicas() else DumpReadReply()
 

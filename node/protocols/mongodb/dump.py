@@ -26,7 +26,7 @@ async def dump(source: DumpSource) -> AsyncIterator[Record]:
     """Yield each document. An `_id` that is an ObjectId is left out, because the driver or the server chose it."""
     for collection, body in source.select(SELECT_DOCUMENTS):
         document = decode(body)
-        if isinstance(document["_id"], ObjectId):
+        if isinstance(document["_id"], ObjectId) and not source.with_generated:
             del document["_id"]
         document = _to_standard_types(document)
         yield Record("mongodb", collection, key_text(document.get("_id", "")), plain(document))

@@ -4,19 +4,23 @@ A column is *generated* if the server fills it from a sequence, a clock or a ran
 because a transaction that was rolled back shifts them. A foreign key to such a column becomes the referenced row.
 
 Rows are read with COPY, as pg_dump reads them. A SELECT could run a user's functions as the superuser.
+
+A search for races dumps many times a second, and its clients are superusers anyway. There, a table is read again only
+if its mark (marks.py) or the schema has changed.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Iterator
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 from typing import NamedTuple
 
 import psycopg
 from psycopg import sql
+from psycopg.rows import TupleRow
 
 from tenfold.client.dump import JSON, Record
 from tenfold.cluster.errors import Code, TenfoldError
@@ -33,6 +37,7 @@ from tenfold.node.engines.dump_source import (
 )
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.kept_sessions import KeptSessions
+from tenfold.node.engines.postgres.marks import EMPTY_MARK, MARK, fetch, read_marks
 from tenfold.node.engines.postgres.server import Server
 from tenfold.node.engines.postgres.superuser import MAINTENANCE_DATABASE
 from tenfold.node.protocols.postgres.proxy import Proxy
@@ -65,6 +70,14 @@ LIST_COLUMNS = r"""
         pg_get_serial_sequence(attrelid::regclass::text, attname) serial
     where attrelid = any(%s::oid[]) and attnum > 0 and not attisdropped and attgenerated = '' order by attnum"""
 """A serial column whose sequence was never used is not generated, because the user has chosen all its values."""
+READ_VERSIONS = f"""
+    select concat_ws(' ', {MARK.format("pg_attribute where attrelid >= 16384")}, {MARK.format("pg_attrdef")},
+        {MARK.format("pg_constraint")}, {MARK.format("pg_enum")}),
+        array(select seqrelid from pg_sequence join pg_class c on c.oid = seqrelid
+            where case when relpersistence <> 't' then pg_sequence_last_value(seqrelid) end is not null)::text"""
+"""Returns all that `LIST_COLUMNS` depends on: a version of the schema, and the sequences that were used."""
+DESCRIPTIONS_MAX = 64
+"""Each set of filled tables and used sequences has its own, and the races of one request give a few."""
 ROWS_PER_TURN = 200
 NUMBER_TYPES = frozenset(("smallint", "integer", "bigint", "numeric", "real", "double precision"))
 
@@ -73,10 +86,11 @@ Row = dict[int, str | None]
 
 
 class DumpSessions(KeptSessions):
-    """A part of the node. A search for races dumps many times a second."""
+    """A part of the node."""
 
     def __init__(self, server: Server) -> None:
         super().__init__(server, SESSION_SETTINGS)
+        self.caches: dict[str, Cache] = {}  # by database
 
 
 class Column(NamedTuple):
@@ -100,6 +114,8 @@ class Table:
     rows: list[Row] = field(default_factory=list)
     origins: dict[int, tuple[Table, int]] = field(default_factory=dict)
     """For each column whose values are generated, here or in a table that it refers to: that table and its column."""
+    mark: str = ""
+    """That of `rows`, or "" if it is unknown."""
     _indexes: dict[int, dict[str | None, Row]] = field(default_factory=dict)
 
     def find(self, number: int, text: str | None) -> Row | None:
@@ -109,36 +125,90 @@ class Table:
         return self._indexes[number].get(text)
 
 
+@dataclass
+class Cache:
+    """What earlier dumps have read of one database, while it had this schema."""
+
+    schema_version: str = ""
+    descriptions: dict[Hashable, list[TupleRow]] = field(default_factory=dict)
+    tables: dict[int, Table] = field(default_factory=dict)
+    records: dict[tuple[int, bool], tuple[object, list[Record]]] = field(default_factory=dict)
+    """By table and `with_generated`: what they were made from, and the records."""
+
+    def records_of(self, database: str, oid: int, table: Table, *, with_generated: bool) -> Iterable[Record]:
+        if with_generated:
+            table = replace(table, origins={})
+        sources = [table, *(origin for origin, _ in table.origins.values())]
+        if not all(source.mark or not source.rows for source in sources):
+            return _to_records(database, table)
+        version = [(source.schema, source.name, source.mark, source.columns, [*source.origins]) for source in sources]
+        key = oid, with_generated
+        if key not in self.records or self.records[key][0] != version:
+            self.records[key] = version, list(_to_records(database, table))
+        return self.records[key][1]
+
+
 async def dump(source: DumpSource) -> AsyncIterator[Record]:
     """Yield the committed rows. Raises StoredElsewhere unless this node has the primary."""
     proxy = source.host.parts[Proxy]
     if not proxy.has_local_primary or not proxy.has_valid_lease:
         raise StoredElsewhere
+    sessions = source.host.parts[DumpSessions]
     databases = [MAINTENANCE_DATABASE]
     for database in databases:  # The first one extends the list.
         try:
-            async with source.host.parts[DumpSessions].open(database) as connection:
+            async with sessions.open(database) as connection:
                 if database == MAINTENANCE_DATABASE:
                     databases += [
                         name async for (name,) in await connection.execute(LIST_DATABASES) if name != database
                     ]
-                tables = await _read_tables(connection)
+                earlier = sessions.caches.get(database, Cache()) if sessions.keeps_sessions else None
+                cache = await _read_tables(connection, earlier)
         except (ServerError, psycopg.Error) as error:
             raise TenfoldError(Code.UNAVAILABLE, f"cannot dump the Postgres database {database}: {error}") from None
-        for table in tables.values():
-            for record in _to_records(database, table):
+        if sessions.keeps_sessions:
+            kept = {name: sessions.caches[name] for name in databases if name in sessions.caches}
+            sessions.caches = kept | {database: cache}
+        for oid, table in cache.tables.items():
+            for record in cache.records_of(database, oid, table, with_generated=source.with_generated):
                 yield record
 
 
-async def _read_tables(connection: psycopg.AsyncConnection) -> dict[int, Table]:
-    """Read the tables of a database, and return them by OID."""
-    listed = await (await connection.execute(LIST_TABLES)).fetchall()
+async def _read_tables(connection: psycopg.AsyncConnection, earlier: Cache | None) -> Cache:
+    """Read the tables of a database that have pages. Without an `earlier` cache, this selects from none of them."""
+    listed = await fetch(connection, LIST_TABLES)
     tables = {oid: Table(schema, name) for oid, schema, name, _ in listed}
-    filled = [oid for oid, _, _, has_pages in listed if has_pages]
-    await _describe_columns(connection, tables, filled)
+    filled = {oid: tables[oid] for oid, _, _, has_pages in listed if has_pages}
+    cache, used_sequences = Cache(), ""
+    if earlier is not None and filled:
+        [(schema_version, used_sequences)] = await fetch(connection, sql.SQL(READ_VERSIONS))
+        is_current = earlier.schema_version == schema_version and len(earlier.descriptions) < DESCRIPTIONS_MAX
+        cache = earlier if is_current else Cache(schema_version)
+        names = [sql.Identifier(table.schema, table.name).as_string(connection) for table in filled.values()]
+        for table, mark in zip(filled.values(), (await read_marks(connection, names)).values(), strict=True):
+            table.mark = mark
+
+    async def describe(oids: list[int]) -> list[TupleRow]:
+        key = frozenset(oids), used_sequences
+        if key not in cache.descriptions:
+            cache.descriptions[key] = await fetch(connection, LIST_COLUMNS, [oids])
+        return cache.descriptions[key]
+
+    await _describe_columns(describe, tables, list(filled))
+    changed = []
+    for oid, table in filled.items():
+        if oid in cache.tables and cache.tables[oid].mark == table.mark:
+            table.rows = cache.tables[oid].rows
+        elif table.mark != EMPTY_MARK:
+            changed.append(table)
+    await _read_rows(connection, changed)
+    return replace(cache, tables=filled)
+
+
+async def _read_rows(connection: psycopg.AsyncConnection, tables: Iterable[Table]) -> None:
     row_count = 0
     size = 0
-    for table in (tables[oid] for oid in filled):
+    for table in tables:
         statement = sql.SQL("copy {} to stdout").format(sql.Identifier(table.schema, table.name))
         async with connection.cursor().copy(statement) as copy:
             async for texts in copy.rows():
@@ -149,15 +219,18 @@ async def _read_tables(connection: psycopg.AsyncConnection) -> dict[int, Table]:
                     raise too_much_data()
                 if row_count % ROWS_PER_TURN == 0:
                     await asyncio.sleep(0)  # psycopg does not yield while the server keeps up.
-    return tables
+        if not table.mark.startswith(f"{len(table.rows)} "):  # A client has written since the mark was read.
+            table.mark = ""
 
 
-async def _describe_columns(connection: psycopg.AsyncConnection, tables: dict[int, Table], oids: list[int]) -> None:
+async def _describe_columns(
+    describe: Callable[[list[int]], Awaitable[list[TupleRow]]], tables: dict[int, Table], oids: list[int]
+) -> None:
     """Fill in the columns of some tables, and of those that they refer to. A test leaves most other tables empty."""
     described: set[int] = set()
     while oids:
         described.update(oids)
-        for oid, number, *description in await (await connection.execute(LIST_COLUMNS, [oids])).fetchall():
+        for oid, number, *description in await describe(oids):
             tables[oid].columns[number] = Column(*description)
         targets = {column.target[0] for oid in oids for column in tables[oid].columns.values() if column.target}
         oids = list((targets & tables.keys()) - described)
