@@ -6,7 +6,7 @@ import pytest
 
 from tests.process.pytest_project.project import Project
 
-APP = """import os, flask, redis, threading, time
+APP = """import os, flask, redis, requests, threading, time
 
 app = flask.Flask("shop")
 store = redis.Redis.from_url(os.environ["REDIS_URL"])
@@ -50,6 +50,21 @@ def transfer(source, target):
     store.delete(source, target)
     return ""
 
+@app.post("/refund")
+def refund():
+    if store.get("refunded"):
+        return "", 409
+    requests.post("http://bank.invalid/refunds", json={"at": clock()})
+    store.set("refunded", 1)
+    return ""
+
+@app.get("/secret")
+def reveal():
+    text = store.get("secret:1")
+    store.delete("secret:1")
+    return text or ("", 404)
+
+clock = time.time
 login = threading.local()
 
 @app.put("/name")
@@ -59,7 +74,8 @@ def rename():
     store.rpush("names", "ann")
     return ""
 """
-TESTS = """import pytest
+TESTS = """import pytest, uuid
+from unittest import mock
 from app import app, login, store
 
 def test_redeem():
@@ -72,6 +88,20 @@ def test_fee_and_bonus():
     store.set("ann", 100)
     app.test_client().post("/fee/ann", json={"cents": 1})
     app.test_client().post("/bonus/ann", json={"cents": 10})
+
+@pytest.mark.parametrize("route", ["fee", "bonus"])
+def test_one_route(route):
+    store.set(user := uuid.uuid4().hex, 100)
+    app.test_client().post(f"/{route}/{user}", json={"cents": 1})
+
+@mock.patch("app.clock")
+def test_refund(clock, monkeypatch):
+    monkeypatch.setattr("requests.post", mock.Mock())
+    app.test_client().post("/refund")
+
+def test_secret():
+    store.set("secret:1", "hush")
+    app.test_client().get("/secret")
 
 def test_tag():
     app.test_client().put("/tags")
@@ -206,3 +236,22 @@ def test_a_redelivered_route_is_a_finding_that_replays_and_the_suite_gets_each_n
     assert suggestion.endswith("add --tenfold-redelivered 'POST /claim/<code>'")
     output = project.run(f"--tenfold-replay={finding['replay']}")
     assert project.exit_code == 1 and 'is "20" instead of "10"' in output and "the event's id" in output, output
+
+
+@pytest.mark.long
+def test_the_requests_of_two_tests_meet_and_the_finding_replays_with_both(project):
+    report, output = explore(project, "--tenfold-faults=overlap", "-k", "one_route")
+    (finding,) = report["findings"]
+    assert "1 of 1 conflicting pair met" in output and "Lost update" in finding["headline"], output
+    assert "Conflicting routes" in next(project.root.glob("build/chaos/*/report.html")).read_text()
+    output = project.run(f"--tenfold-replay={finding['replay']}")
+    assert "Lost update" in output and "1 failed, 1 passed" in output, output
+
+
+@pytest.mark.long
+def test_a_second_call_of_a_mocked_service_and_a_second_reader_of_a_secret_are_findings(project):
+    report, output = explore(project, "--tenfold-faults=double-submit", "-k", "refund or secret")
+    assert [finding["headline"].partition(": ")[2] for finding in report["findings"]] == [
+        "requests.post is called twice instead of once.",
+        "both callers receive the value of redis:db0/secret:*, which only one gets otherwise.",
+    ], output

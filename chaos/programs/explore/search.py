@@ -21,7 +21,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
 from tenfold.chaos.programs.explore.explaining.findings import Finding
@@ -35,6 +35,7 @@ from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.pair_judge import RaceContext
+from tenfold.chaos.programs.explore.races.partners import Borrower
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.running.budget import Budget, OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
@@ -85,6 +86,10 @@ class Settings:
     """They also share these, so that each cause is repeated in only one test."""
     tried_choices: set[Choice] = field(default_factory=set)
     """And these, which are the faults of `selection` that some plan has tried."""
+    random_places: set[str] = field(default_factory=set)
+    """And the fields that get new values in each run."""
+    borrower: Borrower = field(default_factory=Borrower)
+    """Provides the requests of other tests."""
 
     @property
     def criteria(self) -> Criteria:
@@ -130,7 +135,10 @@ class Search:
         self._investigation = Investigation(
             self._clean, exploration, criteria, settings.accepted, self._agenda.note_finding
         )
-        context = RaceContext(self._clean, self._clock, settings.logs, settings.rules.ignore)
+        self._clean.pacing = replace(self._clean.pacing, bind=settings.borrower.bind)
+        context = RaceContext(
+            self._clean, self._clock, settings.logs, settings.rules.ignore, settings.borrower, settings.random_places
+        )
         races = self._races = RaceExaminer(context, exploration, settings.accepted, settings.confirmed_races)
         self._executor = Executor(
             exploration,
@@ -209,6 +217,7 @@ class Search:
         self._agenda.withdraw(self._estimate)
         self._agenda.add(self._clean.plans_for_own_races())
         self._agenda.add(race_candidates(self.knowledge.clean, self._settings.selection))
+        self._agenda.add(self._settings.borrower.candidates(self.knowledge.clean.latest, self._settings.selection))
         self._agenda.add(Planner(self.knowledge.clean, self._settings.selection).single_faults())
         self._executor.enable_follow_ups(self.knowledge.clean)
         self._plans_start_s = self._clock.monotonic()
@@ -228,7 +237,7 @@ class Search:
         return [candidate for candidate in self._agenda.candidates() if candidate.plan[0].action.kind in HOLDS]
 
     async def step(self, candidate: Candidate, others: Sequence[Candidate] = ()) -> None:
-        """Give one of the `candidates` its result. Those `others` that race the same pair may get theirs too.
+        """Give one of the `candidates` its result. Those `others` that can share its run may get theirs too.
 
         A race stays without a result if it turns out that it `needs_clean_runs`.
         """
@@ -335,7 +344,7 @@ class Search:
             if candidate.plan[0].pairing is None:
                 await self._executor.run(runner, candidate, may_chain=self._settings.chains)
             else:
-                await self._executor.run_races(runner, [candidate, *filter(candidate.shares_pair_with, others)])
+                await self._executor.run_races(runner, candidate, others)
         except OutOfTime:  # The plan has no result, and so counts as not run.
             self.exploration.cut_short = self.exploration.cut_short or StopReason.BUDGET
         except Superseded:

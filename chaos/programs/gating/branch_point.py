@@ -12,7 +12,7 @@ application's memory is not undone, which `explore/races/branching.py` allows fo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from tenfold.chaos.programs.gating.plan import PlannedFault
@@ -26,8 +26,8 @@ class CannotBranch(Exception):
 class DataCheckpoint(Protocol):
     """The data at one moment of a run."""
 
-    async def undo(self, written_protocols: Collection[str]) -> None:
-        """Put the data back, after writes through these protocols. Raises CannotBranch."""
+    async def undo(self, branch: Trace) -> None:
+        """Put the data back, after the writes of a branch. Raises CannotBranch."""
 
     async def discard(self) -> None: ...
 

@@ -58,7 +58,10 @@ class HttpSource(Protocol):
     async def shift_sequences(self) -> None:
         """Make the sequences of Postgres skip numbers."""
 
-    async def read_data(self) -> Sequence[Record]: ...
+    async def read_data(self, *, with_generated: bool = False) -> Sequence[Record]: ...
+
+    async def prepare_gate(self, *, may_hold: bool) -> None:
+        """Report all store requests so far. Unless the coming pair `may_hold` one, they need not wait at the gate."""
 
     async def take_checkpoint(self) -> DataCheckpoint | None:
         """Save the data. Return None if it cannot be restored, or if anything but HTTP requests uses it."""
@@ -77,6 +80,10 @@ class Front:
         self._continues = continues
         self._shifts_sequences = pacing.shifts_sequences
         self._visitor = pacing.visitor
+        self._bind = pacing.bind
+        self._reads_generated = pacing.reads_generated
+        self._records_to_bind: Sequence[Record] = ()
+        self._bound: dict[Pairing, HttpCall] = {}
         self._recorded = {http.point: http.call for http in pacing.recorded}
         self._recorded_writes = pacing.recorded_writes
         self._expected = list(self._recorded.values())  # those that the client has not sent yet, in their order
@@ -146,17 +153,21 @@ class Front:
 
     async def _send_pair(self, fault: PlannedFault, pairing: Pairing, live: HttpCall) -> HttpRequest | None:
         source, trace = self._source, self._driver.trace
-        if not pairing.is_copy and pairing.b not in self._recorded:  # The client has changed since the plan was made.
+        needs_recording = not pairing.is_copy and pairing.loan is None
+        if needs_recording and pairing.b not in self._recorded:  # The client has changed since the plan was made.
             self.has_stopped_client = True
             return None
         if trace.http:
             await source.settle()
+        if pairing.loan is not None:
+            self._records_to_bind = await source.read_data(with_generated=True)
         if await self._try_branching(live):
             self.has_stopped_client = True
             return None
         if self._shifts_sequences:  # Only now, since the client may assume the ids of its earlier requests.
             await source.shift_sequences()
-        pair = trace.pair = Pair(await source.read_data())
+        await source.prepare_gate(may_hold=True)
+        pair = trace.pair = Pair(await source.read_data(with_generated=self._reads_generated))
         await self._send_requests(fault, pair, live=live, settles=True)
         pair.after = await source.read_data()
         answers = [http for http in pair.requests.values() if http.is_live and http.status is not None]
@@ -200,12 +211,20 @@ class Front:
         if lane is Lane.A:
             return HttpRequest(live, pairing.a, number, live.servers[0], lane)
         call = live
-        if not pairing.is_copy:
+        if pairing.loan is not None:
+            call = self._borrowed_call(pairing.alone(Lane.B), live)
+        elif not pairing.is_copy:
             shared_points = [point for point in self._submitted if point in self._recorded]
             counterparts = [(self._recorded[point], self._submitted[point]) for point in shared_points]
             call = adapt_call(self._recorded[pairing.b], counterparts, self._writes_of_both_runs())
         # Another replica takes B, since a server with one worker is occupied by a held request.
         return HttpRequest(call, pairing.b, number, call.servers[-1], lane, is_live=pairing.is_copy)
+
+    def _borrowed_call(self, pairing: Pairing, live: HttpCall) -> HttpCall:
+        assert self._bind is not None
+        if pairing not in self._bound:
+            self._bound[pairing] = self._bind(pairing, live, self._records_to_bind)
+        return self._bound[pairing]
 
     def _writes_of_both_runs(self) -> Iterator[tuple[str, str]]:
         """Yield the recorded and the live summary of each write that this run has made so far."""
@@ -245,6 +264,7 @@ class _Branches:
             if self.trunk.branches:
                 await self._undo(self.trunk.branches[-1])
             before = await self._prepare_data(shifts_sequences=shifts_sequences)
+            await self.source.prepare_gate(may_hold=fault.action.kind in OVERLAPS)
             self._require_no_background_work()
             trace = self.driver.begin_branch((fault,))
             trace.pair = Pair(before)
@@ -257,7 +277,7 @@ class _Branches:
         return trace
 
     async def _undo(self, branch: Trace) -> None:
-        await self.checkpoint.undo(branch.written_protocols)
+        await self.checkpoint.undo(branch)
         # A late store request must not be taken for one of the next branch.
         await asyncio.sleep(self.latest_end_s + FOLLOW_UP_S - asyncio.get_running_loop().time())
 

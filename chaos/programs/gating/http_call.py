@@ -26,6 +26,8 @@ class HttpCall:
     """The framework's pattern for the path, if the source knows it."""
     is_portable: bool = True
     """Whether these fields describe it fully, so that another run can send it."""
+    replacements: frozenset[str] = field(default=frozenset(), compare=False)
+    """The names of what its test has mocked or overridden."""
 
     @property
     def has_idempotency_key(self) -> bool:

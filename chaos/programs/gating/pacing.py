@@ -7,14 +7,16 @@ of a worker was 0.2 s, for example, later runs end after 0.6 s of idleness inste
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
 from tenfold.chaos.programs.gating.branch_point import Visitor
+from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
-from tenfold.chaos.programs.gating.plan import Plan, Point, Shape
+from tenfold.chaos.programs.gating.plan import Pairing, Plan, Point, Shape
 from tenfold.chaos.programs.gating.trace import HttpRequest, LoopKind, Operation, Request
+from tenfold.client.dump import Record
 
 EXTRA_WAIT_S = 4.0
 """A failed run gives its background processes this much longer, since a retry may well sleep for three seconds."""
@@ -63,3 +65,7 @@ class Pacing:
     """Whether the sequences of Postgres skip numbers, which shows the values that come from them."""
     visitor: Visitor | None = None
     """Tries races in place of the plan's own pair, if the runner can branch there (`branch_point.py`)."""
+    bind: Callable[[Pairing, HttpCall, Sequence[Record]], HttpCall] | None = None
+    """Returns request B of a pairing with a loan, from request A and the present records with their generated ids."""
+    reads_generated: bool = False
+    """Whether the data before a pair has the generated ids too."""

@@ -101,6 +101,15 @@ class Lane(StrEnum):
     B = "B"
 
 
+class Loan(NamedTuple):
+    """Says that request B comes from another test, and how it is adapted to the data of this one."""
+
+    test: str
+    has_same_record: bool = False
+    """Whether it names the records that A touches, instead of the counterparts of its own."""
+    has_same_session: bool = False
+
+
 class Pairing(NamedTuple):
     """Says which HTTP requests a run sends when the client comes to request `a`. `b` is a later one, or `a` again."""
 
@@ -108,19 +117,26 @@ class Pairing(NamedTuple):
     b: HttpPoint
     order: tuple[Lane, ...] = (Lane.A, Lane.B)
     """Which of the two are sent. In an overlap, the first is held."""
+    loan: Loan | None = None
+    """If there is one, `b` counts among the requests of its test."""
+
+    def __repr__(self) -> str:
+        """The ids in journals are digests of this text, so it must stay the same for the plans without a loan."""
+        loan = "" if self.loan is None else f", loan={self.loan!r}"
+        return f"Pairing(a={self.a!r}, b={self.b!r}, order={self.order!r}{loan})"
 
     @property
     def is_copy(self) -> bool:
-        return self.a == self.b
+        return self.a == self.b and self.loan is None
 
     @property
-    def requests(self) -> tuple[HttpPoint, HttpPoint]:
+    def requests(self) -> tuple[HttpPoint, HttpPoint, str]:
         """Equal for the plans of one *pair*, which share their serial orders."""
-        return self.a, self.b
+        return self.a, self.b, self.loan.test if self.loan else ""
 
     def alone(self, lane: Lane) -> Pairing:
         """Return the pairing that sends only one of the two. That of A is the same for all its partners."""
-        return Pairing(self.a, self.a if lane is Lane.A else self.b, (lane,))
+        return Pairing(self.a, self.a, (lane,)) if lane is Lane.A else self._replace(order=(lane,))
 
     @property
     def routes(self) -> tuple[str, ...]:

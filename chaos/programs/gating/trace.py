@@ -36,6 +36,7 @@ from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, PlannedFault, Point, Shape
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Outgoing
 from tenfold.client.dump import Record
 from tenfold.cluster.faults.rule import Rule
 from tenfold.proto.gen.fault_pb2 import FaultRule
@@ -249,6 +250,10 @@ class HttpRequest:
     """None while it runs."""
     error: str = ""
     """The exception behind a status of 500, if the source can see it."""
+    response: str = field(default="", repr=False)
+    """For a request of a pair, the beginning of the body that it got."""
+    outgoing: Sequence[Outgoing] = ()
+    """For such a request, the mails, calls and tasks that it has sent, if the source can see those."""
     requests: list[Request] = field(default_factory=list, repr=False)
     """Its store requests in the order of their arrival, without housekeeping."""
     open_transactions: set[object] = field(default_factory=set, repr=False)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,7 +28,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseR
 from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
 from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, PASSES_ANYWAY
 from tenfold.chaos.programs.pytest_explore.options import Options
-from tenfold.chaos.programs.pytest_explore.replay_file import write_replay
+from tenfold.chaos.programs.pytest_explore.replay_file import lending_test, write_replay
 from tenfold.chaos.programs.pytest_explore.suite_page import PART_SUFFIX
 
 NAME_CHARACTERS_MAX = 60
@@ -59,6 +59,8 @@ class CaseReport:
     """Returns where the request of a finding's last fault was sent from."""
     commits: bool
     """Whether the reruns have left out the transactions of Django's TestCase."""
+    cases: Mapping[str, Case]
+    """The tests that can lend a request, by their node ids."""
 
     def write(self) -> CaseResult:
         """Write the test's folder, and return its result."""
@@ -130,6 +132,7 @@ class CaseReport:
                 standard_ports=self.options.standard_ports,
                 commits=self.commits,
                 test_passes=is_unnoticed or isinstance(entry, HalfDoneFinding),
+                lender=self.cases.get(lending_test(entry.plan) or ""),
             )
             replays.append(Replay(path, shlex.join(self.options.replay_command(path, self.case.path))))
         return replays

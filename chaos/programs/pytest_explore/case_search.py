@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Hashable, Iterator
-from typing import NamedTuple
+from dataclasses import dataclass, field
 
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -30,8 +30,11 @@ from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.planning.fault_options import LIKELY, LOST_REPLY
 from tenfold.chaos.programs.explore.planning.planner import Planner
+from tenfold.chaos.programs.explore.races.binding import Example
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
+from tenfold.chaos.programs.explore.races.pair_judge import serial_fault
+from tenfold.chaos.programs.explore.races.partners import Borrower, Partners
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
@@ -40,7 +43,7 @@ from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
 from tenfold.chaos.programs.explore.search import Search, Settings
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
-from tenfold.chaos.programs.gating.plan import REQUEST_RACES, Plan, PlannedFault
+from tenfold.chaos.programs.gating.plan import REQUEST_RACES, GateFault, HttpPoint, Lane, Pairing, Plan, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Layer, Origin
 from tenfold.chaos.programs.pytest_explore.case_report import CaseReport
@@ -50,6 +53,7 @@ from tenfold.chaos.programs.pytest_explore.judged_runner import JudgedRun, Judge
 from tenfold.chaos.programs.pytest_explore.options import Options
 from tenfold.chaos.programs.pytest_explore.race_obstacles import obstacle_of, obstructed_routes
 from tenfold.chaos.programs.pytest_explore.recording import Recording, is_request_race
+from tenfold.chaos.programs.pytest_explore.replay_file import lending_test
 from tenfold.chaos.programs.pytest_explore.route_coverage import RouteCoverage
 from tenfold.chaos.programs.pytest_explore.runner import Attempt
 from tenfold.chaos.programs.pytest_explore.sharing import (
@@ -73,16 +77,20 @@ ROUND_RANK = 6
 """Puts the second call of a class behind the first call of every other."""
 
 
-class SharedKnowledge(NamedTuple):
+@dataclass(frozen=True)
+class SharedKnowledge:
     """What the tests of a suite learn together."""
 
     ledger: Ledger
     logs: LogUse
     sites: Sites
-    noted_gaps: set[str]
+    noted_gaps: set[str] = field(default_factory=set)
     """The half-done work that some test has a note for. Many routes show the same gap before a session's write."""
-    confirmed_races: list[RaceFinding]
-    tried_choices: set[Choice]
+    confirmed_races: list[RaceFinding] = field(default_factory=list)
+    tried_choices: set[Choice] = field(default_factory=set)
+    random_places: set[str] = field(default_factory=set)
+    partners: Partners = field(default_factory=Partners)
+    cases: dict[str, Case] = field(default_factory=dict)
 
 
 class CaseSearch:
@@ -94,8 +102,10 @@ class CaseSearch:
         self.case = case
         self._options = options
         self._runner = runner
-        self._ledger, self._logs, self._sites, self._noted_gaps, confirmed_races, self._tried_choices = shared
-        self._confirmed_races = [] if case.is_marked else confirmed_races  # A marked test keeps all its findings.
+        self._shared = shared
+        self._ledger = shared.ledger
+        self._sites = shared.sites
+        self._borrower = Borrower(case.node_id, shared.partners)
         self._is_started = False
         self._tried_routes: set[str] = set()
         self._keys: dict[Candidate, PlanKeys] = {}
@@ -108,6 +118,8 @@ class CaseSearch:
         self._tries_to_commit = first.recording.ending.can_commit and has_written
         self._plan_from(first)
         self._sites.observe(first.run.trace, runner.origin_of)
+        self.is_sender = self._offer_requests()
+        """Whether it may borrow or lend a request, so that it is needed even without plans of its own."""
 
     @property
     def _chosen_faults(self) -> Selection:
@@ -118,6 +130,7 @@ class CaseSearch:
         clean = attempt.recording
         # The transaction is no obstacle yet, since the test may pass without it.
         obstacle = obstacle_of(clean, ignores_transaction=self._tries_to_commit) if self._has_chosen_races else None
+        self._allows_races = obstacle is None
         self._code = CodeUnderTest(clean.trace, self._runner.origin_of)
         selection = SelectionForTest(
             self._chosen_faults.choices,
@@ -134,15 +147,18 @@ class CaseSearch:
             accepted=self._options.accepted,
             shortcuts=frozenset({Shortcut.SHORT_BACKOFF}),  # A test has no other, and the trial of one costs runs.
             chains=False,
-            logs=self._logs,
-            tried_choices=set() if self.case.is_marked else self._tried_choices,
-            confirmed_races=self._confirmed_races,
+            logs=self._shared.logs,
+            tried_choices=set() if self.case.is_marked else self._shared.tried_choices,
+            confirmed_races=[] if self.case.is_marked else self._shared.confirmed_races,  # It keeps all its findings.
+            random_places=self._shared.random_places,
+            borrower=self._borrower,
         )
         self._search = Search([self._runner], settings, lambda _: None)
         self.exploration.is_of_test = True
 
         traces = CleanTraces([clean.trace])
         planned = [*race_candidates(traces, selection), *Planner(traces, selection).single_faults()]
+        planned += self._borrower.candidates(clean.trace, selection)
         if self._tries_to_commit:
             planned += _lost_replies_after_commits(clean, selection)
         self._planned_from: tuple[Run, list[Candidate]] = attempt.run, planned
@@ -174,6 +190,30 @@ class CaseSearch:
     def sites(self) -> dict[str, bool]:
         """Whether this test has disturbed each of its sites. They are known once all tests have had their first run."""
         return {self._keys_of(candidate).site: False for candidate in self._estimate} | self._is_disturbed
+
+    # -- the requests of other tests -----------------------------------------------------------------------------------
+
+    def _offer_requests(self) -> bool:
+        test, clean = self.case.node_id, self._first.recording
+        selects_overlaps = any(choice.name in (DEFAULT, GateFault.OVERLAP) for choice in self._chosen_faults.choices)
+        if obstacle_of(clean, ignores_transaction=self._tries_to_commit) is not None or not clean.trace.http:
+            return False
+        self._shared.cases[test] = self.case
+        self._shared.partners.recorders[test] = self._record_example
+        return selects_overlaps and self._shared.partners.observe(test, clean.trace)
+
+    def add_partners(self) -> None:
+        """Plan the races with the requests of other tests, once all have had their ordinary runs."""
+        if self.is_sender and self._borrower.choose_partners():
+            self._plan_from(self._first)
+
+    async def _record_example(self, point: HttpPoint) -> Example | None:
+        await self._try_committing()
+        plan = (serial_fault(Pairing(point, point).alone(Lane.A)),)
+        pair = None
+        if self._allows_races:
+            pair = (await self._runner.run(plan, Pacing(quiet_s=FIRST_QUIET_S, reads_generated=True))).trace.pair
+        return None if pair is None or pair.after is None else Example(pair.requests[Lane.A], pair.before)
 
     # -- choosing a plan -----------------------------------------------------------------------------------------------
 
@@ -207,7 +247,7 @@ class CaseSearch:
     def _is_covered(self, candidate: Candidate) -> bool:
         if self.case.is_marked:  # The marker asks for every fault in this very test.
             return False
-        return self._ledger.is_covered(self._keys_of(candidate))
+        return self._ledger.is_covered(self._keys_of(candidate)) or self._borrower.is_needless(candidate)
 
     def _priority_of(self, candidate: Candidate) -> Priority:
         if candidate not in self._prospects:
@@ -222,7 +262,10 @@ class CaseSearch:
         siblings = request.http.requests if request.http is not None and is_write else []
         own_writes = {write.point.shape for write in siblings if not is_commit(write) and self._is_own_write(write)}
         is_own = self._is_own_write(request) or (is_request_race(candidate.plan) and not request.message.is_write)
-        return Prospect(self._code.roles.of(request), is_write, rank, len(own_writes) if is_own else 0)
+        is_borrowed = lending_test(candidate.plan) is not None
+        is_new_pair = is_borrowed and candidate.round is Round.FIRST
+        write_count = len(own_writes) if is_own else 0
+        return Prospect(self._code.roles.of(request), is_write, rank, write_count, is_borrowed, is_new_pair)
 
     def _is_own_write(self, request: Request) -> bool:
         """Return whether a request is a write of its route, as opposed to one that comes with many, as a session's."""
@@ -299,6 +342,11 @@ class CaseSearch:
         self._share_result(candidate, judged, runs, is_finding=is_finding)
 
     async def _start(self) -> None:
+        await self._try_committing()
+        self._is_started = True
+        self._search.start_from(*self._planned_from)
+
+    async def _try_committing(self) -> None:
         if self._tries_to_commit:
             committed = await self._runner.try_committing(Pacing(quiet_s=FIRST_QUIET_S))
             calls_within_transaction = [self._keys_of(candidate) for candidate in self._estimate]
@@ -307,12 +355,11 @@ class CaseSearch:
             if committed:  # Other tests need not start for plans that exist only within such a transaction.
                 calls = {self._keys_of(candidate).call for candidate in self._estimate}
                 self._ledger.settle(keys for keys in calls_within_transaction if keys.call not in calls)
-        self._is_started = True
-        self._search.start_from(*self._planned_from)
 
     async def replay(self, plan: Plan) -> CaseResult:
         """Run one plan with the runs that it is compared with, instead of searching."""
         self._is_started = True
+        self._tries_to_commit = False  # The replay file has decided that.
         assessment = await self._search.replay(plan)
         if assessment is not None and is_request_race(plan):
             self.routes.note_results(plan, {assessment.result})
@@ -333,6 +380,8 @@ class CaseSearch:
         keys = self._keys_of(candidate)
         is_judged = not results.isdisjoint(TRIED)
         self.routes.note_results(candidate.plan, results)
+        if results == {Result.NO_EFFECT} and lending_test(candidate.plan):  # It says nothing about its site or route.
+            return
         self._note_site(keys.site, is_disturbed=is_judged)
         is_finding = not results.isdisjoint(FINDINGS)
         self._ledger.record(keys, has_hit=is_judged, is_conclusive=is_judged, is_finding=is_finding, runs=runs)
@@ -351,8 +400,8 @@ class CaseSearch:
         if work is None:
             return None
         if work.level is Level.NOTE:
-            if work.text not in self._noted_gaps:
-                self._noted_gaps.add(work.text)
+            if work.text not in self._shared.noted_gaps:
+                self._shared.noted_gaps.add(work.text)
                 fault, hit = next(iter(judged.run.trace.hits.items()))
                 exploration.add_note(work.text, f"after {fault.label} at {describe_request(hit)}, {work.text}")
             return None
@@ -426,6 +475,7 @@ class CaseSearch:
         result.runs = self._runner.run_count
         result.sites = self.sites
         result.routes = self.routes.is_judged
+        result.route_pairs = self.routes.describe_pairs(untried, self._borrower.obstacles, self.exploration.unjudged)
         result.tried_routes = sorted(self._tried_routes)
         result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
         result.redelivered = self._options.redelivery.matched_patterns(self._first.run.trace)
@@ -436,7 +486,7 @@ class CaseSearch:
 
     def _result_without_rerun(self, untried: list[Candidate], counted_calls: set[str]) -> CaseResult:
         if not untried:
-            return CaseResult(self.case.node_id, CaseStatus.SHARED)
+            return CaseResult(self.case.node_id, CaseStatus.SHARED if self.has_plans else CaseStatus.SPARED)
         calls = {self._keys_of(candidate).call for candidate in untried}
         own_calls = calls if self.case.is_marked else calls - counted_calls
         counted_calls.update(calls)
@@ -457,6 +507,7 @@ class CaseSearch:
             self.defect_of,
             self._origin_of,
             self._runner.commits,
+            self._shared.cases,
         )
         return report.write()
 

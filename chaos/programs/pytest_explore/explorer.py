@@ -106,7 +106,7 @@ def _describe(cluster: LocalCluster, options: Options, notes: list[str]) -> Clus
         own_ports=[*ports.values(), *node_ports, *further_ports],
         worker_prefix=worker_prefix(options),
         aws_services=[*PROTOCOLS["aws"].serves],
-        replayed_test=options.replay.test if options.replay else None,
+        replayed_tests=list(filter(None, (options.replay.other_test, options.replay.test))) if options.replay else [],
     )
 
 

@@ -25,6 +25,7 @@ from tenfold.chaos.programs.in_process.pytest_plugin.messages import (
     HttpEnded,
     HttpStreaming,
     HttpSubmitted,
+    OutgoingKind,
     SendHttp,
     StopBody,
 )
@@ -63,6 +64,7 @@ class PytestSource:
         self._driver = driver
         self._has_background_work = has_background_work
         self._end_s = end_s
+        self._borrows = any(fault.pairing is not None and fault.pairing.loan is not None for fault in plan)
         self._front = Front(driver, self, plan, pacing)
         self._endings: dict[int, asyncio.Future[HttpEnded]] = {}  # of the running requests, by their numbers
         self._submission: asyncio.Task[None] | None = None
@@ -112,6 +114,7 @@ class PytestSource:
             servers=(PROCESS,),
             route=message.route,
             is_portable=message.is_portable,
+            replacements=frozenset(message.replacements),
         )
         try:
             answered = await self._front.submit(call)
@@ -132,12 +135,17 @@ class PytestSource:
         ending: asyncio.Future[HttpEnded] = asyncio.get_running_loop().create_future()
         self._endings[http.number] = ending
         recorded = None if http.is_live else _message_of(http.call)
-        self._process.send(SendHttp(http.number, is_ordinary=http.lane is None, recorded=recorded, is_second=is_second))
+        is_borrowed = self._borrows and recorded is not None
+        self._process.send(SendHttp(http.number, http.lane is None, recorded, is_borrowed, is_second))
         try:
             ended = await ending
         finally:
             del self._endings[http.number]
         http.error = ended.error
+        http.response = ended.body
+        # A worker carries the tasks out, and a second one that changes nothing is no bug.
+        judged_by_effects = {OutgoingKind.TASK} if self._has_background_work else set()
+        http.outgoing = [item for item in ended.outgoing if item.kind not in judged_by_effects]
         return ended.status
 
     async def settle(self) -> None:
@@ -152,12 +160,13 @@ class PytestSource:
     async def shift_sequences(self) -> None:
         await shift_sequences(self._cluster)
 
-    async def read_data(self) -> list[Record]:
-        await self._process.hold_body()  # A pair follows.
-        return list(await dump(self._client))
+    async def read_data(self, *, with_generated: bool = False) -> list[Record]:
+        return list(await dump(self._client, with_generated=with_generated))
+
+    async def prepare_gate(self, *, may_hold: bool) -> None:
+        await self._process.hold_body(may_hold)
 
     async def take_checkpoint(self) -> DataCheckpoint | None:
-        await self._process.hold_body()
         # A restore would roll back a transaction that a shared fixture keeps open.
         if self._has_background_work or self._process.transactions.has_shared_state():
             return None

@@ -15,7 +15,7 @@ That costs far more than the request itself, so a request waits only if a plan c
 |---|---|---|
 | a fixture | outline | It passes. The explorer learns only whether it may have changed data. |
 | the body of an ordinary run | record | It passes, once a probe has shown that pytest logs its connection. |
-| the body of a race, before its pair | record | The same. |
+| the body of a race, before its pair or in a branch without a hold | record | The same. |
 | the body of any other run | hold | It waits. |
 
 The senders of the requests that have passed are *recalled* from that log when the body ends.
@@ -141,12 +141,14 @@ class PytestProcess:
         if self._gate.mode != GATE_MODE_HOLD:
             await self._gate.switch(self._gate.mode)
 
-    async def hold_body(self) -> None:
-        """Make the requests of the running body wait from now on."""
+    async def hold_body(self, holds: bool = True) -> None:
+        """Make the requests of the running body wait from now on, or let them pass. All earlier ones are then known."""
         assert self._gate is not None
-        if not self._holds_body:
-            self._holds_body = True
-            await self._gate.switch(GATE_MODE_HOLD)
+        if self._holds_body == holds:
+            await self.catch_up()
+        else:
+            self._holds_body = holds
+            await self._gate.switch(GATE_MODE_HOLD if holds else GATE_MODE_RECORD)
 
     async def enter(self, phase: Phase) -> None:
         """Take note of all requests of the phase that ends, and begin the next. pytest waits meanwhile."""

@@ -67,6 +67,9 @@ class Prospect(NamedTuple):
     """As in `explore/planning/fault_options.py`."""
     write_count: int = 0
     """How many writes of its own its route sends. It is 0 if the plan is for another, such as a session's."""
+    is_borrowed: bool = False
+    is_new_pair: bool = False
+    """Whether it borrows a request whose code has no other plan beside this one. That is as good as an untried site."""
 
 
 class Priority(NamedTuple):
@@ -137,7 +140,9 @@ def keys_of_race(plan: Plan, held: Request, keys: PlanKeys, class_id: str) -> Pl
     path = {request.point.shape for request in held.http.requests if not is_commit(request)}
     race = (fault.label, fault.pairing.routes, fault.pairing.order)
     call = (race, fault.point, keys.site, held.http.status, sorted(path), class_id)
-    return keys._replace(route=held.http.route, is_race=True, fault=_digest(keys.fault, race), call=_digest(call))
+    # Either of two tests can run the plan of a borrowed request, and it has the same class in both.
+    call_key = _digest(call) if fault.pairing.loan is None else class_id
+    return keys._replace(route=held.http.route, is_race=True, fault=_digest(keys.fault, race), call=call_key)
 
 
 def _describe_site(request: Request, line: Site | None) -> str:
@@ -219,13 +224,13 @@ class Ledger:
     def priority(self, keys: PlanKeys, prospect: Prospect, extra_cost: int = 0) -> Priority:
         """Return the priority of a plan. `extra_cost` is added to its rank, and so is each earlier try."""
         counts = self._counts
-        is_site_tried = self._is_tried(_word_for(keys.site, keys.is_race))
+        is_site_tried = not prospect.is_new_pair and self._is_tried(_word_for(keys.site, keys.is_race))
         turn = counts[f"turn:{_word_for(keys.route, keys.is_race)}"] if keys.route else 0
         is_own_write = bool(keys.route) and prospect.write_count > 0
         is_first_turn = is_own_write and turn == 0
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
         return Priority(
-            is_no_first_race=not keys.is_race or self._is_tried(_word_for(keys.route, True)),
+            is_no_first_race=not keys.is_race or prospect.is_borrowed or self._is_tried(_word_for(keys.route, True)),
             arranges_data=prospect.role is Role.ARRANGES,
             repeats_finding=is_site_tried and f"found:{keys.defect}" in counts,
             is_route_tried=not is_own_write or self._is_tried(_word_for(keys.route)),

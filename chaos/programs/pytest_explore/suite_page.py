@@ -2,7 +2,7 @@
 
 1. The verdict, and a list of all findings and warnings, the worst first.
 2. Each of those in full, with the tests that show it.
-3. The routes that write and the request sites, those without a fault first.
+3. The routes that write, their conflicting pairs and the request sites, those without a fault first.
 4. What became of each test.
 
 Only pytest's own process knows the results of all workers of xdist, but it cannot import Tenfold. So it runs this
@@ -77,6 +77,7 @@ def write_suite_page(report_path: Path) -> None:
         _overview_section(entries) if len(entries) > 1 else None,
         *map(_entry_section, entries),
         _routes_section(suite, entries),
+        _pairs_section(suite["route_pairs"]),
         _harmless_section(suite["harmless_races"]),
         _sites_section(suite["tests"]),
         _excused_section(suite["excused"]),
@@ -98,6 +99,8 @@ def _heading(suite: Document) -> Heading:
     ]
     if coverage["routes"]:
         figures.insert(2, ("Routes raced", f"{coverage['routes_raced']:,} of {coverage['routes']:,}"))
+    if coverage["route_pairs"]:
+        figures.insert(3, ("Pairs of routes met", f"{coverage['route_pairs_met']:,} of {coverage['route_pairs']:,}"))
     accepted = [f"accepted {identifier}: {text}" for identifier, text in suite["accepted"].items()]
     return Heading(
         f"Exploration of {format_count(len(suite['tests']), 'test')}",
@@ -148,9 +151,25 @@ def _routes_section(suite: Document, entries: Sequence[_Entry]) -> Html | None:
     return _table_section("Routes that write", introduction, ("Route", "Races", "Entries", "Reason", "Tests"), rows)
 
 
+def _pairs_section(pairs: Sequence[Document]) -> Html | None:
+    rows: list[list[Content]] = []
+    for pair in pairs:
+        if not pair["judged"]:
+            state = badge("no", "warning")
+        else:
+            state = badge("yes", "good") if pair["complete"] else badge("in part", "warning")
+        reason = _sentence(pair["reason"]) if pair["reason"] else ""
+        rows.append([*(element("code", route) for route in pair["routes"]), state, pair["judged"], reason])
+    introduction = (
+        "Two routes conflict if one writes a table or a key that the other uses. They have met if a race between them "
+        "was judged. Nothing is known about the others."
+    )
+    return _table_section("Conflicting routes", introduction, ("Route", "With", "Met", "Plans tried", "Reason"), rows)
+
+
 def _harmless_section(races: Sequence[Document]) -> Html | None:
     rows = dict.fromkeys((", ".join(race["routes"]), race["summary"]) for race in races)
-    introduction = "These differ from a serial order, but leave the data right."
+    introduction = "These differ from a serial order, but leave the stored data right."
     return _table_section("Minor races", introduction, ("Routes", "Difference"), list(rows))
 
 

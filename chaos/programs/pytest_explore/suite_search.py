@@ -18,6 +18,7 @@ import math
 import time
 from collections.abc import Hashable
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple, TypeVar
@@ -43,10 +44,10 @@ from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Resources
 from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
 from tenfold.chaos.programs.pytest_explore.sites import Sites
-from tenfold.chaos.programs.runtime.selection import Choice
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
+SEPARATE_WORKERS = "the requests of different workers of xdist never meet, and their pairs are not counted; add -n 0"
 REASON_CHARACTERS_MAX = 160
 
 GradedEntry = TypeVar("GradedEntry", RaceFinding, HalfDoneFinding)
@@ -78,9 +79,8 @@ class SuiteSearch:
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
         self._logs = LogUse()
         self._sites = Sites()
-        self._noted_gaps: set[str] = set()
-        self._confirmed_races: list[RaceFinding] = []
-        self._tried_choices: set[Choice] = set()
+        self._shared: SharedKnowledge | None = None
+        self._lender = ""  # of a replay
         self._progress = SuiteProgress(resources.process.show, options.budget_s)
 
     async def run_once(self, case: Case) -> CaseResult | None:
@@ -102,7 +102,7 @@ class SuiteSearch:
         if not (first.run.trace.shapes or first.run.trace.http or first.recording.ending.unraced_requests):
             return CaseResult(case.node_id, CaseStatus.NO_REQUESTS)
         search = self._create_search(case, runner, first)
-        if not search.has_plans:
+        if not search.has_plans and not search.is_sender:
             result = search.finish(counted_calls=set())
             result.status = CaseStatus.SPARED if first.run.trace.shapes else CaseStatus.NO_REQUESTS
             return result
@@ -110,20 +110,37 @@ class SuiteSearch:
         return None
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
-        ledger = self._ledger_in(Path(case.directory))
-        shared = SharedKnowledge(
-            ledger, self._logs, self._sites, self._noted_gaps, self._confirmed_races, self._tried_choices
-        )
-        return CaseSearch(case, self._options, runner, first, shared)
+        if self._shared is None:
+            self._shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites)
+        return CaseSearch(case, self._options, runner, first, self._shared)
 
-    async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult:
+    async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult | None:
         """Replay a finding that does not fail its test. The test runs as usual, and then the plan is judged again."""
         runner = JudgedRunner(case, self._resources, self._logs, self._sites)
-        runner.set_commits(replay.commits)
+        is_lender = f"{case.path}::{case.node_id.partition('::')[2]}" == replay.other_test
+        runner.set_commits(replay.commits and not is_lender)
         first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         if not first.has_passed:
             return _not_passed(case, first)
-        return await self._create_search(case, runner, first).replay(replay.plan)
+        search = self._create_search(case, runner, first)
+        if replay.other_test is None:
+            return await search.replay(replay.plan)
+        self._searches.append(search)  # pytest may run the two tests in either order.
+        if is_lender:
+            self._lender = case.node_id
+        return None
+
+    async def _replay_with_lender(self, replay: ReplayFile) -> list[CaseResult]:
+        """The lender's node id depends on pytest's root directory, so that of this session replaces the file's."""
+        (fault,) = replay.plan
+        assert fault.pairing is not None and fault.pairing.loan is not None
+        pairing = fault.pairing._replace(loan=fault.pairing.loan._replace(test=self._lender))
+        return [
+            CaseResult(self._lender, CaseStatus.SPARED)
+            if search.case.node_id == self._lender
+            else await search.replay((replace(fault, pairing=pairing),))
+            for search in self._searches
+        ]
 
     async def _replay(self, case: Case, replay: ReplayFile) -> CaseResult:
         """Run a test under the plan of a finding. That is its ordinary run, so pytest reports it and --pdb works."""
@@ -147,6 +164,10 @@ class SuiteSearch:
 
     async def explore(self, *, has_time: bool) -> list[CaseResult]:
         """Spend the budget, and return the result of every test that has plans. `has_time` is False after -x."""
+        if (replay := self._options.replay) and replay.other_test:
+            return await self._replay_with_lender(replay)
+        for search in self._searches:
+            search.add_partners()
         if has_time:
             budget_s = self._options.budget_s
             end_s = time.monotonic() + budget_s
@@ -207,6 +228,8 @@ class SuiteSearch:
         refusal = self._resources.fixtures.refusal
         if results and refusal:
             results[0].notes.append(f"shared fixtures ran again, because their data could not be saved: {refusal}")
+        if self._options.worker_count > 1 and any(result.routes for result in results):
+            results[0].notes.append(SEPARATE_WORKERS)
         return results
 
     def _merge_findings(self) -> dict[str, list[str]]:
@@ -258,7 +281,7 @@ class SuiteSearch:
 
 def _merging_order(entry: RaceFinding | HalfDoneFinding) -> tuple[bool, tuple[int, ...]]:
     """A race was not repeated if another test had confirmed its cause. That one must then stand for both."""
-    return isinstance(entry, RaceFinding) and not entry.has_repeated, entry.severity
+    return (not entry.has_repeated, entry.rank) if isinstance(entry, RaceFinding) else (False, entry.severity)
 
 
 def _not_passed(case: Case, first: Attempt) -> CaseResult:

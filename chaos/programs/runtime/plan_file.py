@@ -13,6 +13,7 @@ from tenfold.chaos.programs.gating.plan import (
     GateFault,
     HttpPoint,
     Lane,
+    Loan,
     Pairing,
     PlannedFault,
     Point,
@@ -29,6 +30,7 @@ REQUIRED_KEYS = ("process", "protocol", "op")
 POINT_KEYS = (*REQUIRED_KEYS, "resource", "shape", "occurrence")
 PLAN_KEYS = ("fault", *POINT_KEYS, "code", "applied", "mode", "all_retries", "order", "requests")
 HTTP_KEYS = ("route", "occurrence", "held")
+LOAN_KEYS = ("from_test", "same_record", "same_session")
 INTERNAL_FAULTS = (GateFault.LATE_START, GateFault.SERIAL_ORDER)
 """The search uses these for its baselines. No finding has one."""
 PLANNED_FAULTS = (*sorted(ENDPOINT_KINDS), *(fault for fault in GateFault if fault not in INTERNAL_FAULTS))
@@ -53,6 +55,8 @@ def read_exploration(fields: Mapping[str, Value], experiment: Experiment) -> Exp
         fault = read_planned_fault(entry, processes)
         if fault.action.kind in CRASHES and fault.point.shape.process not in crashable_processes(experiment):
             raise entry.error("a crash of the command needs an `invariant`, or `explore: {rerun: true}`")
+        if fault.pairing is not None and fault.pairing.loan is not None:
+            raise entry.error("`from_test` applies only to the finding of a test")
         plan.append(fault)
     if len(plan) > 1 and any(fault.pairing for fault in plan):
         raise fields["plan"].error("a race between HTTP requests must be the only entry")
@@ -115,16 +119,26 @@ def _read_pairing(value: Value, fields: Mapping[str, Value], kind: str) -> Pairi
     if len(entries) != count:
         raise value.error(f"{kind} needs the key `requests`, with {format_count(count, 'HTTP request')}")
     points, held = [], []
-    for entry in entries:
-        http = entry.fields("an HTTP request", HTTP_KEYS)
+    for position, entry in enumerate(entries):
+        http = entry.fields("an HTTP request", (*HTTP_KEYS, *LOAN_KEYS) if position else HTTP_KEYS)
         if "route" not in http:
             raise entry.error("the entry needs the key `route`")
         occurrence = http["occurrence"].integer(1, INTEGER_MAX) if "occurrence" in http else 1
         points.append(HttpPoint(http["route"].text(), occurrence))
         held.append("held" in http and http["held"].boolean())
-    if count == 2 and (points[0] == points[1] or all(held)):
+    loan = _read_loan(entry, http)
+    if count == 2 and ((points[0] == points[1] and loan is None) or all(held)):
         raise fields["requests"].error("an overlap needs two different HTTP requests, of which one is held")
-    return Pairing(points[0], points[-1], (Lane.B, Lane.A) if held[1:] == [True] else (Lane.A, Lane.B))
+    return Pairing(points[0], points[-1], (Lane.B, Lane.A) if held[1:] == [True] else (Lane.A, Lane.B), loan)
+
+
+def _read_loan(value: Value, fields: Mapping[str, Value]) -> Loan | None:
+    test_key, *flag_keys = LOAN_KEYS
+    if test_key in fields:
+        return Loan(fields[test_key].text(), *(key in fields and fields[key].boolean() for key in flag_keys))
+    for key in fields.keys() & flag_keys:
+        raise value.error(f"`{key}` needs the key `{test_key}`")
+    return None
 
 
 def _read_point(value: Value, fields: Mapping[str, Value], processes: Collection[str]) -> Point:
@@ -157,8 +171,10 @@ def planned_fault_document(fault: PlannedFault) -> dict[str, Any]:
 def _pairing_document(pairing: Pairing) -> list[dict[str, object]]:
     if pairing.is_copy:
         return [pairing.a._asdict()]
-    points = {Lane.A: pairing.a, Lane.B: pairing.b}
-    return [point._asdict() | ({"held": True} if lane is pairing.order[0] else {}) for lane, point in points.items()]
+    documents = {Lane.A: pairing.a._asdict(), Lane.B: pairing.b._asdict()}
+    documents[pairing.order[0]]["held"] = True
+    documents[Lane.B] |= {key: value for key, value in zip(LOAN_KEYS, pairing.loan or (), strict=False) if value}
+    return list(documents.values())
 
 
 def _point_document(point: Point) -> dict[str, object]:

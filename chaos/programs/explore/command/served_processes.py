@@ -21,6 +21,7 @@ from tenfold.chaos.programs.gating.branch_point import DataCheckpoint
 from tenfold.chaos.programs.gating.front import Front
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.trace import HttpRequest
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import REPLY_BYTES_MAX
 from tenfold.chaos.programs.serving.exchange import Exchange
 from tenfold.chaos.programs.serving.front_proxy import FrontProxy
 from tenfold.cluster.errors import TenfoldError
@@ -94,6 +95,8 @@ class ServedProcesses:
             Call(call.method, path, query, CIMultiDict(call.headers), call.body), server.replica
         )
         self._exchanges[http] = exchange
+        if http.lane is not None and exchange.reply is not None:
+            http.response = exchange.reply.body[:REPLY_BYTES_MAX].decode(errors="replace")
         return exchange.status or HTTPStatus.BAD_GATEWAY.value
 
     async def settle(self) -> None:
@@ -102,8 +105,12 @@ class ServedProcesses:
     async def shift_sequences(self) -> None:
         await shift_sequences(self._cluster)
 
-    async def read_data(self) -> Dump:
+    async def read_data(self, *, with_generated: bool = False) -> Dump:
+        assert not with_generated, "only the tests of a suite borrow requests"
         return await self._read_data()
+
+    async def prepare_gate(self, *, may_hold: bool) -> None:
+        """Every request of a program waits at the gate."""
 
     async def take_checkpoint(self) -> DataCheckpoint | None:
         return await self._take_checkpoint()

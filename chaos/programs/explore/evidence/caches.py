@@ -63,9 +63,9 @@ def find_cache_fill(
 
 def find_fills(requests: Sequence[Request], concerns_entry: Callable[[Request], bool]) -> Iterator[Fill]:
     """Yield each write of an entry that its sender had missed, and for which it has changed nothing else."""
-    reads: dict[str, list[Request]] = defaultdict(list)  # by actor, since its last write of other data
+    reads: dict[object, list[Request]] = defaultdict(list)  # by sender, since its last write of other data
     for request in requests:
-        own_reads = reads[request.actor]
+        own_reads = reads[request.actor, request.http and request.http.lane]  # One actor may serve both of a pair.
         if not request.message.is_write:
             own_reads.append(request)
         elif concerns_entry(request):

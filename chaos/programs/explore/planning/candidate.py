@@ -44,11 +44,6 @@ class Candidate:
     is_speculative: bool = False
     """Whether it is a hold without a known rival, so that the process may well have nothing to run meanwhile."""
 
-    def shares_pair_with(self, other: Candidate) -> bool:
-        """Return whether another plan races the same two HTTP requests."""
-        ours, theirs = self.plan[0].pairing, other.plan[0].pairing
-        return other is not self and ours is not None and theirs is not None and ours.requests == theirs.requests
-
     @property
     def plan_id(self) -> str:
         """Names the plan in every search of the same program."""

@@ -30,6 +30,7 @@ from tenfold.chaos.programs.explore.races.pair_judge import (
     PairJudge,
     RaceContext,
     first_order_of,
+    has_written,
     pairing_of,
     serial_fault,
     tries_partner_alone,
@@ -92,25 +93,30 @@ class Branching:
         self._usual_courses: dict[Pairing, _Course] = {}  # of the latest first controls
 
     async def try_plans(self, runner: Runner, faults: Sequence[PlannedFault], whole: PairJudge) -> list[Judgement]:
-        """Judge the first of these plans of one pair, and as many further ones as fit. `whole` makes whole runs."""
+        """Judge the first of these plans at one request, and as many further ones as fit. `whole` makes whole runs."""
         clock = self._context.clock
         start_s = clock.monotonic()
         pairing = pairing_of(faults[0])
 
         async def work(judge: PairJudge, visit: _Visit) -> list[Judgement]:
-            if all(map(tries_partner_alone, faults)):
+            if pairing.loan is None and all(map(tries_partner_alone, faults)):
                 partner = await judge.sample(pairing.alone(Lane.B), 1)
-                if partner is not None and not partner.effects:  # The first branch of a run needs no control.
+                if partner is not None and not has_written(partner):  # The first branch of a run needs no control.
                     return [Judgement(partner.run, Result.NO_EFFECT)] * len(faults)
-            await self._run_first_controls(judge, pairing, visit)
+            # The first control of a borrowed request is the branch that shows its binding to work.
+            for control in self._controls_of(pairing) if pairing.loan is None else [pairing.alone(Lane.A)]:
+                await self._run_first_control(judge, control, visit)
+            self._require_usual_work(visit.first_controls[pairing.alone(Lane.A)].requests[Lane.A])
             now_s = clock.monotonic()
             end_s = now_s + max(VISIT_S_MIN, VISIT_S_PER_START_S * (now_s - start_s))
             judgements = []
             for fault in faults:
                 judgements.append(await judge.try_plan(fault))
+                if (bound := judgements[-1].bound) is not None:
+                    await self._run_first_control(judge, bound.alone(Lane.B), visit)
                 if clock.monotonic() > end_s:
                     break
-            await self._run_last_controls(judge, pairing, visit)
+            await self._run_last_controls(judge, list(visit.first_controls), visit)
             return judgements
 
         visit = await self._visit(runner, faults[0], work, restarts_servers=False)
@@ -131,7 +137,7 @@ class Branching:
             judgement = await judge.judge_repeat(fault, enclosed)
             if judgement.race is not None:
                 judgement = await judge.judge_repeat(fault, fresh)
-            await self._run_last_controls(judge, pairing_of(fault), visit)
+            await self._run_last_controls(judge, self._controls_of(pairing_of(fault)), visit)
             return [judgement]
 
         visit = await self._visit(runner, fault, work, restarts_servers=True)
@@ -179,34 +185,38 @@ class Branching:
             return [pairing.alone(Lane.A)]
         return [pairing.alone(Lane.B), pairing.alone(Lane.A)]
 
-    async def _run_first_controls(self, judge: PairJudge, pairing: Pairing, visit: _Visit) -> None:
-        for control in self._controls_of(pairing):
-            outcome = await judge.sample(control, 1)
-            assert outcome is not None, "a branch returns only once its requests have ended"
-            visit.first_controls[control] = outcome
-            self._usual_courses[control] = _Course.of(outcome)
-        alone = visit.first_controls[pairing.alone(Lane.A)].requests[Lane.A]
-        recorded = self._recorded(pairing.a)
+    async def _run_first_control(self, judge: PairJudge, control: Pairing, visit: _Visit) -> None:
+        outcome = await judge.first_sample(control)
+        assert outcome is not None, "a branch returns only once its requests have ended"
+        visit.first_controls[control] = outcome
+        self._usual_courses[control] = _Course.of(outcome)
+
+    def _require_usual_work(self, alone: HttpRequest) -> None:
+        recorded = self._recorded(alone.point)
         if recorded is None or alone.status != recorded.status or not _writes_of(recorded) <= _writes_of(alone):
             raise StateInMemory("a request does not repeat the status and the writes of its first run")
 
-    async def _run_last_controls(self, judge: PairJudge, pairing: Pairing, visit: _Visit) -> None:
-        for control in self._controls_of(pairing):
+    async def _run_last_controls(self, judge: PairJudge, controls: Sequence[Pairing], visit: _Visit) -> None:
+        for control in controls:
             outcome = Outcome.of(await judge.send(serial_fault(control)), self._context.now_s)
             if outcome is None or _Course.of(outcome) != self._usual_courses[control]:
                 raise StateInMemory("a request takes another course when it is repeated on the same data")
             visit.last_controls[control] = outcome
 
     async def _require_same_values(self, control: Pairing, first: Outcome, last: Outcome, whole: PairJudge) -> None:
-        """Apply rule 3. Only a request whose values differ costs a whole run."""
-        if not self._context.order_of([first]).compare(last.effects):
+        """Apply rule 3. A field whose values differ costs one whole run."""
+        places = {entry.difference.place for entry in self._context.order_of([first]).compare(last.effects)}
+        if not places:
             return
         # That run may have the same servers, whose memory would make a count seem random. A number seldom is.
         if _numbers_in(first) != _numbers_in(last):
             raise StateInMemory("a request writes other numbers when it is repeated on the same data")
+        if places <= self._context.random_places:
+            return
         fresh = await whole.sample(control, 1)
         if fresh is None or self._context.order_of([first, fresh]).compare(last.effects):
             raise StateInMemory("a request writes other values when it is repeated on the same data")
+        self._context.random_places.update(places)
 
 
 def _numbers_in(outcome: Outcome) -> Counter[str]:

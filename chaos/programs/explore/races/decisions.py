@@ -14,6 +14,7 @@ the evidence that their read mattered, which comes from its counterpart in a ser
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from itertools import product
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
@@ -113,14 +114,16 @@ def stale_copies(race: Race) -> Iterator[Interleaving]:
     for write in filter(race.touches_wrong_data, reversed(race.lasting)):
         for rival in race.lasting_of_other(write):
             names = _copied_fields(race, write, rival)
-            for read in race.reads_before(write):
-                is_of_same_row = names_same_row(read, rival) or race.is_answered_otherwise(read)
-                if _outdates(race, rival, read) and is_of_same_row and _may_return_any(read, names):
+            outdated = [read for read in race.reads_before(write) if _outdates(race, rival, read)]
+            sources = [read for read in outdated if _may_return_any(read, names)]
+            for read in sources:
+                # The value must come from some read, even if that has found the row by another column.
+                if len(sources) == 1 or names_same_row(read, rival) or race.is_answered_otherwise(read):
                     yield Interleaving(read, rival, write)
 
 
 def _copied_fields(race: Race, write: Request, rival: Request) -> set[str]:
-    """Return the wrong fields of `write` that have the name and the former value of a field that `rival` changes."""
+    """Return the fields that `rival` changes, and whose former values `write` stores in wrong fields."""
     outcome = race.trial.outcome
     assert outcome.run.trace.pair is not None
     differences = [deviation.difference for deviation in race.verdict.deviations]
@@ -128,8 +131,14 @@ def _copied_fields(race: Race, write: Request, rival: Request) -> set[str]:
     former = _fields_of(outcome.run.trace.pair.before, rival)
     copied_names = {name for name, _ in written & former}
     wrong_names = {difference.path.rpartition(".")[2] for difference in differences}
-    changed_names = {name for name, _ in _fields_of(outcome.effects.records[Effect.CHANGED], rival)}
-    return copied_names & wrong_names & changed_names
+    changed = _fields_of(outcome.effects.records[Effect.CHANGED], rival)
+    names = copied_names & wrong_names & {name for name, _ in changed}
+    # A field of another name is a copy if it follows its source: a serial order gives it the new value instead.
+    serial = _fields_of([record for _, record in race.verdict.closest.example.effects], write)
+    for (source, new_value), (target, value) in product(changed, written):
+        if target in wrong_names and (source, value) in former and (target, new_value) in serial - written:
+            names.add(source)
+    return names
 
 
 def _fields_of(records: Iterable[Record], request: Request) -> set[tuple[str, str]]:

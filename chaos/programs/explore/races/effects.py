@@ -127,6 +127,11 @@ def find_effects(before: Sequence[Record], after: Sequence[Record], now_s: float
     return Effects(records, frozenset(retimed))
 
 
+def former_records(before: Sequence[Record], after: Sequence[Record]) -> list[Record]:
+    """Return the records of the first dump that were changed or deleted."""
+    return _subtract(*_of_changed_resources(before, after))
+
+
 def _of_changed_resources(before: Sequence[Record], after: Sequence[Record]) -> tuple[list[Record], list[Record]]:
     """Leave out the tables that were not written, which are most. Comparing their records one by one is slow."""
     old, new = _by_resource(before), _by_resource(after)

@@ -10,9 +10,10 @@ The plans of one pair of requests are examined together:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Collection, Hashable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from itertools import islice
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
@@ -29,6 +30,10 @@ from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX
 from tenfold.chaos.programs.explore.runs import TRIED, Result, Run, Runner
 from tenfold.chaos.programs.gating.branch_point import CannotBranch
 from tenfold.chaos.programs.gating.plan import HttpPoint, PlannedFault
+from tenfold.chaos.programs.gating.trace import Trace
+
+PAIRS_PER_RUN_MAX = 8
+"""About as many as fit into the time of one run. Each may first need the example of another test."""
 
 
 class Examined(NamedTuple):
@@ -53,7 +58,8 @@ class RaceExaminer:
         self._accepted = accepted
         self._confirmed = confirmed
         self._branching = Branching(context)
-        self._unbranched_pairs: set[tuple[HttpPoint, HttpPoint]] = set()
+        self._unbranched_pairs: set[Hashable] = set()
+        self._unshared: set[HttpPoint] = set()  # the requests A at which each pair needs a run of its own
         self._whole_run_judges: dict[Runner, PairJudge] = {}
         self._needs_new_servers: set[HttpPoint] = set()  # the requests A at which servers have shown their memory
 
@@ -61,13 +67,32 @@ class RaceExaminer:
         """Return whether a plan is a race that is not known to need whole runs."""
         return fault.pairing is not None and fault.pairing.requests not in self._unbranched_pairs
 
+    def companions(self, first: Candidate, others: Sequence[Candidate]) -> list[Candidate]:
+        """Return the plans that can share the run of `first`, pair by pair. All borrowed requests of one A can."""
+        pairing = pairing_of(first.plan[0])
+        takes_loans = pairing.loan is not None and pairing.a not in self._unshared
+        by_pair: dict[Hashable, list[Candidate]] = {pairing.requests: []}
+        for candidate in others if self.may_branch(first.plan[0]) else ():
+            other = candidate.plan[0].pairing
+            if candidate is first or other is None or not self.may_branch(candidate.plan[0]):
+                continue
+            if other.loan is not None and candidate.round > first.round:
+                continue
+            if other.requests == pairing.requests or (takes_loans and other.loan is not None and other.a == pairing.a):
+                by_pair.setdefault(other.requests, []).append(candidate)
+        return [candidate for group in islice(by_pair.values(), PAIRS_PER_RUN_MAX) for candidate in group]
+
     async def examine(self, runner: Runner, candidates: Sequence[Candidate]) -> AsyncIterator[Examined]:
-        """Yield the results of the first few plans of one pair. There are none if whole runs need clean runs first."""
+        """Yield the results of the first few plans of one run. There are none if whole runs need clean runs first."""
+        for candidate in candidates:
+            await self._context.borrower.record_examples(pairing_of(candidate.plan[0]))
         judgements = await self._try_plans(runner, [candidate.plan[0] for candidate in candidates])
         # Once the worst harm of a cause is confirmed, the milder ones need no repeat.
         for candidate, judgement in sorted(zip(candidates, judgements, strict=False), key=_worst_race_first):
             follow_ups: list[Candidate] = []
-            if judgement.partner_alone is not None:
+            if judgement.partner_alone is not None and judgement.bound is not None:
+                follow_ups += self._context.borrower.follow_ups(candidate, judgement.bound, judgement.partner_alone)
+            elif judgement.partner_alone is not None:
                 follow_ups += reversed_overlaps(candidate, judgement.partner_alone)
             if judgement.race is not None and self._needs_confirmation(judgement.race):
                 judgement = await self._confirm(runner, judgement.race)
@@ -76,12 +101,25 @@ class RaceExaminer:
     # -- branches or whole runs ----------------------------------------------------------------------------------------
 
     async def _try_plans(self, runner: Runner, faults: Sequence[PlannedFault]) -> list[Judgement]:
+        pairing = pairing_of(faults[0])
+        if pairing.loan is not None and not self._context.borrower.bindings(pairing):
+            return [Judgement(Run((faults[0],), Trace()), Result.NO_EFFECT)]
         if self.may_branch(faults[0]):
             with self._falling_back(runner, faults[0]):
-                return await self._branching.try_plans(runner, faults, self._whole_run_judge(runner))
+                return await self._try_branches(runner, faults)
         if self._context.clean.is_provisional:
             return []
         return [await self._whole_run_judge(runner).try_plan(faults[0])]
+
+    async def _try_branches(self, runner: Runner, faults: Sequence[PlannedFault]) -> list[Judgement]:
+        """One borrowed request that cannot branch must not give whole runs to the other pairs of its run."""
+        pairing = pairing_of(faults[0])
+        of_first_pair = [fault for fault in faults if pairing_of(fault).requests == pairing.requests]
+        if len(of_first_pair) < len(faults):
+            with suppress(CannotBranch):
+                return await self._branching.try_plans(runner, faults, self._whole_run_judge(runner))
+            self._unshared.add(pairing.a)
+        return await self._branching.try_plans(runner, of_first_pair, self._whole_run_judge(runner))
 
     async def _repeat(self, runner: Runner, fault: PlannedFault) -> Judgement:
         if self.may_branch(fault):
@@ -161,6 +199,7 @@ class RaceExaminer:
         if race.cause is UNKNOWN:  # A symptom must not join two causes.
             del known[1:]
         worst = min([*known, race], key=lambda entry: (entry.rank, not entry.has_repeated))
+        known = [entry for entry in known if entry is worst or entry.shares_cause_with(worst)]
         for entry in known:
             self._exploration.remove_entry(entry)
         for entry in (*known, race):

@@ -53,8 +53,17 @@ def explain_overlap(trial: Trial, verdict: Verdict, held: Request) -> Diagnosis:
         return _explain_deadlock(race, victim)
     for diagnosis in _explanations(race):
         if diagnosis is not None:
-            return diagnosis
+            return _with_remedy_beyond_stores(diagnosis, verdict)
     return _list_facts(race, held)
+
+
+def _with_remedy_beyond_stores(diagnosis: Diagnosis, verdict: Verdict) -> Diagnosis:
+    """A condition on a write does not help if the call or the mail has left before it."""
+    if not verdict.beyond_stores:
+        return diagnosis
+    if operations.is_deletion(diagnosis.culprit) and diagnosis.culprit.is_miss:
+        return replace(diagnosis, remedy=remedies.CLAIM_BY_DELETING)
+    return replace(diagnosis, remedy=f"{diagnosis.remedy} {remedies.SEND_LAST}")
 
 
 def _explanations(race: Race) -> Iterator[Diagnosis | None]:
@@ -147,7 +156,7 @@ def _remark_on_write(race: Race, decision: Interleaving, kind: StaleKind) -> str
         return f", and commits only after {lane_of(rival)}"
     if kind is StaleKind.CACHE_FILL:
         return ", which stores what it read before"
-    if write.status is Status.ERROR:  # The step quotes the error.
+    if write.status is Status.ERROR or write.is_miss:  # The step says so.
         return ""
     if write.has_changed_data and race.serial_counterpart(write) is None:
         return f", which it does not send if it runs after {lane_of(rival)}"

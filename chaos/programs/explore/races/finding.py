@@ -7,19 +7,22 @@
       overlapped: A 200, B 200; 2 added in postgres:credits, 1 changed in postgres:coupons
       A then B:   A 200, B 409; 1 added in postgres:credits, 1 changed in postgres:coupons
 
-Two entries have the same cause if they blame the same write, or the same read for the same routes. An entry without a
-known cause joins one that has the same routes and the same harm.
+Two entries have the same cause if they blame the same write, or the same read of one route, whatever their partners
+are. Two lines that each lose data are never one cause, since each needs its fix. An entry without a known cause joins
+one that has the same harm in the same route.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
 from functools import cached_property
 
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
+from tenfold.chaos.programs.explore.causes.races import lost_update
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -28,9 +31,10 @@ from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis
 from tenfold.chaos.programs.explore.explaining.findings import DIFFERENCES_IN_SUMMARY, Comparison, Finding
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
+from tenfold.chaos.programs.explore.races.beyond_stores import describe_outgoing
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend
 from tenfold.chaos.programs.explore.races.race import lane_of
-from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, SerialOrder
+from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.explore.runs import Result
@@ -40,6 +44,14 @@ from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, P
 from tenfold.chaos.programs.gating.trace import Request
 
 
+class _Loss(IntEnum):
+    """Which acknowledged work a race undoes, the worst first."""
+
+    OF_DELETION = 0
+    OF_CHANGE = 1
+    NONE = 2
+
+
 @dataclass(kw_only=True, eq=False)
 class RaceFinding(Finding):
     fault: PlannedFault
@@ -47,6 +59,7 @@ class RaceFinding(Finding):
     verdict: Verdict
     harm_kind: Harm
     other_routes: set[str] = field(default_factory=set)
+    other_lines: set[str] = field(default_factory=set)
     other_causes: set[Hashable] = field(default_factory=set)
     """Those of the entries that this one has absorbed."""
     other_symptoms: set[Hashable] = field(default_factory=set)
@@ -80,14 +93,22 @@ class RaceFinding(Finding):
 
     @property
     def severity(self) -> tuple[int, ...]:
-        """A surplus comes before a loss, since it may be money that has left."""
-        has_surplus = any(difference.is_surplus for difference in self.evidence.damage)
-        return self.harm_kind, not has_surplus, self.cause is UNKNOWN
+        """Data that returns or is lost comes first. A surplus is next, since it may be money that has left."""
+        has_surplus = any(difference.is_surplus for difference in self.evidence.damage) or self.verdict.beyond_stores
+        return self.harm_kind, self._loss, not has_surplus, self.cause is UNKNOWN
 
     @property
-    def rank(self) -> tuple[Harm, bool]:
+    def _loss(self) -> _Loss:
+        deviations = self.verdict.deviations
+        if any(deviation.is_return for deviation in deviations):
+            return _Loss.OF_DELETION
+        is_change_lost = self.cause is lost_update or any(deviation.is_lost_field for deviation in deviations)
+        return _Loss.OF_CHANGE if is_change_lost else _Loss.NONE
+
+    @property
+    def rank(self) -> tuple[int, ...]:
         """Of the runs that show one cause, that with the lowest rank is reported."""
-        return self.harm_kind, self.cause is UNKNOWN
+        return self.harm_kind, self.cause is UNKNOWN, self._loss
 
     @property
     def routes(self) -> list[str]:
@@ -125,24 +146,39 @@ class RaceFinding(Finding):
 
     @property
     def _symptom(self) -> Hashable:
-        """The routes, and the first wrong data or else the kind of harm."""
-        return self.pairing.routes, self.damage[0].place if self.damage else self.harm_kind
+        return self.pairing.routes, self._harmed_place
+
+    @property
+    def _harmed_place(self) -> Hashable:
+        """The first wrong data, or else the kind of harm."""
+        return self.damage[0].place if self.damage else self.harm_kind
 
     @property
     def _symptoms(self) -> set[Hashable]:
-        return {self._symptom, *self.other_symptoms}
+        """A request that does the same harm beside several partners has one symptom."""
+        held = self.pairing.a if self.pairing.order[0] is Lane.A else self.pairing.b
+        of_held_route = {((held.route,), self._harmed_place)} if self.pairing.loan is not None else set()
+        return {self._symptom, *of_held_route, *self.other_symptoms}
 
     @property
     def _causes(self) -> set[Hashable]:
-        """The write that is to blame, and each read of its story together with the routes."""
+        """The write that is to blame, and each read of its story together with its route."""
         causes = {self.cause_key, *self.other_causes}
-        if self.cause is not UNKNOWN:
-            for step in self.diagnosis.steps:
-                if not step.request.message.is_write:
-                    causes.add((self.pairing.routes, _code_of(step.request)))
+        for read in (step.request for step in self.diagnosis.steps if self.cause is not UNKNOWN):
+            if not read.message.is_write and read.http is not None:
+                causes.add(((read.http.route,), _code_of(read)))
+                causes.add((self.pairing.routes, _code_of(read)))  # One check may guard the writes of both routes.
         return causes
 
+    @property
+    def _lines(self) -> set[str]:
+        """That of the write to blame, if it is known."""
+        site = self.diagnosis.culprit.call_site
+        return {f"{site.path}:{site.line}"} if site and self.cause is not UNKNOWN else set()
+
     def shares_cause_with(self, other: RaceFinding) -> bool:
+        if _Loss.NONE not in (self._loss, other._loss) and len(self._lines | other._lines) > 1:
+            return False
         is_unexplained = UNKNOWN in (self.cause, other.cause)
         has_same_symptom = not self._symptoms.isdisjoint(other._symptoms)
         return (is_unexplained and has_same_symptom) or not self._causes.isdisjoint(other._causes)
@@ -155,6 +191,7 @@ class RaceFinding(Finding):
         self.variants += [other.plan, *other.variants]
         self.variant_ids.update(other.ids)
         self.other_routes.update(other.routes)
+        self.other_lines |= other._lines | other.other_lines
         self.other_causes |= other._causes
         self.other_symptoms |= other._symptoms
 
@@ -197,14 +234,16 @@ class RaceFinding(Finding):
                 subject = "neither request ends" if len(unended) > 1 else f"{unended[0]} never ends"
                 return f"{subject}, although both end if they run one after the other"
             case Harm.DEADLOCK:
-                return "each request waits for a lock of the other, so Postgres aborts one; the data stays right"
+                return f"each request waits for a lock of the other, so Postgres aborts one; {self._reassurance}"
             case Harm.LOSER_FAILS:
-                return f"{self._describe_losers()}; the data stays right"
+                return f"{self._describe_losers()}; {self._reassurance}"
+            case Harm.BOTH_SUCCEED if self.verdict.beyond_stores:
+                return f"{', and '.join(self._describe_damage())}, which is a bug if that mock stands for a service"
             case Harm.BOTH_SUCCEED | Harm.BOTH_DELETE:
                 actual = _statuses(self.trial.outcome.statuses)
                 serial = _statuses(self._serial.example.statuses)
                 caveat = ", but a token that is valid only once would be used twice"
-                harm = f"the requests get {actual} instead of {serial}; the data stays right"
+                harm = f"the requests get {actual} instead of {serial}; {self._reassurance}"
                 return harm + caveat if self.harm_kind is Harm.BOTH_DELETE else harm
             case Harm.LOGGED_AGAIN:
                 return f"{', and '.join(self._describe_damage())}, but every route that writes appends to that log"
@@ -212,10 +251,17 @@ class RaceFinding(Finding):
                 return "only times or the order of equal entries differ"
         return ", and ".join(self._describe_damage())
 
+    @property
+    def _reassurance(self) -> str:
+        """Says what is known to be right, which is never more than what was compared."""
+        places = shorten(", ".join(self.verdict.closest.varying_places), VALUE_CHARACTERS_MAX)
+        return "the stored data stays right" + (f" ({places} could not be compared)" if places else "")
+
     def _describe_damage(self) -> list[str]:
         deviations = sorted(self.verdict.deviations, key=lambda entry: self.damage.index(entry.difference))
         descriptions = [_describe_deviation(entry, deviations) for entry in deviations]
         clauses = list(dict.fromkeys(filter(None, descriptions)))  # Related deviations share a clause.
+        clauses[1:1] = self.verdict.beyond_stores
         shown = clauses[:DIFFERENCES_IN_SUMMARY]
         if len(clauses) > len(shown):
             shown[-1] += f" (and {len(clauses) - len(shown):,} more)"
@@ -237,6 +283,8 @@ class RaceFinding(Finding):
         if self.fault.action.kind == GateFault.RESEND:
             return f"request A, {pairing.a.route}, is sent again as B after it has ended"
         names = {Lane.A: pairing.a.route, Lane.B: "a copy of it" if pairing.is_copy else pairing.b.route}
+        if pairing.loan is not None:
+            names[Lane.B] += f" from {pairing.loan.test}"
         first, second = pairing.order
         held = describe_request(self.evidence.run.trace.hits[self.fault])
         return f"request {first}, {names[first]}, is held before its {held} while {second}, {names[second]}, runs"
@@ -263,15 +311,22 @@ class RaceFinding(Finding):
         # Each line shows the value of the first wrong field, and a masked time would show nothing.
         deviations = sorted(self.verdict.deviations, key=lambda entry: usual.has_masked_time_at(entry.difference.path))
         orders = sorted(self.trial.pair_orders, key=lambda order: order is not self._serial) or [self._serial]
+
+        def describe(either: Outcome) -> str:
+            return "; ".join([either.describe(deviations), *describe_outgoing(either)])
+
         return [
-            Comparison("sent twice" if is_resent else "overlapped", outcome.describe(deviations), outcome.run.trace),
-            *(Comparison(order.name, order.example.describe(deviations), order.example.run.trace) for order in orders),
+            Comparison("sent twice" if is_resent else "overlapped", describe(outcome), outcome.run.trace),
+            *(Comparison(order.name, describe(order.example), order.example.run.trace) for order in orders),
         ]
 
     @property
     def reservations(self) -> list[str]:
         others = sorted(self.other_routes.difference(self.pairing.routes))
-        return [f"The same cause shows in {', '.join(others)}."] if others else []
+        sentences = [f"The same cause shows in {', '.join(others)}."] if others else []
+        if lines := sorted(self.other_lines - self._lines):
+            sentences.append(f"It also leads to a wrong write at {', '.join(lines)}.")
+        return sentences
 
 
 def _describe_deviation(deviation: Deviation, deviations: Sequence[Deviation]) -> str:
@@ -293,6 +348,8 @@ def _code_of(request: Request) -> Hashable:
     site = request.call_site
     line = site and (site.path, site.line)
     structure = sql.structure_of(request.message)
+    if line and structure.tables:  # One `save()` of an ORM sends an UPDATE or an INSERT, with any of the columns.
+        return line, structure.tables[0], request.message.is_write
     if vocabulary.is_insertion(request) and structure.tables:  # The rest of its text varies with the number of rows.
         return request.point.shape.process, structure.tables[0], structure.inserted_columns, line
     return request.point.shape, line

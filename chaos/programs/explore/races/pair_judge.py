@@ -17,14 +17,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple, Protocol
 
+from tenfold.chaos.programs.explore.causes.operations import sets_expiry
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
-from tenfold.chaos.programs.explore.races.serial import Outcome, SerialOrder
+from tenfold.chaos.programs.explore.races.partners import Borrower, touch_same_record
+from tenfold.chaos.programs.explore.races.planner import writes_of
+from tenfold.chaos.programs.explore.races.serial import Answer, Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, judge_overlap, judge_resend
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.runs import Result, Run
 from tenfold.chaos.programs.gating.plan import OVERLAPS, Action, GateFault, Lane, Pairing, PlannedFault, Point, Shape
-from tenfold.chaos.programs.gating.trace import OVERDUE_S, HttpRequest
+from tenfold.chaos.programs.gating.trace import OVERDUE_S, HttpRequest, Trace
 from tenfold.cluster.ports import Clock
 
 SAMPLES = 2
@@ -52,6 +55,9 @@ class RaceContext:
     clock: Clock
     logs: LogUse
     ignored: Sequence[str]
+    borrower: Borrower
+    random_places: set[str]
+    """The fields that have been seen to get new values in each whole run."""
 
     @property
     def now_s(self) -> float:
@@ -71,6 +77,8 @@ class Judgement(NamedTuple):
     """Why the plan was not judged, as a clause."""
     partner_alone: HttpRequest | None = None
     """Request B of an overlap, as it ran without A."""
+    bound: Pairing | None = None
+    """If B is borrowed, the pair with the loan under which it has worked."""
 
 
 class _Sample(NamedTuple):
@@ -90,16 +98,58 @@ class PairJudge:
         self.send = send
         self._context = context
         self._samples: dict[Pairing, list[_Sample]] = defaultdict(list)
+        self._known_orders: dict[Pairing, SerialOrder] = {}  # each until its samples change
 
     async def try_plan(self, fault: PlannedFault) -> Judgement:
         """Run a plan once, unless its request B can do nothing in A's place."""
+        if pairing_of(fault).loan is not None:
+            return await self._try_borrowed(fault)
         partner = None
         if tries_partner_alone(fault):
             partner = await self.sample(first_order_of(fault), 1)
-        if partner is not None and not partner.effects:  # B depends on A, or on a request in between.
+        if partner is not None and not has_written(partner):  # B depends on A, or on a request in between.
             return Judgement(partner.run, Result.NO_EFFECT)
-        judgement = await self.judge(fault, await self.send(fault), SAMPLES)
+        judgement = await self._run_between_samples(fault)
         return judgement if partner is None else judgement._replace(partner_alone=partner.requests[Lane.B])
+
+    async def _run_between_samples(self, fault: PlannedFault) -> Judgement:
+        """A text may encode the time, as a signed session does. It varies only if a sample lies on either side."""
+        likeliest = _serial_pairings(fault)[0]
+        await self.sample(likeliest, 1)
+        earlier_count = len(self._samples[likeliest])
+        run = await self.send(fault)
+        judgement = await self.judge(fault, run, SAMPLES)
+        deviations = judgement.race.verdict.deviations if judgement.race is not None else ()
+        if deviations and all(deviation.is_other_text for deviation in deviations):
+            await self.sample(likeliest, earlier_count + 1)
+            return await self.judge(fault, run, SAMPLES)
+        return judgement
+
+    async def _try_borrowed(self, fault: PlannedFault) -> Judgement:
+        bound = await self._find_binding(pairing_of(fault))
+        if bound is None:
+            return Judgement(Run((fault,), Trace()), Result.NO_EFFECT)
+        partner = await self.sample(bound.alone(Lane.B), 1)
+        assert partner is not None
+        fault = replace(fault, pairing=bound)
+        judgement = await self._run_between_samples(fault)
+        return judgement._replace(partner_alone=partner.requests[Lane.B], bound=bound)
+
+    async def _find_binding(self, pairing: Pairing) -> Pairing | None:
+        """Return the pair with the loan under which B alone does the most of its usual work, and conflicts with A."""
+        borrower = self._context.borrower
+        best, best_share = None, 0.0
+        for bound in borrower.bindings(pairing):
+            host = await self.sample(bound.alone(Lane.A), 1)
+            partner = await self.sample(bound.alone(Lane.B), 1)
+            if host is None or partner is None:
+                continue
+            share = borrower.share_of_usual_writes(bound, partner.requests[Lane.B])
+            if share > best_share and touch_same_record(host.requests[Lane.A], partner.requests[Lane.B]):
+                best, best_share = bound, share
+            if best_share == 1:
+                break
+        return best
 
     async def judge(self, fault: PlannedFault, run: Run, samples: int) -> Judgement:
         """Judge the run of a plan against up to this many samples of each order."""
@@ -145,13 +195,16 @@ class PairJudge:
         judge = judge_overlap if fault.action.kind in OVERLAPS else judge_resend
         pairings = _serial_pairings(fault)
         has_failed_check = outcome.run.violation is not None
+        needed = pairings
         for count in range(1, samples + 1):
-            for pairing in pairings:
+            for pairing in needed:
                 await self.sample(pairing, count)
                 trial = Trial(outcome, self._orders(pairings), self._context.logs, pairing_of(fault).is_copy)
                 verdict = judge(trial)
                 if verdict.harm is None and not has_failed_check:
                     return None
+            if trial.pair_orders and not trial.losers:  # Only a loser is judged by the data of a request alone.
+                needed = [pairing for pairing in pairings if len(pairing.order) > 1]
         if outcome.unended and any(map(_is_slow, trial.orders)):
             raise _NotJudged(SLOW_IN_ANY_ORDER)
         if has_failed_check and not outcome.unended and _passes_checks_serially(trial):
@@ -173,8 +226,13 @@ class PairJudge:
             self.add_sample(shifted or await self.send(fault))
         return samples[-1].outcome
 
+    async def first_sample(self, pairing: Pairing) -> Outcome | None:
+        await self.sample(pairing, 1)
+        return self._samples[pairing][0].outcome
+
     def add_sample(self, run: Run) -> None:
         (fault,) = run.plan
+        self._known_orders.pop(pairing_of(fault), None)
         self._samples[pairing_of(fault)].append(_Sample(run, Outcome.of(run, self._context.now_s)))
 
     def _drop_samples_of_other_fixtures(self, race: Run) -> None:
@@ -202,11 +260,20 @@ class PairJudge:
             outcomes = [sample.outcome for sample in samples if sample.outcome is not None]
             if len(outcomes) < len(samples):
                 raise _NotJudged("a run of a serial order did not reach its requests, or they did not end")
-            order = self._context.order_of(outcomes)
+            order = self._known_orders.get(pairing)
+            if order is None or len(order.samples) != len(outcomes):
+                order = self._known_orders[pairing] = self._context.order_of(outcomes)
             if order.disagreement:
                 raise _NotJudged(f"the serial runs disagree: {order.disagreement}")
             orders.append(order)
         return orders
+
+
+def has_written(alone: Outcome) -> bool:
+    """Return whether a request has changed anything. Renewing a session changes only a time, or a TTL."""
+    (http,) = alone.requests.values()
+    has_renewed = bool(alone.effects.retimed) or any(sets_expiry(write) for write in writes_of(http))
+    return bool(alone.effects) or (has_renewed and Answer.SUCCESS in alone.answers.values())
 
 
 def pairing_of(fault: PlannedFault) -> Pairing:

@@ -52,11 +52,11 @@ def race_candidates(clean: CleanTraces, selection: Selection) -> Iterator[Candid
     requests = [http for http in clean.latest.http if http.status is not None]
     known_classes = set()
     for position, http in enumerate(requests):
-        if not _writes(http):
+        if not writes_of(http):
             continue
         later_requests = requests[position + 1 : position + 1 + LOOKAHEAD_MAX]
         copies_class = (_class_of(http), _precedes_refusal(http, later_requests))
-        double_submits = _holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, copies_class)
+        double_submits = plan_holds(GateFault.DOUBLE_SUBMIT, Pairing(http.point, http.point), http, copies_class)
         for candidate in (*double_submits, *_resends(http, selection), *_overlaps(http, later_requests)):
             assert candidate.request is not None
             if selection.includes(candidate.plan[0], candidate.request):
@@ -76,7 +76,7 @@ def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candida
     reverse = pairing._replace(order=(Lane.B, Lane.A))
     held = parent.request.http if parent.request is not None else None  # A replay has no request.
     mirrors_parent = held is not None and _class_of(alone) == _class_of(held)  # Holding B then stops the same code.
-    for candidate in _holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
+    for candidate in plan_holds(GateFault.OVERLAP, reverse, alone, (pairing.routes, Lane.B, _class_of(alone))):
         if mirrors_parent or candidate.round is Round.REST:
             candidate.round = Round.REST
         else:  # It follows its parent, but is not left for --thorough, since the parent has paid for the baselines.
@@ -87,10 +87,10 @@ def reversed_overlaps(parent: Candidate, alone: HttpRequest) -> Iterator[Candida
 def _overlaps(http: HttpRequest, later_requests: Sequence[HttpRequest]) -> Iterator[Candidate]:
     for partner in islice(_partners(http, later_requests), PARTNERS_MAX):
         both_classes = (_class_of(http), _class_of(partner))
-        yield from _holds(GateFault.OVERLAP, Pairing(http.point, partner.point), http, both_classes)
+        yield from plan_holds(GateFault.OVERLAP, Pairing(http.point, partner.point), http, both_classes)
 
 
-def _writes(http: HttpRequest) -> list[Request]:
+def writes_of(http: HttpRequest) -> list[Request]:
     """Return its writes that changed something, without commits."""
     writes = (request for request in http.requests if request.message.is_write and request.has_changed_data)
     return [write for write in writes if not vocabulary.is_commit(write)]
@@ -98,7 +98,7 @@ def _writes(http: HttpRequest) -> list[Request]:
 
 def _class_of(http: HttpRequest) -> Hashable:
     """The writes tell apart the operations behind one route, such as the mutations of GraphQL."""
-    return http.route, http.status, tuple(dict.fromkeys(write.point.shape for write in _writes(http)))
+    return http.route, http.status, tuple(dict.fromkeys(write.point.shape for write in writes_of(http)))
 
 
 def _precedes_refusal(http: HttpRequest, later: Sequence[HttpRequest]) -> bool:
@@ -111,7 +111,7 @@ def _is_accepted(http: HttpRequest) -> bool:
     return http.status is not None and http.status < HTTPStatus.BAD_REQUEST
 
 
-def _holds(kind: GateFault, pairing: Pairing, held: HttpRequest, context: Hashable) -> Iterator[Candidate]:
+def plan_holds(kind: GateFault, pairing: Pairing, held: HttpRequest, context: Hashable) -> Iterator[Candidate]:
     """Yield a plan for each write and lock of `held`. `context` is what the plans of one class have in common."""
     previous = None
     writing = set()  # the connections whose open transaction has written or locked
@@ -150,7 +150,7 @@ def _rank_after(previous: Request | None) -> int:
 def _resends(http: HttpRequest, selection: Selection) -> Iterator[Candidate]:
     """A client may repeat only a request that is meant to be idempotent. Any other rightly takes effect twice."""
     if http.call.is_idempotent or selection.redelivery.includes(http):
-        write = _writes(http)[0]
+        write = writes_of(http)[0]
         plan = _plan(GateFault.RESEND, Point(write.point.shape), Pairing(http.point, http.point))
         yield Candidate(plan, digest((GateFault.RESEND.value, _class_of(http))), Round.FIRST, AFTER_WRITE, write)
 
@@ -164,7 +164,7 @@ def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpR
     known_classes = set()
     for other in later:
         # A request that was refused only because it came second has no write in the clean run.
-        may_write = bool(_writes(other)) or other.call.method not in SAFE_METHODS
+        may_write = bool(writes_of(other)) or other.call.method not in SAFE_METHODS
         can_be_sent_early = other.call.is_portable
         # With other headers, it may come from another user, who competes for the same thing.
         is_copy = other.call.has_same_arguments(http.call) and other.call.headers == http.call.headers
@@ -175,11 +175,11 @@ def _partners(http: HttpRequest, later: Sequence[HttpRequest]) -> Iterator[HttpR
 
 
 def _conflict(first: HttpRequest, second: HttpRequest) -> bool:
-    pairs = product(_distinct_requests(first), _distinct_requests(second))
+    pairs = product(distinct_requests(first), distinct_requests(second))
     return any(ours.conflicts_with(theirs) for ours, theirs in pairs)
 
 
-def _distinct_requests(http: HttpRequest) -> list[Request]:
+def distinct_requests(http: HttpRequest) -> list[Request]:
     """Return one store request for each shape and key. A commit would only repeat its transaction's conflicts."""
     distinct = {}
     for request in http.requests:

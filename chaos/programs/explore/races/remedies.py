@@ -49,6 +49,11 @@ WRITE_SKEW = (
     "check, let every such request lock one common row, such as their parent, with SELECT ... FOR UPDATE in the "
     "transaction that writes. Or make the transactions SERIALIZABLE, and repeat one that fails."
 )
+CLAIM_BY_DELETING = (
+    "Only one request really deletes the record. Check the result of the delete, and use the value only if it has "
+    "deleted something."
+)
+SEND_LAST = "Send a mail, a call, a task or a one-time value only once that step has succeeded."
 SERIALIZATION_FAILURE = "40001"
 ATOMIC_FORMS = MappingProxyType(
     {

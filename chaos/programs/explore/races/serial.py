@@ -121,6 +121,10 @@ class Deviation(NamedTuple):
         difference = self.difference
         return self.effect is Effect.CHANGED and bool(difference.path) and difference.text.endswith(" is lost")
 
+    @property
+    def is_other_text(self) -> bool:
+        return not (self.difference.is_whole_record or self.difference.is_number or self.is_lost_field)
+
 
 class SerialOrder:
     """The outcomes of the runs of one serial order, of which there is at least one."""
@@ -153,6 +157,12 @@ class SerialOrder:
                 if variation.is_in_count and not self._may_vanish(variation.record):
                     return f"in {variation.place}, the runs of {self.name} affect {variation.examples}"
         return ""
+
+    @property
+    def varying_places(self) -> list[str]:
+        """The fields that have new values in each run, other than ids and times, so that only their types count."""
+        variations = (variation for baseline in self._baselines.values() for variation in baseline.variations)
+        return sorted({variation.place for variation in variations if variation.is_beyond_ids})
 
     def compare(self, effects: Effects) -> list[Deviation]:
         """Return how some effects differ from those of this order, each with a clause that says so."""

@@ -14,18 +14,20 @@ For example, a coupon is redeemed twice. A alone gives 200 and one credit. A the
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from functools import cached_property
 from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
 from tenfold.chaos.programs.explore.judging.levels import Level
+from tenfold.chaos.programs.explore.races.beyond_stores import CERTAIN_KINDS, describe_shared_values, describe_surplus
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder, without_referring_rows
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import Request
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
 
 REDIRECTS_AFTER_FORM = (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
 DEADLOCK_DETECTED = "40P01"
@@ -37,6 +39,7 @@ class Harm(IntEnum):
 
     CHECK_FAILS = 1
     WRONG_DATA = 2
+    """The stores have wrong data, or too much has left the application."""
     HALF_DONE = 3
     """A request failed or was refused, and some of its writes stay."""
     HANG = 4
@@ -63,6 +66,8 @@ class Verdict:
     closest: SerialOrder
     """The order that the outcome equals, or from which it differs least."""
     deviations: Sequence[Deviation] = ()
+    beyond_stores: Sequence[str] = ()
+    """A clause for each difference in what has left the application."""
 
 
 @dataclass(frozen=True)
@@ -232,6 +237,32 @@ RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
 
 def judge_overlap(trial: Trial) -> Verdict:
     """Judge two requests that have overlapped."""
+    verdict = _judge_statuses_and_data(trial)
+    if verdict.harm is Harm.HANG:
+        return verdict
+    outcome, orders = trial.outcome, trial.orders
+    clauses = describe_surplus(outcome, orders, CERTAIN_KINDS) + describe_shared_values(outcome, trial.pair_orders)
+    if clauses:
+        return _with_harm(verdict, Harm.WRONG_DATA, clauses)
+    # A loser gets further than it does in a serial order, and so may well call a local function once more.
+    uncertain = [] if trial.losers else describe_surplus(outcome, orders, [OutgoingKind.UNCERTAIN])
+    if uncertain and not _is_finding(verdict):
+        return _with_harm(verdict, Harm.BOTH_SUCCEED, uncertain)
+    return verdict
+
+
+def _is_finding(verdict: Verdict) -> bool:
+    return verdict.harm is not None and verdict.harm.level is Level.FINDING
+
+
+def _with_harm(verdict: Verdict, harm: Harm, clauses: Sequence[str]) -> Verdict:
+    """Add harm beyond the stores to a verdict on the data. The deviations of a mere note are no part of it."""
+    if _is_finding(verdict):
+        return replace(verdict, beyond_stores=clauses)
+    return Verdict(harm, verdict.closest, beyond_stores=clauses)
+
+
+def _judge_statuses_and_data(trial: Trial) -> Verdict:
     for rule in RULES:
         verdict = rule(trial)
         if verdict is not None:
@@ -247,6 +278,15 @@ def judge_overlap(trial: Trial) -> Verdict:
 
 def judge_resend(trial: Trial) -> Verdict:
     """Judge a request that was sent again after its end. Its only serial order is A alone, whose data it must keep."""
+    verdict = _judge_resent_data(trial)
+    call = trial.outcome.requests[Lane.A].call
+    # An idempotent method promises only the same state, and may notify someone each time (RFC 9110, section 9.2.2).
+    may_notify_again = call.is_idempotent and not call.has_idempotency_key
+    clauses = [] if may_notify_again else describe_surplus(trial.outcome, trial.orders, CERTAIN_KINDS)
+    return _with_harm(verdict, Harm.WRONG_DATA, clauses) if clauses else verdict
+
+
+def _judge_resent_data(trial: Trial) -> Verdict:
     (alone,) = trial.orders
     has_same_data = trial.has_data_of(alone)
     if not has_same_data and not _is_only_logged_again(trial, alone):

@@ -210,7 +210,7 @@ def _other_races_section(exploration: Exploration) -> Html:
     rows += [(routes, "not judged", as_sentence(reason)) for routes, reason in exploration.unjudged.items()]
     return section(
         "Other races between HTTP requests",
-        "These leave the data right, or could not be compared with a serial order.",
+        "These leave the stored data right, or could not be compared with a serial order.",
         table(("Routes", "Result", "Reason"), rows[:ROWS_MAX]),
         omission(min(len(rows), ROWS_MAX), len(rows), "races"),
     )

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from tenfold.chaos.programs.gating.branch_point import CannotBranch
+from tenfold.chaos.programs.gating.trace import Trace
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S
 from tenfold.cluster.local.snapshot import Snapshot, SnapshotRefused
 from tenfold.cluster.ports import Channel
 from tenfold.proto.gen.reset_pb2 import RestoreServiceRequest
+
+ROW_OPERATIONS = ("SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "LOCK", "COMMIT", "ROLLBACK")
 
 
 @dataclass(frozen=True)
@@ -34,10 +36,11 @@ class ClusterCheckpoint:
         (address,) = cluster.addresses.values()
         return cls(cluster, cluster.dial(address), snapshot)
 
-    async def undo(self, written_protocols: Collection[str]) -> None:
+    async def undo(self, branch: Trace) -> None:
         # Postgres is restored in any case, because a SELECT can call a function that writes.
-        is_rest_unchanged = set(written_protocols) <= {"postgres"} and not self._has_files()
-        if is_rest_unchanged and await restore_only_postgres(self.channel, self.snapshot):
+        is_rest_unchanged = branch.written_protocols <= {"postgres"} and not self._has_files()
+        only_rows = all(shape.operation in ROW_OPERATIONS for shape in branch.shapes if shape.protocol == "postgres")
+        if is_rest_unchanged and await restore_only_postgres(self.channel, self.snapshot, only_rows=only_rows):
             return
         try:
             await self.cluster.restore(self.snapshot)
@@ -54,8 +57,8 @@ class ClusterCheckpoint:
             await self.cluster.discard_snapshot(self.snapshot)
 
 
-async def restore_only_postgres(channel: Channel, snapshot: Snapshot) -> bool:
+async def restore_only_postgres(channel: Channel, snapshot: Snapshot, *, only_rows: bool = False) -> bool:
     """Restore the tables that have changed, and return whether that worked. It is far quicker than a whole restore."""
-    request = RestoreServiceRequest(snapshot=snapshot.id, service="postgres")
+    request = RestoreServiceRequest(snapshot=snapshot.id, service="postgres", only_rows=only_rows)
     reply = await channel.call("Reset", "RestoreService", request, timeout_s=RESET_TIMEOUT_S)
     return not reply.refusal

@@ -106,12 +106,10 @@ class Executor:
         else:
             await self._conclude_chain(runner, tested, assessment)
 
-    async def run_races(self, runner: Runner, candidates: Sequence[Candidate]) -> None:
-        """Run the first few of these races of one pair of HTTP requests, and leave the others on the agenda."""
-        first, *others = candidates
-        if not self._races.may_branch(first.plan[0]):
-            others = []
-        untried = [first, *(other for other in others if not self.settle_without_run(other))]
+    async def run_races(self, runner: Runner, first: Candidate, others: Sequence[Candidate]) -> None:
+        """Run a race between HTTP requests, and some of the `others` that can share its run."""
+        companions = self._races.companions(first, others)
+        untried = [first, *(other for other in companions if not self.settle_without_run(other))]
         for candidate in untried:
             self._agenda.take(candidate)
         try:

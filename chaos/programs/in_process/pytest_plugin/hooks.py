@@ -112,6 +112,7 @@ class ExploreHooks:
             raise pytest.UsageError(answer.reason)
         self.cluster = Cluster(**answer.result)
         self._web.postgres_port = self.cluster.ports.get("postgres")
+        self._web.cluster_ports = {*self.cluster.own_ports, *self.cluster.standard_ports.values()}
         install_web_adapters(self._web)
         announce_first_write(self._web, self._link.status.announce, self.option_prefix)
         # The explorer has inherited this variable. A pytest that a test starts must not take the namespace for its own.
@@ -213,8 +214,8 @@ class ExploreHooks:
                 del os.environ[name]
 
     def pytest_sessionstart(self, session: pytest.Session) -> None:
-        if self.cluster.replayed_test:
-            session.config.args = [self.cluster.replayed_test]
+        if self.cluster.replayed_tests:
+            session.config.args = self.cluster.replayed_tests
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         """Start the protocols whose clients the suite has imported, and refuse a wrong marker before any test runs."""

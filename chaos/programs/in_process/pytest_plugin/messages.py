@@ -17,6 +17,9 @@ from typing import Any, NamedTuple
 
 ONLY_FIXTURE_SENDS = "only a fixture sends this request; add a test that sends it itself"
 """Why a test has not judged a route. It holds for the suite only if no other test sends that request."""
+REPLY_BYTES_MAX = 1 << 16
+"""So much of a response is searched for one-time values."""
+SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
 LAUNCH_VARIABLE = "TENFOLD_LAUNCH"
 
 
@@ -177,7 +180,7 @@ class Cluster:
     own_ports: list[int]
     """Those of the protocols and of the node."""
     aws_services: list[str]
-    replayed_test: str | None
+    replayed_tests: list[str]
     notes: list[str]
     worker_prefix: list[str] = field(default_factory=list)
     """The words that start a worker of xdist in a namespace of its own, if the suite is isolated."""
@@ -226,6 +229,8 @@ class CaseResult:
     """By route, why its races could not be judged, and what to change."""
     routes: dict[str, bool] = field(default_factory=dict)
     """Whether this test has judged a race of each of its routes that write."""
+    route_pairs: list[dict[str, Any]] = field(default_factory=list)
+    """For two conflicting `routes`, the plans that were `judged`, whether it is `complete`, and a `reason` for none."""
     tried_routes: list[str] = field(default_factory=list)
     """The routes within which this test has run a plan of any kind."""
     redelivered: list[str] = field(default_factory=list)
@@ -489,7 +494,9 @@ class HttpSubmitted:
     route: str
     """The framework's pattern for the path, or "" if that is unknown."""
     is_portable: bool
-    """Whether these fields describe it fully, so that another run can send it."""
+    """Whether these fields describe it fully. If not, another run sends it with the login of its own request."""
+    replacements: list[str] = field(default_factory=list)
+    """The names of what the test has mocked or overridden by now."""
 
 
 @dataclass
@@ -501,13 +508,31 @@ class SendHttp:
     """If so, the test gets the response, and the answer to `HttpEnded` is `Continue`."""
     recorded: HttpSubmitted | None = None
     """A request of an earlier run, to be sent instead of a copy."""
+    is_borrowed: bool = False
+    """Whether that was a run of another test."""
+    is_second: bool = False
+    """Whether the other request of its pair has begun."""
 
     def __post_init__(self) -> None:
         if isinstance(self.recorded, dict):  # as JSON has it
             self.recorded = HttpSubmitted(**self.recorded)
 
-    is_second: bool = False
-    """Whether the other request of its pair has begun."""
+
+class OutgoingKind(str, Enum):
+    MAIL = "mail"
+    CALL = "call"
+    TASK = "task"
+    UNCERTAIN = "uncertain"
+    """The call of a mock that may stand for a service, or for a local function."""
+
+
+class Outgoing(NamedTuple):
+    """Something that a request has sent out of the application."""
+
+    kind: OutgoingKind
+    name: str
+    """The method and the host, the task, or what the mock replaces."""
+    idempotency_key: str = ""
 
 
 @dataclass(frozen=True)
@@ -516,6 +541,9 @@ class HttpEnded:
     status: int
     error: str = ""
     """For a request of a pair, the exception that has come out of its view."""
+    body: str = ""
+    """For such a request, the beginning of its response."""
+    outgoing: list[Outgoing] = field(default_factory=list)
 
 
 @dataclass(frozen=True)

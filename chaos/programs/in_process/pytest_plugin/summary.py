@@ -66,6 +66,8 @@ class Summary:
         raced = {route for result in results for route, is_judged in result.routes.items() if is_judged}
         self.unraced_routes = sorted(self.routes - raced)
         self.unjudged_races = _unjudged_races(results)
+        self.route_pairs = _merge_route_pairs(results)
+        self.met_count = sum(pair["judged"] > 0 for pair in self.route_pairs)
         self.accepted = {key: text for result in results for key, text in result.accepted.items()}
         self.excused = [{"test": result.test, **excuse} for result in results for excuse in result.excused]
         self.half_done = [{"test": result.test, "text": text} for result in results for text in result.half_done]
@@ -141,6 +143,8 @@ class Summary:
             clauses.append(format_count(len(self.warnings), "warning"))
         if self.unjudged_races:
             clauses.append(f"the races of {format_count(len(self.unjudged_races), 'route')} were not judged")
+        if unmet_count := len(self.route_pairs) - self.met_count:
+            clauses.append(f"{format_count(unmet_count, 'pair')} of conflicting routes never met")
         if self.has_budget_ended:
             clauses.append("the budget ended first")
         if self._has_unexplored_test:
@@ -189,6 +193,8 @@ class Summary:
                 "routes": len(self.routes),
                 "routes_tried": len(self.routes & {route for result in self.results for route in result.tried_routes}),
                 "routes_raced": len(self.routes) - len(self.unraced_routes),
+                "route_pairs": len(self.route_pairs),
+                "route_pairs_met": self.met_count,
             },
             "undisturbed": self.undisturbed_sites,
             "findings": self.findings,
@@ -196,6 +202,7 @@ class Summary:
             "harmless_races": self.harmless_races,
             "unjudged_races": self.unjudged_races,
             "unraced_routes": self.unraced_routes,
+            "route_pairs": self.route_pairs,
             "accepted": self.accepted,
             "excused": self.excused,
             "half_done": self.half_done,
@@ -229,6 +236,21 @@ def _merge_entries(entries: Iterable[tuple[CaseResult, dict[str, Any]]]) -> list
 def _rank(entry: dict[str, Any]) -> tuple[bool, list[int]]:
     """Return a key that sorts the worst entry first. One that is in doubt comes last, whatever its harm."""
     return entry["intermittent"] or entry["may_be_intended"], entry["severity"]
+
+
+def _merge_route_pairs(results: list[CaseResult]) -> list[dict[str, Any]]:
+    """Return what all tests know about each two conflicting routes, beginning with those that have not met."""
+    merged: dict[tuple[str, ...], dict[str, Any]] = {}
+    for pair in (pair for result in results for pair in result.route_pairs):
+        total = merged.setdefault(tuple(pair["routes"]), {**pair, "judged": 0})
+        total["judged"] += pair["judged"]
+        total["complete"] &= pair["complete"]
+    for total in merged.values():
+        if not total["complete"]:
+            total["reason"] = "the search ended with plans left"
+        elif total["judged"]:
+            total["reason"] = ""
+    return sorted(merged.values(), key=lambda total: (total["judged"] > 0, total["routes"]))
 
 
 def _unjudged_races(results: list[CaseResult]) -> dict[str, str]:

@@ -136,6 +136,8 @@ def _race_lines(summary: Summary) -> list[str]:
     if summary.routes:
         raced_count = len(summary.routes) - len(summary.unraced_routes)
         lines.append(f"races: judged in {raced_count:,} of {format_count(len(summary.routes), 'route')} with writes")
+        if summary.route_pairs:
+            lines[-1] += f"; {summary.met_count:,} of {format_count(len(summary.route_pairs), 'conflicting pair')} met"
     return lines
 
 

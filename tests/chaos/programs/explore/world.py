@@ -244,8 +244,8 @@ class Checkpoint:
         self._world = world
         self._saved = copy.deepcopy({name: getattr(world, name) for name in names})
 
-    async def undo(self, written_protocols):
-        if written_protocols:
+    async def undo(self, branch):
+        if branch.written_protocols:
             vars(self._world).update(copy.deepcopy(self._saved))
 
     async def discard(self):

@@ -54,12 +54,13 @@ def expect(key, value):
     return step
 
 
-def http(line, handler, *, status=200):
+def http(line, handler, *, status=200, mocks=()):
     """Return a step that sends an HTTP request and asserts its status, unless that is None."""
 
     async def step(db):
         db.world.handlers[line] = handler
-        answered = await db.world.front.submit(HttpCall(*line.split(), (), b"", (PROCESS,)))
+        call = HttpCall(*line.split(), (), b"", (PROCESS,), replacements=frozenset(mocks))
+        answered = await db.world.front.submit(call)
         if answered is None:
             raise PairSent
         assert status in (None, answered.status)
@@ -108,7 +109,7 @@ class SuiteWorld(World):
         self.data.keys = copy.deepcopy(suite.keys)
         self.client = Client(self, PROCESS, PROCESS)
         self.front = Front(self.driver, self, plan, pacing)
-        self.handlers = {}
+        self.handlers = suite.handlers
         self.origins = {}
         self.errors = []
         self.dumps = dict.fromkeys(checkpoints)
@@ -176,7 +177,10 @@ class SuiteWorld(World):
     async def shift_sequences(self):
         pass
 
-    async def read_data(self):
+    async def prepare_gate(self, may_hold):
+        pass
+
+    async def read_data(self, with_generated=False):
         return self.data.records()
 
     async def take_checkpoint(self):
@@ -221,6 +225,7 @@ class Suite:
     pauses: dict = field(default_factory=dict)
     """The plans in the order of their first runs, each with its pause."""
     whole_runs: list = field(default_factory=list)
+    handlers: dict = field(default_factory=dict)
     results: dict = field(default_factory=dict)
     module_fixture: object = None
     """Returns new `keys` whenever another test runs, as if each were in its own module."""
@@ -236,6 +241,7 @@ class Suite:
     def explore(self, directory, faults, *, strict=False, accepted=(), replay=None):
         options = SimpleNamespace(
             budget_s=1e6,
+            worker_count=0,
             redelivery=Redelivery(),
             accepted=frozenset(accepted),
             replay=replay,

@@ -50,8 +50,8 @@ def test_a_test_that_passes_only_once_is_not_judged_by_its_branches(tmp_path):
 
 def test_a_fault_is_noted_as_untried_only_if_no_test_has_tried_it(tmp_path):
     tests = {"a": [http("POST /a", deposit_atomically)], "b": [http("PUT /b", deposit_atomically)]}
-    suite = Suite(tests, keys={"balance": 5}).explore(tmp_path, "double-submit,resend,overlap")
-    assert set(suite.notes) == {"these faults of --faults were not tried on any request: overlap"}
+    suite = Suite(tests, keys={"balance": 5}).explore(tmp_path, "double-submit,resend,stall")
+    assert set(suite.notes) == {"these faults of --faults were not tried on any request: stall"}
 
 
 def test_a_replay_command_keeps_the_options_and_leaves_out_the_other_tests(tmp_path, monkeypatch):

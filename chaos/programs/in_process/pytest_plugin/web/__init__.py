@@ -23,10 +23,30 @@ import sys
 from functools import partial
 
 from ...import_hook import ImportHook
-from . import django_async_client, django_client, django_transactions, django_views, entry_points, httpx, sqlite, wsgi
+from ..outgoing import watching
+from . import (
+    django_async_client,
+    django_client,
+    django_transactions,
+    django_views,
+    entry_points,
+    httpx,
+    sqlite,
+    wsgi,
+)
 from .http_run import Patches, WebContext
 
-ADAPTERS = (wsgi, httpx, django_client, django_async_client, django_views, django_transactions, entry_points, sqlite)
+ADAPTERS = (
+    wsgi,
+    httpx,
+    django_client,
+    django_async_client,
+    django_views,
+    django_transactions,
+    entry_points,
+    watching,
+    sqlite,
+)
 
 
 def install_web_adapters(context: WebContext) -> None:

@@ -13,9 +13,9 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ..messages import HttpSubmitted
-from .django_client import forget_errors_of_pair, status_of_copy
+from .django_client import forget_errors_of_pair, reply_of_copy
 from .environ import PATH_CHARACTERS
-from .http_run import SERVER_ERROR, Patches, WebContext, describe_call
+from .http_run import SERVER_ERROR, Patches, Reply, WebContext, describe_call
 from .routes import django_route
 
 Scope = dict[str, Any]
@@ -35,14 +35,14 @@ def _patch_client(module: Any, context: WebContext) -> None:
             return await original(handler, scope)
         body: bytes = scope["_body_file"].read() if "_body_file" in scope else b""
 
-        def send_copy(recorded: HttpSubmitted | None) -> int:
+        def send_copy(recorded: HttpSubmitted | None) -> Reply:
             from asgiref.sync import async_to_sync
 
             if recorded is None:
                 own_scope = new_scope(scope, body)
             else:
                 own_scope = new_scope(_scope_of(recorded, scope), recorded.body.encode("latin-1"))
-            return status_of_copy(lambda: async_to_sync(original)(copy.copy(handler), own_scope))
+            return reply_of_copy(lambda: async_to_sync(original)(copy.copy(handler), own_scope))
 
         number = run.begin(_describe(scope, body), send_copy)
         status = SERVER_ERROR

@@ -18,7 +18,7 @@ from typing import Any
 from ..messages import HttpSubmitted
 from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import Environ
-from .http_run import SERVER_ERROR, PairSent, Patches, WebContext
+from .http_run import SERVER_ERROR, PairSent, Patches, Reply, WebContext
 from .routes import django_route
 from .streamed_body import follow_django_response
 
@@ -40,16 +40,16 @@ def _patch_client(module: Any, context: WebContext) -> None:
         login = {name: vars(handler)[name] for name in FORCED_LOGIN if vars(handler).get(name) is not None}
         attachments = Attachments(login)
 
-        def send_copy(recorded: HttpSubmitted | None) -> int:
+        def send_copy(recorded: HttpSubmitted | None) -> Reply:
             own_handler = copy.copy(handler)
-            if recorded is not None:  # Its headers have its own login.
+            if recorded is not None and recorded.is_portable:  # Its headers have its own login.
                 vars(own_handler).update(dict.fromkeys(login))
             else:
                 try:
                     vars(own_handler).update(attachments.new_copies())
                 except RowDeleted:
-                    return UNAUTHORIZED
-            return status_of_copy(lambda: original(own_handler, request.new_environ(recorded)))
+                    return Reply(UNAUTHORIZED)
+            return reply_of_copy(lambda: original(own_handler, request.new_environ(recorded)))
 
         response = run.submit(
             request.describe(django_route(environ["PATH_INFO"]), is_portable=not login),
@@ -70,7 +70,7 @@ def _patch_client(module: Any, context: WebContext) -> None:
     module.Client.request = request
 
 
-def status_of_copy(send: Callable[[], Any]) -> int:
+def reply_of_copy(send: Callable[[], Any]) -> Reply:
     """Run a copy to its end. Raises the exception of its view, which Django's handler has turned into a 500."""
     sys.modules["django.core.signals"].got_request_exception.connect(_note_error, dispatch_uid=__name__)
     errors: list[BaseException] = []
@@ -78,10 +78,7 @@ def status_of_copy(send: Callable[[], Any]) -> int:
     response = send()
     if errors and response.status_code == SERVER_ERROR:
         raise errors[0]
-    if response.streaming:
-        for _ in response:
-            pass
-    return int(response.status_code)
+    return Reply(int(response.status_code), b"".join(response))
 
 
 def _note_error(**_: object) -> None:

@@ -16,24 +16,34 @@ requests are only noted, so that the summary can name them.
 from __future__ import annotations
 
 import inspect
+import json
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from functools import wraps
 from types import CellType, CodeType, FrameType, FunctionType, MappingProxyType
 from typing import Any, NamedTuple
+from uuid import UUID
 
 from ..messages import HttpSubmitted, RaceObstacle
 from .django_objects import UNAUTHORIZED, Attachments, RowDeleted, take_request
 from .environ import WsgiRequest
-from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext
+from .http_run import SERVER_ERROR, HttpRun, Patches, Reply, WebContext
 from .routes import django_route
 from .streamed_body import follow_django_response
 
 NOT_FOUND = 404
 OWN_ATTRIBUTES = ("environ", "META", "_stream", "_read_started")
 """Those of a request that each copy creates for itself. The test may have changed or added any other."""
+CONTENT_ATTRIBUTES = (
+    *("path", "path_info", "method", "content_type", "content_params", "resolver_match"),
+    *("GET", "COOKIES", "headers", "_post", "_files", "_body"),
+)
+"""These follow from the bytes of a request, so the request of another test has its own."""
+ARGUMENTS_HEADER = "tenfold-view-arguments"
+"""Carries a view's further arguments as JSON, so that the explorer can adapt their ids like those of a path."""
 
 
 class _Call(NamedTuple):
@@ -55,8 +65,9 @@ class _RunningView(NamedTuple):
 class _ViewWatcher:
     """Watches one run of a test, from its first use of a factory on."""
 
-    def __init__(self, run: HttpRun) -> None:
+    def __init__(self, run: HttpRun, called_views: dict[str, Callable[..., Any]]) -> None:
         self._run = run
+        self._called_views = called_views
         self._created: dict[int, tuple[Any, WsgiRequest]] = {}  # by the id of the request, which this keeps alive
         self._view_codes = set(_view_codes())
         self._running: _RunningView | None = None
@@ -106,24 +117,41 @@ class _ViewWatcher:
     def _begin(self, frame: FrameType, call: _Call) -> None:
         _, created = self._created[id(call.request)]
         source = WsgiRequest(dict(call.request.META), created.body, created.create_input)  # The test may add headers.
-        attachments = Attachments(
-            {name: value for name, value in vars(call.request).items() if name not in OWN_ATTRIBUTES}
-        )
+        attached = {name: value for name, value in vars(call.request).items() if name not in OWN_ATTRIBUTES}
+        login = {name: value for name, value in attached.items() if name not in CONTENT_ATTRIBUTES}
 
-        def send_copy(recorded: HttpSubmitted | None) -> int:
-            if recorded is not None:  # That is a request of a client, for which this view is not meant.
-                return NOT_FOUND
-            request = type(call.request)(source.new_environ(None))
+        def send_copy(recorded: HttpSubmitted | None) -> Reply:
+            sent = call if recorded is None else self._call_for(recorded)
+            if sent is None:
+                return Reply(NOT_FOUND)
+            request = type(call.request)(source.new_environ(recorded))
             try:
-                vars(request).update(attachments.new_copies())
+                vars(request).update(Attachments(attached if recorded is None else login).new_copies())
             except RowDeleted:
-                return UNAUTHORIZED
-            return _run_view(call._replace(request=request))
+                return Reply(UNAUTHORIZED)
+            return _run_view(sent._replace(request=request))
 
-        # The path of such a request is often just "/", so the view's name serves as the route.
-        number = self._run.begin(source.describe(_name_of(call.function), is_portable=False), send_copy)
+        number = self._run.begin(self._describe(call, source), send_copy)
         transactions = _request_transactions(call.function) if self._run.commits else ExitStack()
         self._running = _RunningView(frame, number, transactions)
+
+    def _describe(self, call: _Call, source: WsgiRequest) -> HttpSubmitted:
+        """The path of such a request is often just "/", so the view's name serves as the route."""
+        submitted = source.describe(_name_of(call.function), is_portable=False)
+        values = (*call.arguments, *call.keywords.values())
+        if not all(value is None or isinstance(value, (str, int, UUID)) for value in values):  # No URLconf gives it.
+            return submitted
+        self._called_views[f"{submitted.method} {submitted.route}"] = call.function
+        arguments = json.dumps([call.arguments, call.keywords], default=str)
+        return replace(submitted, headers=[*submitted.headers, (ARGUMENTS_HEADER, arguments)])
+
+    def _call_for(self, recorded: HttpSubmitted) -> _Call | None:
+        """Return the call that another test has made, or None for the request of a client, which needs middleware."""
+        encoded = dict(recorded.headers).get(ARGUMENTS_HEADER)
+        if encoded is None:
+            return None
+        arguments, keywords = json.loads(encoded)
+        return _Call(self._called_views[f"{recorded.method} {recorded.route}"], None, tuple(arguments), keywords)
 
     def _end(self, running: _RunningView, response: Any) -> None:
         """`response` is None if the view has raised an exception, which a profiler is not shown."""
@@ -146,23 +174,22 @@ def _is_async(call: _Call) -> bool:
     return inspect.iscoroutinefunction(call.function) or bool(getattr(view_class, "view_is_async", False))
 
 
-def _run_view(call: _Call) -> int:
-    """Return the status with which Django would answer a call of a view."""
+def _run_view(call: _Call) -> Reply:
+    """Return the reply with which Django would answer a call of a view."""
     from django.core.exceptions import PermissionDenied, SuspiciousOperation
     from django.http import Http404
 
     try:
         with _request_transactions(call.function):
             response = call.function(call.request, *call.arguments, **call.keywords)
-        if response.streaming:
-            response.getvalue()
-        return int(response.status_code)
+        has_content = getattr(response, "is_rendered", True)
+        return Reply(int(response.status_code), response.getvalue() if has_content else b"")
     except Http404:
-        return NOT_FOUND
+        return Reply(NOT_FOUND)
     except PermissionDenied:
-        return 403
+        return Reply(403)
     except SuspiciousOperation:
-        return 400
+        return Reply(400)
 
 
 def _request_transactions(view: Callable[..., Any]) -> ExitStack:
@@ -254,7 +281,7 @@ def _patch_factory(module: Any, context: WebContext) -> None:
         if run.is_in_body and not run.is_test_thread:  # That thread has begun without a profiler.
             _note_async_request(run, created)
         else:
-            _watcher_of(run).note_request(created, source)
+            _watcher_of(run, context).note_request(created, source)
         return created
 
     module.RequestFactory.request = request
@@ -274,10 +301,10 @@ def _note_async_request(run: HttpRun, request: Any) -> None:
     run.note_unraced(request.method, request.path_info, django_route(request.path_info), RaceObstacle.ASYNC_VIEW)
 
 
-def _watcher_of(run: HttpRun) -> _ViewWatcher:
+def _watcher_of(run: HttpRun, context: WebContext) -> _ViewWatcher:
     """Return the watcher of a run. A new one watches from now on, or from the start of the body if that is later."""
     if __name__ not in run.adapter_state:
-        watcher = run.adapter_state[__name__] = _ViewWatcher(run)
+        watcher = run.adapter_state[__name__] = _ViewWatcher(run, context.called_views)
         run.enter_for_body(watcher.watching)
     known: _ViewWatcher = run.adapter_state[__name__]
     return known

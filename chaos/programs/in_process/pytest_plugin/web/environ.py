@@ -53,7 +53,9 @@ class WsgiRequest:
         environ = {key: _own_copy(value) for key, value in self.environ.items() if key not in PRIVATE_KEYS}
         if recorded is None:
             return {**environ, "wsgi.input": self.create_input(self.body)}
-        environ = {key: value for key, value in environ.items() if _is_set_by_server(key)}
+        environ = {key: value for key, value in environ.items() if not _is_header(key)}
+        if recorded.is_portable:
+            environ = {key: value for key, value in environ.items() if _is_set_by_server(key)}
         path, _, query = recorded.target.partition("?")
         environ.update(REQUEST_METHOD=recorded.method, PATH_INFO=unquote(path, "latin-1"), QUERY_STRING=query)
         environ.update({key: recorded.target for key in RAW_TARGET_KEYS if key in environ})

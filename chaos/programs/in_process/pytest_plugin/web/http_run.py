@@ -23,13 +23,26 @@ import os
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple, TypeVar
 
+from ..django_connections import DjangoConnections
 from ..link import ExplorerLink
-from ..messages import HttpEnded, HttpStreaming, HttpSubmitted, RaceObstacle, SendHttp, UnracedRequest
+from ..messages import (
+    REPLY_BYTES_MAX,
+    SAFE_METHODS,
+    HttpEnded,
+    HttpStreaming,
+    HttpSubmitted,
+    Outgoing,
+    RaceObstacle,
+    SendHttp,
+    UnracedRequest,
+)
+from ..outgoing.loopback_only import loopback_only
+from ..outgoing.replacements import Replacements
 
 SERVER_ERROR = 500
 """What a real server answers if an exception comes out of the application."""
@@ -37,13 +50,20 @@ BODY_BYTES_MAX = 1 << 20
 """A larger body is not passed to the explorer, which keeps every request of a suite in memory."""
 UNRACED_REQUESTS_MAX = 100
 """Of one test. One that sends more is a load test, whose first requests show its routes."""
-SAFE_METHODS = ("GET", "HEAD", "OPTIONS")
+
+
+class Reply(NamedTuple):
+    status: int
+    body: bytes = b""
+
 
 Response = TypeVar("Response")
-SendCopy = Callable[["HttpSubmitted | None"], int]
-"""Runs a copy of the submitted request to its end, or else the given request of another run. Returns the status."""
-SendAsyncCopy = Callable[["HttpSubmitted | None"], Awaitable[int]]
+SendCopy = Callable[["HttpSubmitted | None"], Reply]
+"""Runs a copy of the submitted request to its end, or else the given request of another run."""
+SendAsyncCopy = Callable[["HttpSubmitted | None"], Awaitable[Reply]]
 
+outgoing_of_request: ContextVar[list[Outgoing] | None] = ContextVar("outgoing_of_request", default=None)
+"""Within a request of a pair, what it has sent out of the application."""
 _is_within_request = ContextVar("is_within_request", default=False)
 is_second_of_pair = ContextVar("is_second_of_pair", default=False)
 """Whether this thread runs a request that the other one of its pair has preceded."""
@@ -59,6 +79,10 @@ class WebContext:
 
     postgres_port: int | None = None
     """That of the cluster."""
+    cluster_ports: Collection[int] = ()
+    replacements: Replacements = field(default_factory=Replacements)
+    called_views: dict[str, Callable[..., Any]] = field(default_factory=dict)
+    """The views of Django that tests have called themselves, by the method and the route of their requests."""
     run: HttpRun | None = None
     """That of the test which is running, if it is explored."""
     advice: list[str] = field(default_factory=list)
@@ -88,7 +112,7 @@ def describe_call(
 class HttpRun:
     """`commits` says whether Django's TestCase is to commit in this run."""
 
-    def __init__(self, link: ExplorerLink, *, commits: bool) -> None:
+    def __init__(self, link: ExplorerLink, replacements: Replacements, *, commits: bool) -> None:
         self.commits = commits
         self.can_commit = False
         """Whether the test has run within a transaction of Django's TestCase that a rerun could do without."""
@@ -101,6 +125,9 @@ class HttpRun:
         """That of the ordinary request which has ended last."""
         self._streaming_number: int | None = None
         self._link = link
+        self._connections = DjangoConnections()
+        self._replacements = replacements
+        self._network_guard: ExitStack | None = None
         self._pid = os.getpid()
         self._test_thread: int | None = None  # None unless the body may submit requests
         self._body_resources: ExitStack | None = None  # None outside the body
@@ -177,6 +204,7 @@ class HttpRun:
             return command.number
         try:
             while isinstance(command, SendHttp):
+                self._guard_network(command)
                 # A daemon, because two requests may wait for each other for ever.
                 thread = threading.Thread(target=self._send_in_thread, args=(command, copy), daemon=True)
                 self._unended[command.number] = thread
@@ -233,6 +261,7 @@ class HttpRun:
         tasks = []
         try:
             while isinstance(command, SendHttp):
+                self._guard_network(command)
                 tasks.append(asyncio.ensure_future(self._send_in_task(command, copy)))
                 command = await asyncio.get_running_loop().run_in_executor(None, self._link.exchange, None)
         finally:
@@ -246,25 +275,31 @@ class HttpRun:
         self._set_streaming(None)
         self.is_request_running = True
         _is_within_request.set(True)
-        return self._link.exchange(call)
+        return self._link.exchange(replace(call, replacements=[*call.replacements, *self._replacements.names()]))
+
+    def _guard_network(self, command: SendHttp) -> None:
+        if command.is_borrowed and self._network_guard is None:
+            self._network_guard = ExitStack()
+            self._network_guard.enter_context(loopback_only())
 
     def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
         _is_within_request.set(True)
         is_second_of_pair.set(command.is_second)
+        outgoing_of_request.set([])
         try:
-            message = HttpEnded(command.number, copy(command.recorded))
+            with self._connections.lent():
+                message = _ending_of(command, copy(command.recorded))
         except BaseException as error:  # A test client passes on what the application raises, even `pytest.fail`.
-            message = HttpEnded(command.number, SERVER_ERROR, _describe_error(error))
-        with suppress(Exception):
-            _close_django_connections()
+            message = _ending_of(command, Reply(SERVER_ERROR), _describe_error(error))
         self._report_end(message)
 
     async def _send_in_task(self, command: SendHttp, copy: SendAsyncCopy) -> None:
+        outgoing_of_request.set([])
         message = HttpEnded(command.number, SERVER_ERROR)
         try:
-            message = HttpEnded(command.number, await copy(command.recorded))
+            message = _ending_of(command, await copy(command.recorded))
         except Exception as error:
-            message = HttpEnded(command.number, SERVER_ERROR, _describe_error(error))
+            message = _ending_of(command, Reply(SERVER_ERROR), _describe_error(error))
         finally:
             self._report_end(message)
 
@@ -280,9 +315,17 @@ class HttpRun:
             self._has_pair_ended = True
             for thread in self._unended.values():
                 _stop(thread)
+        self._connections.close()
+        if self._network_guard is not None:
+            self._network_guard.close()
         _is_within_request.set(False)
         self.is_request_running = False
         self._test_thread = None
+
+
+def _ending_of(command: SendHttp, reply: Reply, error: str = "") -> HttpEnded:
+    body = reply.body[:REPLY_BYTES_MAX].decode(errors="replace")
+    return HttpEnded(command.number, reply.status, error, body, list(outgoing_of_request.get() or ()))
 
 
 def _describe_error(error: BaseException) -> str:
@@ -294,12 +337,6 @@ def _stop(thread: threading.Thread) -> None:
     """Raise PairSent in a thread that is still running. Its loop might otherwise write to the next run's data."""
     if thread.ident is not None and thread.is_alive():
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread.ident), ctypes.py_object(PairSent))
-
-
-def _close_django_connections() -> None:
-    """Django opens a connection for each thread, and its test client keeps it open after the request."""
-    if database := sys.modules.get("django.db"):
-        database.connections.close_all()
 
 
 def _has_green_threads() -> bool:

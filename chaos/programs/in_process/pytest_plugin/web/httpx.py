@@ -9,12 +9,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
+from dataclasses import replace
 from functools import partial, wraps
 from types import MappingProxyType
 from typing import Any
 
 from ..messages import HttpSubmitted, RaceObstacle
-from .http_run import SERVER_ERROR, HttpRun, Patches, WebContext, describe_call
+from .http_run import SERVER_ERROR, HttpRun, Patches, Reply, WebContext, describe_call
 from .routes import route_in
 from .streamed_body import StreamedBody
 
@@ -64,7 +65,7 @@ def _wrap_sync(original: Callable[[Any, Any], Any], context: WebContext) -> Call
             _describe(run, client, request),
             partial(original if _streams_response.get() else send_and_read, client, request),
             status_of=lambda response: int(response.status_code),
-            copy=lambda recorded: int(send_and_read(client, _new_request(request, recorded)).status_code),
+            copy=lambda recorded: _reply_of(send_and_read(client, _new_request(request, recorded))),
         )
         if hasattr(response.stream, "_stream") and not response.is_closed:  # httpx checks the outer stream's class.
             response.stream._stream = StreamedBody(run, response.stream._stream)
@@ -82,8 +83,10 @@ def _wrap_async(original: Callable[[Any, Any], Any], context: WebContext) -> Cal
         if run is None:
             return await original(client, request)
 
-        async def copy(recorded: HttpSubmitted | None) -> int:
-            return int((await original(client, _new_request(request, recorded))).status_code)
+        async def copy(recorded: HttpSubmitted | None) -> Reply:
+            response = await original(client, _new_request(request, recorded))
+            await response.aread()
+            return _reply_of(response)
 
         if not _is_in_asyncio():
             run.obstacles.add(RaceObstacle.OTHER_EVENT_LOOP)
@@ -103,10 +106,16 @@ def _wrap_async(original: Callable[[Any, Any], Any], context: WebContext) -> Cal
 def _run_for(context: WebContext, client: Any, request: Any) -> HttpRun | None:
     if context.run is None or request.url.scheme not in ("http", "https"):  # Starlette sends WebSockets this way too.
         return None
+    return context.run_for_request() if is_in_process(client, request) else None
+
+
+def is_in_process(client: Any, request: Any) -> bool:
     transport_classes = type(client._transport_for_url(request.url)).__mro__
-    if not any(base.__name__ in IN_PROCESS_TRANSPORTS for base in transport_classes):
-        return None
-    return context.run_for_request()
+    return any(base.__name__ in IN_PROCESS_TRANSPORTS for base in transport_classes)
+
+
+def _reply_of(response: Any) -> Reply:
+    return Reply(int(response.status_code), response.content)
 
 
 def _is_in_asyncio() -> bool:
@@ -121,9 +130,12 @@ def _describe(run: HttpRun, client: Any, request: Any) -> HttpSubmitted:
     else:
         body = b""
         run.obstacles.add(RaceObstacle.STREAMED_REQUEST)
-    route = route_in(client._transport_for_url(request.url).app, request.method, request.url.path)
+    application = client._transport_for_url(request.url).app
+    route = route_in(application, request.method, request.url.path)
     target = request.url.raw_path.decode("latin-1")
-    return describe_call(request.method, target, request.headers.multi_items(), body, route, is_portable=True)
+    call = describe_call(request.method, target, request.headers.multi_items(), body, route, is_portable=True)
+    overridden = getattr(application, "dependency_overrides", ())  # FastAPI's way to mock
+    return replace(call, replacements=[getattr(key, "__qualname__", type(key).__name__) for key in overridden])
 
 
 def _new_request(live: Any, recorded: HttpSubmitted | None) -> Any:

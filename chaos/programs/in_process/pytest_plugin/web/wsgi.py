@@ -15,7 +15,7 @@ from typing import Any
 
 from ..messages import HttpSubmitted, RaceObstacle
 from .environ import Environ, WsgiRequest
-from .http_run import SERVER_ERROR, Patches, WebContext
+from .http_run import SERVER_ERROR, Patches, Reply, WebContext
 from .routes import route_in
 from .streamed_body import StreamedBody
 
@@ -87,24 +87,24 @@ def _peek(stream: Any) -> bytes | None:
     return content
 
 
-def _send_copy(application: Any, request: WsgiRequest, recorded: HttpSubmitted | None) -> int:
+def _send_copy(application: Any, request: WsgiRequest, recorded: HttpSubmitted | None) -> Reply:
     """Call the application as a server does. It may do its work only while its response is read or closed."""
     code = SERVER_ERROR
+    chunks: list[bytes] = []
 
     def start_response(status: str, headers: object, exc_info: object = None) -> Callable[[bytes], object]:
         """The parameters are named as in Werkzeug and gunicorn, since middleware passes them as keywords."""
         nonlocal code
         code = _status_code(status)
-        return len  # The application may write its body to this function.
+        return chunks.append  # The application may write its body to this function.
 
     response = application(request.new_environ(recorded), start_response)
     try:
-        for _ in response:
-            pass
+        chunks += response
     finally:
         if hasattr(response, "close"):
             response.close()
-    return code
+    return Reply(code, b"".join(chunks))
 
 
 def _status_code(status_line: str) -> int:

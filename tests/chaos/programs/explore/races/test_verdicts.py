@@ -604,7 +604,7 @@ def test_routes_with_one_cause_have_one_entry_and_the_worst_comes_first():
     client = ["POST /register", "POST /visit", "POST /redeem/C1", "POST /gift/C2"]
     exploration = explore_web([redeem, gift, visit, registration(before="wallets")], client, rows, "double-submit")
     routes = [finding.routes for finding in exploration.findings]
-    assert routes == [["POST /gift/{id}", "POST /redeem/{id}"], ["POST /visit"], ["POST /register"]]
+    assert routes == [["POST /visit"], ["POST /gift/{id}", "POST /redeem/{id}"], ["POST /register"]]
 
 
 def test_parallel_callers_do_not_race_in_the_clean_runs():
@@ -662,7 +662,7 @@ def explore_box_deleted_while_filled(*, charges):
 def test_a_loser_whose_new_row_the_winner_deletes_is_only_a_warning():
     exploration = explore_box_deleted_while_filled(charges=False)
     assert exploration.findings == []
-    assert only(exploration.warnings).harm == "A fails with 500; the data stays right"
+    assert only(exploration.warnings).harm == "A fails with 500; the stored data stays right"
     assert only(exploration.warnings).story[0] == "B sends `DELETE boxes 1`."
 
 

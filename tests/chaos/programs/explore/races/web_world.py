@@ -30,6 +30,7 @@ class Session(Client):
 
     def __init__(self, world, http):
         super().__init__(world, "web", http.server)
+        self.http = http
         self.headers = dict(http.call.headers)
         self.connection = "shared" if world.program.shares_connection else f"connection {http.number}"
         self.memory = world.memory[http.server]
@@ -248,8 +249,11 @@ class WebWorld(World):
     async def shift_sequences(self):
         self.last_serial += 1000
 
-    async def read_data(self):
+    async def read_data(self, with_generated=False):
         return self.data.records()
+
+    async def prepare_gate(self, may_hold):
+        pass
 
     async def take_checkpoint(self):
         if self.program.has_checkpoints and not self.program.workers:

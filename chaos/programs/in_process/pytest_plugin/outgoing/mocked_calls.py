@@ -1,0 +1,171 @@
+"""Decide whether the call of a mock would have left the application, from the original that the mock replaces.
+
+    original                                              the call is
+    in a library for HTTP, mail or tasks                  outgoing if it sends, as `post` and `delay` do and `get` not
+    in a package that requires an HTTP library (an SDK)   outgoing, unless its verb reads
+    other code whose global names lead to one of those    the same, by the methods that this code names
+    in the standard library, or in a logging library      local
+    other code that leads to a clock or a logger          local
+    anything else, or none                                uncertain if it has arguments, and otherwise local
+
+The names that a project gives its own functions and mocks play no part.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from functools import cache
+from importlib import metadata
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from ..messages import SAFE_METHODS, OutgoingKind
+
+HTTP_LIBRARIES = ("requests", "httpx", "aiohttp", "urllib3", "pycurl", "botocore", "urllib.request", "http.client")
+MAIL_LIBRARIES = ("smtplib", "aiosmtplib", "django.core.mail", "flask_mail", "fastapi_mail")
+TASK_LIBRARIES = ("celery", "kombu", "rq", "django_rq", "dramatiq", "huey", "arq", "django.tasks", "django_tasks")
+SENDING_LIBRARIES = (*HTTP_LIBRARIES, *MAIL_LIBRARIES, *TASK_LIBRARIES)
+CLOCKS_AND_LOGGERS = (
+    *("time", "datetime", "django.utils.timezone", "logging", "structlog", "loguru"),
+    *("sentry_sdk", "rollbar", "datadog", "statsd", "prometheus_client", "opentelemetry"),
+)
+"""Some of these do send, but a second log entry or metric only records that a second request has come."""
+SENDING_METHOD = re.compile(
+    r"post|put|patch|delete|request|perform|send.*|mail_admins|mail_managers|delay.*|apply_async.*|a?enqueue.*|publish"
+)
+READING_VERB = re.compile(r"(get|list|retrieve|describe|head|search|fetch|query|scan|construct|generate|verify)(_.*)?")
+"""How SDKs begin the names of the methods that change nothing."""
+CALL = "()"
+"""The step from a mock to its return value."""
+CALL_DEPTH_MAX = 3
+"""A wrapper reaches its library within a few calls. A deeper search finds some library behind almost any function."""
+
+
+def classify_call(original: Any, path: Sequence[str], arguments: Sequence[Any]) -> OutgoingKind | None:
+    """Return the kind of a call, or None if it is local.
+
+    `path` has the replaced attribute, and the steps from its mock to the called one: `["Client", "()", "post"]`.
+    `original` is None if the mock has replaced nothing.
+    """
+    method = path[-1]
+    if method.startswith("__"):
+        return None
+    called, is_of_result = _follow(original, path[1:])
+    modules = [_module_of(original), _module_of(called)]
+    if any(_is_in(module, CLOCKS_AND_LOGGERS) for module in modules) or inspect.isclass(called):
+        return None
+    if any(_is_in(module, SENDING_LIBRARIES) for module in modules):
+        return _classify_library_call(getattr(called, "__name__", method), method, arguments)
+    if any(map(_is_in_sdk, modules)):
+        only_prepares = not arguments or READING_VERB.fullmatch(method) or method in ("client", "resource")
+        return None if only_prepares else OutgoingKind.CALL
+    if is_of_result:
+        return None
+    if original is not None and _is_in_standard_library(modules[0]):
+        return None
+    return _classify_code(called, original, has_arguments=bool(arguments))
+
+
+def _classify_library_call(name: str, alias: str, arguments: Sequence[Any]) -> OutgoingKind | None:
+    """`alias` is the name under which the application has imported the function."""
+    if name == "urlopen":
+        has_body = any(isinstance(getattr(argument, "data", argument), bytes) for argument in arguments)
+        return OutgoingKind.CALL if has_body else None
+    methods = (getattr(argument, "method", argument) for argument in arguments[:2])  # The first may be `self`.
+    if name in ("request", "send") and any(isinstance(text, str) and text.upper() in SAFE_METHODS for text in methods):
+        return None
+    return OutgoingKind.CALL if SENDING_METHOD.fullmatch(name) or SENDING_METHOD.fullmatch(alias) else None
+
+
+def _classify_code(function: Any, owner: Any, *, has_arguments: bool) -> OutgoingKind | None:
+    """Classify a function by the libraries that it uses. `owner` may be its class or instance."""
+    is_local = False
+    is_outgoing = False
+    for names, modules in _uses_of(function, owner, CALL_DEPTH_MAX, set()):
+        if any(_is_in(module, SENDING_LIBRARIES) for module in modules):
+            is_outgoing |= any(map(SENDING_METHOD.fullmatch, names - {"request"}))  # That one may well be a GET.
+            is_local |= "get" in names
+        elif any(map(_is_in_sdk, modules)):
+            is_outgoing |= not any(map(READING_VERB.fullmatch, names))
+        is_local |= any(_is_in(module, CLOCKS_AND_LOGGERS) for module in modules)
+    if is_outgoing:
+        return OutgoingKind.CALL
+    return OutgoingKind.UNCERTAIN if has_arguments and not is_local else None
+
+
+def _follow(original: Any, steps: Sequence[str]) -> tuple[Any, bool]:
+    """Return what these steps lead to from the original, or None, and whether they pass the result of a function."""
+    current = original
+    for step in steps:
+        if step == CALL and not inspect.isclass(current):
+            return None, True
+        if step != CALL and not step.startswith("__"):  # `__enter__` mostly returns its own object.
+            current = inspect.getattr_static(current, step, None)
+    return current, False
+
+
+def _uses_of(function: Any, owner: Any, depth: int, seen: set[CodeType]) -> Iterator[tuple[set[str], set[str]]]:
+    """For a function and each that it names, yield the names in its code and the modules of what they refer to."""
+    if inspect.ismethod(function):
+        owner = function.__self__
+    if issubclass(type(function), (staticmethod, classmethod)) or inspect.ismethod(function):
+        function = function.__func__
+    if type(function) is FunctionType:
+        function = inspect.unwrap(function)
+    if type(function) is not FunctionType or not depth or function.__code__ in seen:
+        return
+    seen.add(function.__code__)
+    names = set(function.__code__.co_names)
+    # A function may import a module only when it runs.
+    values = [function.__globals__.get(name, sys.modules.get(name)) for name in names]
+    members = [inspect.getattr_static(holder, name, None) for holder in (owner, *values) for name in names]
+    used = [value for value in (*values, *members) if value is not None]
+    yield names, set(map(_module_of, used))
+    for value in used:
+        module = _module_of(value)
+        if not _is_in_standard_library(module) and not _is_in(module, (*SENDING_LIBRARIES, *CLOCKS_AND_LOGGERS)):
+            yield from _uses_of(value, owner, depth - 1, seen)
+
+
+def _module_of(value: Any) -> str:
+    """Return the module that defines a value, or the library from whose class it derives. This evaluates no proxy."""
+    kind = type(value)
+    if issubclass(kind, ModuleType):
+        return str(value.__name__)
+    if issubclass(kind, (staticmethod, classmethod)):
+        return _module_of(value.__func__)
+    if kind.__module__ == "builtins" and inspect.isroutine(value):
+        return getattr(value, "__module__", None) or "builtins"
+    modules = [str(base.__module__) for base in (value if issubclass(kind, type) else kind).__mro__]
+    return next((module for module in modules if _is_in(module, SENDING_LIBRARIES)), modules[0])
+
+
+def _is_in(module: str, packages: Sequence[str]) -> bool:
+    return any(f"{module}.".startswith(f"{package}.") for package in packages)
+
+
+def _is_in_standard_library(module: str) -> bool:
+    path = getattr(sys.modules.get(module), "__file__", None)
+    if path is None:
+        return module in sys.builtin_module_names
+    return str(path).startswith(inspect.__file__.removesuffix("inspect.py")) and not _is_installed(module)
+
+
+def _is_installed(module: str) -> bool:
+    return "-packages/" in str(getattr(sys.modules.get(module), "__file__", ""))
+
+
+@cache
+def _is_in_sdk(module: str) -> bool:
+    """The project itself may require an HTTP library too, so only installed packages count."""
+    if not _is_installed(module) or _is_in(module, CLOCKS_AND_LOGGERS):
+        return False
+    try:
+        requirements = metadata.requires(module.partition(".")[0]) or []
+    except metadata.PackageNotFoundError:
+        return False
+    required = (re.split(r"[^\w-]", line)[0].lower() for line in requirements if "extra" not in line)
+    return any(name in HTTP_LIBRARIES for name in required)

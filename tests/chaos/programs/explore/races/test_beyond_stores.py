@@ -1,0 +1,85 @@
+"""Mails, calls and one-time values as a part of a race's outcome."""
+
+import pytest
+
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Outgoing, OutgoingKind
+from tests.chaos.programs.explore.races.web_world import explore_web
+
+ORDER = [("orders", "1", {"state": "paid", "voucher": "K7-QX"})]
+REFUND = Outgoing(OutgoingKind.CALL, "POST bank")
+
+
+def explore_refund(call, *, claims=False, calls_first=True):
+    async def refund(db):
+        if (await db.read("orders", "1"))["state"] != "paid":
+            return 409
+        db.http.outgoing = [call] if calls_first else []
+        if not await db.change("orders", "1", where={"state": "paid"} if claims else None, state="refunded"):
+            return 409
+        db.http.outgoing = [call]
+        return 200
+
+    return explore_web([refund], ["POST /refund"], ORDER)
+
+
+@pytest.mark.parametrize("claims", [False, True])
+def test_a_second_call_is_a_finding_even_if_its_request_is_then_refused(claims):
+    (finding,) = explore_refund(REFUND, claims=claims).findings
+    assert finding.harm == "POST bank is called twice instead of once"
+    assert "only once that step has succeeded" in finding.diagnosis.remedy
+
+
+def test_the_remedy_of_calling_after_the_claim_removes_the_finding():
+    assert not explore_refund(REFUND, claims=True, calls_first=False).entries
+
+
+def test_two_calls_with_one_idempotency_key_are_one():
+    assert not explore_refund(REFUND._replace(idempotency_key="k"), claims=True).entries
+
+
+def test_a_second_call_of_an_unknown_mock_is_a_warning_that_does_not_call_the_data_right():
+    exploration = explore_refund(Outgoing(OutgoingKind.UNCERTAIN, "app.gateway"))
+    (warning,) = exploration.warnings
+    assert not exploration.findings and "app.gateway is called twice" in warning.harm and "right" not in warning.harm
+
+
+@pytest.mark.parametrize(("headers", "count"), [({}, 0), ({"idempotency_key": "k"}, 1)])
+def test_a_resent_put_may_notify_again_unless_it_has_an_idempotency_key(headers, count):
+    async def state(db):
+        await db.change("orders", "1", state="sent")
+        db.http.outgoing = [Outgoing(OutgoingKind.MAIL, "")]
+        return 200
+
+    assert len(explore_web([state], lambda send: send("PUT /state", **headers), ORDER, "resend").findings) == count
+
+
+def explore_reveal(line, response="K7-QX", rows=ORDER, *, checks_result=False):
+    async def reveal(db, *_):
+        if (await db.read("orders", "1"))["state"] != "paid":
+            return 404
+        if not await db.change("orders", "1", where={"state": "paid"}, state="shown") and checks_result:
+            return 404
+        db.http.response = response
+        return 200
+
+    return explore_web([reveal], [line], rows, "double-submit")
+
+
+def test_a_one_time_value_that_both_callers_get_is_a_finding():
+    (finding,) = explore_reveal("POST /reveal").findings
+    assert finding.harm.startswith("both callers receive the value of postgres:orders.voucher")
+    assert not explore_reveal("POST /reveal", checks_result=True).entries
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        pytest.param(["POST /reveal/K7-QX"], id="the caller has sent it"),
+        pytest.param(["DELETE /reveal"], id="a delete returns its record"),
+        pytest.param(["POST /reveal", '{"state": "shown", "voucher": "K7-QX"}'], id="the new state is reported"),
+        pytest.param(["POST /reveal", "K7-QX", [*ORDER, ("ads", "1", {"code": "K7-QX"})]], id="another record has it"),
+    ],
+)
+def test_a_value_that_is_not_meant_for_one_caller_is_no_finding(arguments):
+    exploration = explore_reveal(*arguments)
+    assert (len(exploration.findings), len(exploration.warnings)) == (0, 1)

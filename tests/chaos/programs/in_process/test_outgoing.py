@@ -1,0 +1,134 @@
+"""Which calls of mocks count as leaving the application."""
+
+import errno
+import logging
+import smtplib
+import socket
+import time
+import uuid
+from types import SimpleNamespace
+from unittest import mock
+
+import boto3
+import pytest
+import requests
+
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
+from tenfold.chaos.programs.in_process.pytest_plugin.outgoing import loopback_only, watching
+from tenfold.chaos.programs.in_process.pytest_plugin.web.http_run import WebContext, outgoing_of_request
+
+log = logging.getLogger(__name__)
+
+
+def log_event(text):
+    """Its name must not decide."""
+    requests.post("http://bank.invalid", data=text)
+
+
+def send_mail(text):
+    log.info(text)
+
+
+def look_up(currency):
+    return requests.get(f"http://rates.invalid/{currency}")
+
+
+class Gateway:
+    def __init__(self):
+        self.session = requests.Session()
+
+    def refund(self, cents):
+        self._submit(cents)
+
+    def _submit(self, cents):
+        self.session.post("http://bank.invalid", json=cents)
+
+
+@pytest.fixture
+def context(monkeypatch):
+    for owner, name in (
+        (mock.CallableMixin, "_increment_mock_call"),
+        (mock._patch, "__enter__"),
+        (mock._patch, "__exit__"),
+    ):
+        monkeypatch.setattr(owner, name, getattr(owner, name))  # This undoes the patches afterwards.
+    context = WebContext()
+    watching.PATCHES["unittest.mock"](mock, context)
+    return context
+
+
+def kinds_of_calls(original, use, **options):
+    application, noted = SimpleNamespace(part=original), []
+    with mock.patch.object(application, "part", **options):
+        token = outgoing_of_request.set(noted)
+        use(application.part)
+        outgoing_of_request.reset(token)
+    return [item.kind for item in noted]
+
+
+@pytest.mark.parametrize(
+    ("original", "use"),
+    [
+        (requests.post, lambda post: post("url").raise_for_status()),
+        (requests, lambda module: module.Session().request("POST", "url").json().get("id")),
+        (smtplib.SMTP, lambda smtp: smtp("host").__enter__().send_message("text")),
+        (boto3, lambda module: module.client("ses").send_email(Source="shop")),
+        (log_event, lambda function: function("text")),
+        (Gateway(), lambda gateway: gateway.refund(5)),
+    ],
+)
+def test_a_mock_of_something_that_sends_counts_once(context, original, use):
+    assert kinds_of_calls(original, use) == [OutgoingKind.CALL]
+
+
+@pytest.mark.parametrize(
+    ("original", "use"),
+    [
+        (time.time, lambda clock: clock()),
+        (time, lambda module: module.sleep(1)),
+        (uuid.uuid5, lambda function: function(1, 2)),
+        (log, lambda logger: logger.info("text")),
+        (send_mail, lambda function: function("text")),
+        (requests.get, lambda get: get("url")),
+        (requests.request, lambda request: request("GET", "url")),
+        (boto3, lambda module: module.client("ssm").get_parameter(Name="rate")),
+        (look_up, lambda function: function("EUR")),
+    ],
+)
+def test_a_mocked_clock_logger_or_read_does_not_count(context, original, use):
+    assert kinds_of_calls(original, use) == []
+
+
+def test_a_mock_with_autospec_is_known_by_its_original(context):
+    assert kinds_of_calls(log_event, lambda function: function("text"), autospec=True) == [OutgoingKind.CALL]
+
+
+def test_a_mock_of_code_that_shows_no_library_is_uncertain(context):
+    assert kinds_of_calls(lambda cents: None, lambda charge: charge(5)) == [OutgoingKind.UNCERTAIN]
+
+
+def test_what_the_handler_of_a_log_sends_does_not_count(context):
+    def log_error(post):
+        handler = logging.Handler()
+        handler.emit = post
+        handler.handle(logging.makeLogRecord({}))
+
+    assert kinds_of_calls(requests.post, log_error) == []
+
+
+def test_a_replacement_is_known_only_while_it_is_in_place(context):
+    with mock.patch("requests.post"):
+        assert context.replacements.names() == ["requests.post"]
+    assert context.replacements.names() == []
+
+
+def test_a_borrowed_request_connects_only_to_loopback(monkeypatch):
+    reached = []
+    monkeypatch.setattr(socket.socket, "connect", lambda _, address: reached.append(address[0]))
+    with socket.socket() as connection, loopback_only.loopback_only():
+        connection.connect(("127.0.0.1", 1))
+        for host in ("192.0.2.1", "bank.invalid"):
+            with pytest.raises(ConnectionRefusedError) as refusal:
+                connection.connect((host, 1))
+            assert refusal.value.errno == errno.ECONNREFUSED
+    assert reached == ["127.0.0.1"]
