@@ -1,4 +1,4 @@
-"""Compare the part of an outcome that no store shows: what has left the application, and what its callers were told.
+"""Compare what no store shows of an outcome: what has left the application, and what its callers have received.
 
 *Outgoing* are the mails, calls and tasks of a pair. They are counted by their destination, and calls with one
 idempotency key count once. A race may send fewer than a serial order, since its loser may be refused, but never more.

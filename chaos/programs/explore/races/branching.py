@@ -68,7 +68,9 @@ class _Course(NamedTuple):
     @classmethod
     def of(cls, alone: Outcome) -> _Course:
         (http,) = alone.requests.values()
-        return cls(http.status, Counter((own.point.shape, own.outcome, own.is_miss) for own in http.requests))
+        return cls(
+            http.status, Counter((request.point.shape, request.outcome, request.is_miss) for request in http.requests)
+        )
 
 
 @dataclass
@@ -225,4 +227,4 @@ def _numbers_in(outcome: Outcome) -> Counter[str]:
 
 
 def _writes_of(http: HttpRequest) -> set[Hashable]:
-    return {own.point.shape for own in http.requests if own.message.is_write and own.has_changed_data}
+    return {request.point.shape for request in http.requests if request.message.is_write and request.has_changed_data}

@@ -92,10 +92,10 @@ class Effects:
 
     def _describe_field(self, effect: Effect, difference: Difference) -> str:
         """Return the values that these effects have in the field at which some others differ."""
-        wanted = describe_container(difference.record), mask_ids(difference.record.key)
+        identity = describe_container(difference.record), mask_ids(difference.record.key)
         values = []
         for record in self.records[effect]:
-            if (describe_container(record), mask_ids(record.key)) == wanted:
+            if (describe_container(record), mask_ids(record.key)) == identity:
                 values += _values_at(record, difference.path)
         if not values and effect is not Effect.CHANGED:
             return ""

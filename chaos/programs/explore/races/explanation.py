@@ -103,8 +103,8 @@ def explain_resend(trial: Trial, verdict: Verdict, first_write: Request) -> Diag
 
 def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
     read, rival, write = decision
-    own = race.of_lane(lane_of(write))
-    lost_claims = remedies.lost_claims(rival, own[own.index(read) + 1 : own.index(write)])
+    lane_requests = race.of_lane(lane_of(write))
+    lost_claims = remedies.lost_claims(rival, lane_requests[lane_requests.index(read) + 1 : lane_requests.index(write)])
     is_surplus = write.status is Status.ERROR or not race.is_serially_applied(write)
     shown = WriteEvidence(
         fills_wrong_entry=decisions.fills_cache(race, decision),
@@ -122,7 +122,7 @@ def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
         _step(write, _remark_on_write(race, decision, kind)),
     ]
     steps.sort(key=lambda step: race.requests.index(step.request))
-    remedy = remedies.for_stale_decision(CAUSES[kind], read, rival, write, own)
+    remedy = remedies.for_stale_decision(CAUSES[kind], read, rival, write, lane_requests)
     if was_uncommitted and _unlocks_before_commit(race, rival):
         remedy = remedies.EARLY_UNLOCK
     return Diagnosis(CAUSES[kind], write, steps, remedy=_remedy_for_leftover(race, write) or remedy)
@@ -167,9 +167,9 @@ def _remark_on_write(race: Race, decision: Interleaving, kind: StaleKind) -> str
 
 def _unlocks_before_commit(race: Race, write: Request) -> bool:
     """Return whether a request writes to a lock in another store between a write under that lock and its commit."""
-    own = race.of_lane(lane_of(write))
-    locks = [request for request in own[: own.index(write)] if request.holdings]
-    for later in own[own.index(write) :]:
+    lane_requests = race.of_lane(lane_of(write))
+    locks = [request for request in lane_requests[: lane_requests.index(write)] if request.holdings]
+    for later in lane_requests[lane_requests.index(write) :]:
         is_before_commit = race.requests.index(later) < race.time_of(write)
         if is_before_commit and later.has_changed_data and any(writes_what_is_read(later, lock) for lock in locks):
             return True
@@ -222,9 +222,13 @@ def _explain_deadlock(race: Race, victim: Request) -> Diagnosis:
     earlier = locks[: locks.index(victim)] if victim in locks else []
     waiting = [lock for lock in locks[len(earlier) :] if lane_of(lock) is not lane_of(victim)][:1]
     steps: list[Step] = []
-    for wanted in (victim, *waiting):
-        held = [lock for lock in reversed(earlier) if lane_of(lock) is not lane_of(wanted) and overlaps(lock, wanted)]
-        held.sort(key=lambda lock: not names_same_row(lock, wanted))
+    for awaited_lock in (victim, *waiting):
+        held = [
+            lock
+            for lock in reversed(earlier)
+            if lane_of(lock) is not lane_of(awaited_lock) and overlaps(lock, awaited_lock)
+        ]
+        held.sort(key=lambda lock: not names_same_row(lock, awaited_lock))
         steps += map(_step, held[:1])
     steps.sort(key=lambda step: race.requests.index(step.request))
     steps += [_step(lock, f", and waits for {lane_of(victim)}") for lock in waiting]

@@ -118,11 +118,11 @@ def _counterpart_in(other: HttpRequest, request: Request) -> Request | None:
     if counterpart := other.requests_by_point().get(point):
         return counterpart
     # An ORM writes NULL and booleans into the text, so one statement may have another shape for other data.
-    ours = _with_same_verb_and_tables(request.http, request)
-    theirs = _with_same_verb_and_tables(other, request)
-    return theirs[ours.index(request)] if len(ours) == len(theirs) else None
+    in_race = _with_same_verb_and_tables(request.http, request)
+    in_serial_run = _with_same_verb_and_tables(other, request)
+    return in_serial_run[in_race.index(request)] if len(in_race) == len(in_serial_run) else None
 
 
 def _with_same_verb_and_tables(http: HttpRequest, model: Request) -> list[Request]:
-    wanted = model.point.shape._replace(form="")
-    return [request for request in http.requests if request.point.shape._replace(form="") == wanted]
+    verb_and_tables = model.point.shape._replace(form="")
+    return [request for request in http.requests if request.point.shape._replace(form="") == verb_and_tables]

@@ -69,9 +69,11 @@ ATOMIC_FORMS = MappingProxyType(
 """How each store other than Postgres checks and writes in one step."""
 
 
-def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Request, own: Sequence[Request]) -> str:
-    """`own` has all store requests of the HTTP request that has sent `read` and `write`."""
-    between = own[own.index(read) + 1 : own.index(write)]
+def for_stale_decision(
+    cause: Cause, read: Request, rival: Request, write: Request, lane_requests: Sequence[Request]
+) -> str:
+    """`lane_requests` has all store requests of the HTTP request that has sent `read` and `write`."""
+    between = lane_requests[lane_requests.index(read) + 1 : lane_requests.index(write)]
     if cause is stale_cache_fill:
         return cause.remedy
     if write.outcome == SERIALIZATION_FAILURE:
@@ -91,7 +93,7 @@ def for_stale_decision(cause: Cause, read: Request, rival: Request, write: Reque
     if not read.message.may_block and any(request.message.may_block or request.holdings for request in between):
         return "The lock is taken only after the read. Take it first, or read again once it is held."
     if read.message.protocol == "postgres":
-        return _for_postgres(cause, read, rival, write, own)
+        return _for_postgres(cause, read, rival, write, lane_requests)
     if form := ATOMIC_FORMS.get(read.message.protocol):
         return f"Make the read and the write one step in the store, with {form}."
     return cause.remedy
@@ -109,7 +111,7 @@ def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> 
     return vocabulary.is_insertion(write) and is_same_table
 
 
-def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, own: Sequence[Request]) -> str:
+def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, lane_requests: Sequence[Request]) -> str:
     table = rival.message.resources[0]
     if vocabulary.is_insertion(rival) and not only_inserts(rival):
         return f"Compute the new value in the DO UPDATE clause, as in n = {table}.n + 1, and not from an earlier read."
@@ -127,7 +129,11 @@ def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, o
     if cause is lost_update:
         return f"Write only the columns that change, and compute counts in the UPDATE, as in n = n + 1. Or {lock}."
     # Only a statement of this very request can carry the condition, and only before the write that does the harm.
-    changes = (request for request in own[own.index(read) :] if request.message.operation in ("UPDATE", "DELETE"))
+    changes = (
+        request
+        for request in lane_requests[lane_requests.index(read) :]
+        if request.message.operation in ("UPDATE", "DELETE")
+    )
     claim = next((request for request in changes if request.message.resources[:1] == [table]), None)
     changes_other_row = claim is not None and not may_share_rows(claim, rival)
     if changes_other_row or sql.structure_of(read.message).aggregates:
@@ -135,7 +141,7 @@ def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, o
     if claim is None:
         return f"{lock[0].upper()}{lock[1:]}."
     statement = f"the {claim.message.operation} of {table}"
-    if own.index(claim) > own.index(write):
+    if lane_requests.index(claim) > lane_requests.index(write):
         return f"Send {statement} first, with the condition in its WHERE clause. Stop if it affects no row. Or {lock}."
     return f"Put the condition into the WHERE clause of {statement}, and stop if it affects no row. Or {lock}."
 

@@ -237,10 +237,10 @@ def without_referring_rows(deviations: Sequence[Deviation]) -> list[Deviation]:
 
 
 def _is_seen_through_key(deviation: Deviation, other: Deviation) -> bool:
-    ours, theirs = deviation.difference, other.difference
-    are_rows = ours.record.service == theirs.record.service == "postgres"
-    is_same_field = bool(theirs.path) and ours.path.partition(".")[2] == theirs.path
-    return are_rows and is_same_field and ours.record.resource != theirs.record.resource
+    referring, referenced = deviation.difference, other.difference
+    are_rows = referring.record.service == referenced.record.service == "postgres"
+    is_same_field = bool(referenced.path) and referring.path.partition(".")[2] == referenced.path
+    return are_rows and is_same_field and referring.record.resource != referenced.record.resource
 
 
 def is_cache_entry(record: Record, trace: Trace) -> bool:

@@ -92,8 +92,8 @@ class Trial:
         return all(deviation.difference.is_reordering for deviation in self.deviations[order])
 
     def has_answers_of(self, order: SerialOrder) -> bool:
-        ours, theirs = self.outcome.answers, order.example.answers
-        return ours == theirs or (self.is_copy and list(ours.values()) == list(theirs.values())[::-1])
+        raced, serial = self.outcome.answers, order.example.answers
+        return raced == serial or (self.is_copy and list(raced.values()) == list(serial.values())[::-1])
 
     @cached_property
     def _statuses_alone(self) -> dict[Lane, int]:
