@@ -51,4 +51,11 @@ async def test_each_undo_restores_rows_order_and_sequences_and_each_dump_is_curr
             await dump(client)
             connection.execute("alter table lists rename name to title")
             assert {"id": 1, "title": "b"} in [record.value for record in await dump(client, with_generated=True)]
+            connection.execute(
+                "create table plans (ends date default now()); insert into plans values (default), ('2001-02-03')"
+            )
+            assert [record.value for record in await dump(client) if record.resource == "plans"] == [
+                {},
+                {"ends": "2001-02-03"},
+            ]
             await checkpoint.discard()

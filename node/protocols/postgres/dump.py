@@ -15,6 +15,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from typing import NamedTuple
 
@@ -65,7 +66,8 @@ LIST_COLUMNS = r"""
             else attidentity <> '' or coalesce(pg_get_expr(adbin, adrelid), '')
                 ~* '(nextval|now|_timestamp|random|uuid\w*)\(|current_time|localtime' end,
         (select array[confrelid::bigint, confkey[array_position(conkey, attnum)]] from pg_constraint
-            where conrelid = attrelid and contype = 'f' and attnum = any(conkey) order by oid limit 1)
+            where conrelid = attrelid and contype = 'f' and attnum = any(conkey) order by oid limit 1),
+        coalesce(lower(pg_get_expr(adbin, adrelid)) in ('now()', 'current_timestamp', 'localtimestamp'), false)
     from pg_attribute join pg_type t on t.oid = atttypid left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum),
         pg_get_serial_sequence(attrelid::regclass::text, attname) serial
     where attrelid = any(%s::oid[]) and attnum > 0 and not attisdropped and attgenerated = '' order by attnum"""
@@ -78,6 +80,8 @@ READ_VERSIONS = f"""
 """Returns all that `LIST_COLUMNS` depends on: a version of the schema, and the sequences that were used."""
 DESCRIPTIONS_MAX = 64
 """Each set of filled tables and used sequences has its own, and the races of one request give a few."""
+CURRENT_DAYS = timedelta(days=1)
+"""Allows for any time zone."""
 ROWS_PER_TURN = 200
 NUMBER_TYPES = frozenset(("smallint", "integer", "bigint", "numeric", "real", "double precision"))
 
@@ -102,6 +106,7 @@ class Column(NamedTuple):
     is_generated: bool
     target: list[int] | None
     """Of a foreign key: the OID of the table and the number of the column that it refers to."""
+    defaults_to_now: bool
 
 
 @dataclass
@@ -274,8 +279,16 @@ def _chosen_values(table: Table, row: Row) -> dict[str, JSON]:
     return {
         column.name: plain(_parse(column.type, row[number]))
         for number, column in table.columns.items()
-        if number not in table.origins
+        if number not in table.origins or _is_chosen_time(column, row[number])
     }
+
+
+def _is_chosen_time(column: Column, text: str | None) -> bool:
+    """Return whether a column that defaults to the present has a time that its default cannot have given just now."""
+    if not column.defaults_to_now or text is None:
+        return False
+    today = datetime.now(UTC).date()
+    return not str(today - CURRENT_DAYS) <= text.partition(" ")[0] <= str(today + CURRENT_DAYS)
 
 
 def _parse(type_name: str, text: str | None) -> object:

@@ -2,6 +2,7 @@
 
 *Outgoing* are the mails, calls and tasks of a pair. They are counted by their destination, and calls with one
 idempotency key count once. A race may send fewer than a serial order, since its loser may be refused, but never more.
+If no request is refused, what every serial order sends must also be sent at least once.
 
 A *one-time value* is a text from a record that the pair changes or deletes, which every serial order shows to only one
 caller. It must not reach both:
@@ -9,7 +10,8 @@ caller. It must not reach both:
     GET /secrets/k1, twice     serial: "hush", 404     overlapped: "hush", "hush"
 
 A text is no such value if a caller has sent it, or if another record has it too. Neither is it if the response only
-reports the change that was asked for: the response to a DELETE, or one that also shows the record's new state.
+reports the change that was asked for: the response to a DELETE, or JSON that has the text beside the record's new
+state. That does not excuse a record which the server has picked from a pool, such as the next free voucher.
 """
 
 from __future__ import annotations
@@ -21,11 +23,13 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from urllib.parse import unquote_plus
 
+from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.addressing import family_of
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
 from tenfold.chaos.programs.explore.judging.masking import leaves
 from tenfold.chaos.programs.explore.races.effects import Effect, former_records
 from tenfold.chaos.programs.explore.races.serial import Answer, Outcome, SerialOrder
+from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import mask_times
 from tenfold.chaos.programs.gating.trace import HttpRequest
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
@@ -49,6 +53,13 @@ def describe_surplus(outcome: Outcome, orders: Sequence[SerialOrder], kinds: Col
     ]
 
 
+def describe_shortfall(outcome: Outcome, pair_orders: Sequence[SerialOrder]) -> list[str]:
+    """Return a clause for each destination that gets nothing, although it does in every serial order."""
+    serial = [set(_count_outgoing(sample, CERTAIN_KINDS)) for order in pair_orders for sample in order.samples]
+    missing = set.intersection(*serial) - set(_count_outgoing(outcome, CERTAIN_KINDS)) if serial else set()
+    return [f"{_describe_count(destination, 0)}, unlike in any serial order" for destination in sorted(missing)]
+
+
 def describe_outgoing(outcome: Outcome) -> list[str]:
     return [_describe_count(*entry) for entry in _count_outgoing(outcome, CERTAIN_KINDS).items()]
 
@@ -70,7 +81,7 @@ def _describe_count(destination: Destination, count: int) -> str:
 
 
 def _times(count: int) -> str:
-    return ("never", "once", "twice")[count] if count <= 2 else f"{count:,} times"
+    return ("0 times", "once", "twice")[count] if count <= 2 else f"{count:,} times"
 
 
 def describe_shared_values(outcome: Outcome, pair_orders: Sequence[SerialOrder]) -> list[str]:
@@ -93,8 +104,8 @@ def _count_receivers(outcome: Outcome) -> Counter[str]:
     if not any(http.response for http in outcome.requests.values()):
         return receivers
     for record in former_records(pair.before, pair.after):
-        callers = [http for http in outcome.requests.values() if not _reports_change(http, record, outcome)]
         for path, text in _texts_of(record):
+            callers = [http for http in outcome.requests.values() if not _reports_change(http, record, path, outcome)]
             count = sum(_contains(http.response, text) and text not in _sent_text(http) for http in callers)
             if count and not _is_in_other_record(text, record, pair.before):
                 name = "/".join(filter(None, (describe_container(record), _kind_of_key(record))))
@@ -119,16 +130,26 @@ def _is_in_other_record(text: str, record: Record, records: Sequence[Record]) ->
     return any(value == text for other in records if other is not record for _, value in leaves(other.value))
 
 
-def _reports_change(http: HttpRequest, record: Record, outcome: Outcome) -> bool:
-    """Return whether a response shows a record only as the result of the change that its caller has asked for."""
+def _reports_change(http: HttpRequest, record: Record, path: tuple[str, ...], outcome: Outcome) -> bool:
+    """Return whether a response shows a field only as the result of the change that its caller has asked for."""
     if http.call.method == "DELETE":
         return True
     for changed in outcome.effects.records[Effect.CHANGED]:
         if (changed.service, changed.resource, changed.key) == (record.service, record.resource, record.key):
-            new_state = [text for path, value in leaves(changed.value) for text in (*path[-1:], value)]
-            if any(isinstance(text, str) and text and _contains(http.response, text) for text in new_state):
+            changed_paths = [names for names, _ in leaves(changed.value) if names]
+            fields = {names[-1] for names in changed_paths}
+            shows_new_state = path not in changed_paths and any(f'"{name}":' in http.response for name in fields)
+            if shows_new_state and not _is_picked_from_pool(http, record, fields):
                 return True
     return False
+
+
+def _is_picked_from_pool(http: HttpRequest, record: Record, changed_fields: set[str]) -> bool:
+    """Return whether a request has found a row by a column that it then changes, and by nothing that it was sent."""
+    first = next((request for request in http.requests if vocabulary.touches(request, record)), None)
+    if first is None or changed_fields.isdisjoint(sql.structure_of(first.message).selecting_columns or ()):
+        return False
+    return not any(_contains(_sent_text(http), value) for value in sql.row_filter_of(first.message).values())
 
 
 def _sent_text(http: HttpRequest) -> str:

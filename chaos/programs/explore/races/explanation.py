@@ -54,15 +54,19 @@ def explain_overlap(trial: Trial, verdict: Verdict, held: Request) -> Diagnosis:
     for diagnosis in _explanations(race):
         if diagnosis is not None:
             return _with_remedy_beyond_stores(diagnosis, verdict)
-    return _list_facts(race, held)
+    return _with_remedy_beyond_stores(_list_facts(race, held), verdict)
 
 
 def _with_remedy_beyond_stores(diagnosis: Diagnosis, verdict: Verdict) -> Diagnosis:
     """A condition on a write does not help if the call or the mail has left before it."""
     if not verdict.beyond_stores:
         return diagnosis
+    if verdict.sends_too_little:
+        return replace(diagnosis, remedy=remedies.NEITHER_SENDS)
     if operations.is_deletion(diagnosis.culprit) and diagnosis.culprit.is_miss:
         return replace(diagnosis, remedy=remedies.CLAIM_BY_DELETING)
+    if diagnosis.culprit.is_refused:
+        return replace(diagnosis, remedy=f"{remedies.ALREADY_REFUSED} {remedies.SEND_LAST}")
     return replace(diagnosis, remedy=f"{diagnosis.remedy} {remedies.SEND_LAST}")
 
 

@@ -33,7 +33,6 @@ from tenfold.client.dump import Record
 
 BORROWED_MAX = 24
 """A host borrows this many requests. All routes may conflict at a table of users, which gives too many pairs."""
-NEEDS_MOCKS = "the test of each lacks a mock or an override that the other request needs"
 ONE_TEST = "only one test sends them, and the later request does not work in the place of the earlier"
 TOO_MANY = f"each has {BORROWED_MAX} partners with more conflicts"
 NO_EXAMPLE = "one of the two tests cannot be repeated with its data committed"
@@ -123,7 +122,7 @@ class Partners:
         safe = [sender for sender in senders if sender.http.call.replacements <= host.http.call.replacements]
         if safe:
             return safe[0]
-        return NEEDS_MOCKS if senders else ONE_TEST
+        return _describe_missing_mocks(senders[0].http, host.http) if senders else ONE_TEST
 
     def is_first_of_its_code(self, sender: Sender) -> bool:
         first = next(host for host in self.hosts if host.code == self._senders[sender.request_class][0].code)
@@ -243,7 +242,7 @@ class Borrower:
             return []
         borrowed, host = (example.http.call for example in examples)
         if not borrowed.replacements <= host.replacements:  # The tests of a replay may have changed.
-            self.obstacles[pairing.routes] = NEEDS_MOCKS
+            self.obstacles[pairing.routes] = _describe_missing_mocks(*(example.http for example in examples))
             return []
         needs_session = loan.has_same_session or not borrowed.is_portable
         by_call: dict[HttpCall, Pairing] = {}
@@ -261,6 +260,11 @@ class Borrower:
         usual_writes = _kinds_of_writes(usual)
         self.obstacles[pairing.routes] = f"{usual.route} writes no common record with the data of the other test"
         return len(usual_writes & _kinds_of_writes(alone)) / max(1, len(usual_writes))
+
+
+def _describe_missing_mocks(borrowed: HttpRequest, host: HttpRequest) -> str:
+    names = ", ".join(sorted(borrowed.call.replacements - host.call.replacements))
+    return f"the test of {host.route} lacks a mock that {borrowed.route} may need: {names}"
 
 
 def touch_same_record(first: HttpRequest, second: HttpRequest) -> bool:

@@ -13,7 +13,7 @@ from types import MappingProxyType
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.addressing import may_share_rows
 from tenfold.chaos.programs.explore.causes.definition import Cause
-from tenfold.chaos.programs.explore.causes.operations import only_inserts
+from tenfold.chaos.programs.explore.causes.operations import is_deletion, only_inserts
 from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
 from tenfold.chaos.programs.explore.reporting.sentences import describe_request
 from tenfold.chaos.programs.gating import sql
@@ -53,6 +53,11 @@ CLAIM_BY_DELETING = (
     "Only one request really deletes the record. Check the result of the delete, and use the value only if it has "
     "deleted something."
 )
+ALREADY_REFUSED = "The write of the request that loses already has no effect. Check its result, and stop there."
+NEITHER_SENDS = (
+    "Each request decides without seeing the other's change. Let both take one common lock before their first write, "
+    "and keep it until they have decided."
+)
 SEND_LAST = "Send a mail, a call, a task or a one-time value only once that step has succeeded."
 SERIALIZATION_FAILURE = "40001"
 ATOMIC_FORMS = MappingProxyType(
@@ -83,6 +88,8 @@ def for_stale_decision(
             "The store already rejects the second write. Handle that error, and answer as if the check had seen the "
             "other request's change."
         )
+    if write.is_miss:
+        return ALREADY_REFUSED
     if lost_claims(rival, between):
         return "An earlier write of this request already changed nothing. Check its result, and stop there."
     if _inserts_after_missed_update(write, between):
@@ -94,6 +101,8 @@ def for_stale_decision(
         return "The lock is taken only after the read. Take it first, or read again once it is held."
     if read.message.protocol == "postgres":
         return _for_postgres(cause, read, rival, write, lane_requests)
+    if write.message.protocol == "redis" and is_deletion(rival) and write.conflicts_with(rival):
+        return "Write the key only if it still exists, with SET XX, EXPIRE, a Lua script, or WATCH with MULTI."
     if form := ATOMIC_FORMS.get(read.message.protocol):
         return f"Make the read and the write one step in the store, with {form}."
     return cause.remedy

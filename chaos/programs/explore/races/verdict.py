@@ -21,10 +21,16 @@ from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
 from tenfold.chaos.programs.explore.judging.levels import Level
-from tenfold.chaos.programs.explore.races.beyond_stores import CERTAIN_KINDS, describe_shared_values, describe_surplus
+from tenfold.chaos.programs.explore.races.beyond_stores import (
+    CERTAIN_KINDS,
+    describe_shared_values,
+    describe_shortfall,
+    describe_surplus,
+)
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder, without_referring_rows
+from tenfold.chaos.programs.gating.ids_and_times import mask_times
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
@@ -68,6 +74,7 @@ class Verdict:
     deviations: Sequence[Deviation] = ()
     beyond_stores: Sequence[str] = ()
     """A clause for each difference in what has left the application."""
+    sends_too_little: bool = False
 
 
 @dataclass(frozen=True)
@@ -217,7 +224,10 @@ def _both_succeed(trial: Trial) -> Verdict | None:
         return None
     for order in filter(trial.has_data_of, trial.pair_orders):
         only_deletes = {effect for effect, _ in trial.outcome.effects} == {Effect.DELETED}
-        return Verdict(Harm.BOTH_DELETE if only_deletes else Harm.BOTH_SUCCEED, order)
+        # Two callers that get different responses may each have got a session for one token.
+        is_answered_alike = len({mask_times(http.response) for http in trial.outcome.requests.values()}) == 1
+        is_harmless = only_deletes and (is_answered_alike or not trial.is_copy)
+        return Verdict(Harm.BOTH_DELETE if is_harmless else Harm.BOTH_SUCCEED, order)
     return None
 
 
@@ -244,6 +254,8 @@ def judge_overlap(trial: Trial) -> Verdict:
     clauses = describe_surplus(outcome, orders, CERTAIN_KINDS) + describe_shared_values(outcome, trial.pair_orders)
     if clauses:
         return _with_harm(verdict, Harm.WRONG_DATA, clauses)
+    if not trial.losers and (clauses := describe_shortfall(outcome, trial.pair_orders)):
+        return replace(_with_harm(verdict, Harm.WRONG_DATA, clauses), sends_too_little=True)
     # A loser gets further than it does in a serial order, and so may well call a local function once more.
     uncertain = [] if trial.losers else describe_surplus(outcome, orders, [OutgoingKind.UNCERTAIN])
     if uncertain and not _is_finding(verdict):

@@ -33,6 +33,20 @@ def look_up(currency):
     return requests.get(f"http://rates.invalid/{currency}")
 
 
+def mail_by_sdk(order):
+    log.info("sending")
+    boto3.client("ses").send_email(Source=order.get("shop"))
+
+
+def call_any(method):
+    log.info("calling")
+    return requests.request(method, "http://bank.invalid").json().get("id")
+
+
+def pay_with_key(key):
+    requests.post("http://bank.invalid", headers={"Idempotency-Key": key})
+
+
 class Gateway:
     def __init__(self):
         self.session = requests.Session()
@@ -74,6 +88,8 @@ def kinds_of_calls(original, use, **options):
         (smtplib.SMTP, lambda smtp: smtp("host").__enter__().send_message("text")),
         (boto3, lambda module: module.client("ses").send_email(Source="shop")),
         (log_event, lambda function: function("text")),
+        (mail_by_sdk, lambda function: function({})),
+        (boto3, lambda module: module.resource("sqs").get_queue_by_name(QueueName="jobs").delete()),
         (Gateway(), lambda gateway: gateway.refund(5)),
     ],
 )
@@ -103,8 +119,9 @@ def test_a_mock_with_autospec_is_known_by_its_original(context):
     assert kinds_of_calls(log_event, lambda function: function("text"), autospec=True) == [OutgoingKind.CALL]
 
 
-def test_a_mock_of_code_that_shows_no_library_is_uncertain(context):
-    assert kinds_of_calls(lambda cents: None, lambda charge: charge(5)) == [OutgoingKind.UNCERTAIN]
+@pytest.mark.parametrize("original", [lambda cents: None, call_any, pay_with_key])
+def test_a_mock_is_uncertain_if_its_original_does_not_show_what_it_would_send(context, original):
+    assert kinds_of_calls(original, lambda charge: charge(5)) == [OutgoingKind.UNCERTAIN]
 
 
 def test_what_the_handler_of_a_log_sends_does_not_count(context):
@@ -118,8 +135,15 @@ def test_what_the_handler_of_a_log_sends_does_not_count(context):
 
 def test_a_replacement_is_known_only_while_it_is_in_place(context):
     with mock.patch("requests.post"):
-        assert context.replacements.names() == ["requests.post"]
-    assert context.replacements.names() == []
+        assert context.replacements.needed_names() == ["requests.post"]
+    assert context.replacements.needed_names() == []
+
+
+def test_the_mocks_of_two_instances_differ_and_those_of_clocks_and_loggers_are_not_needed(context):
+    with mock.patch.object(Gateway(), "refund"), mock.patch.object(Gateway(), "refund"):
+        assert len(context.replacements.needed_names()) == 2
+    with mock.patch(f"{__name__}.log"), mock.patch(f"{__name__}.send_mail"), mock.patch(f"{__name__}.time"):
+        assert context.replacements.needed_names() == []
 
 
 def test_a_borrowed_request_connects_only_to_loopback(monkeypatch):

@@ -45,6 +45,7 @@ def test_an_edit_brings_back_what_another_test_deletes(tmp_path, has_checkpoints
     suite = explore(tmp_path, has_checkpoints=has_checkpoints, **tests)
     (finding,) = suite.findings
     assert "redis:db0/note exists although it was deleted" in finding["summary"]
+    assert "SET XX" in finding["remedy"]
     assert pairs_of(suite)["DELETE /note and POST /edit"]["judged"] == 1
     replay = read_replay(Path(finding["replay"]))
     assert (replay.test.partition("::")[2], replay.other_test.partition("::")[2]) == ("edit", "remove")

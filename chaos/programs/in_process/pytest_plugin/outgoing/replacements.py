@@ -7,8 +7,11 @@ another test only if that test has all the replacements of its own, because it w
 from __future__ import annotations
 
 import inspect
+import sys
 from types import ModuleType
 from typing import Any, NamedTuple
+
+from .mocked_calls import is_clock_or_logger
 
 
 class Replacement(NamedTuple):
@@ -17,18 +20,13 @@ class Replacement(NamedTuple):
     original: Any
     substitute: Any
 
-    @property
-    def name(self) -> str:
-        """Such as `requests.post`. It is the same in every test, even if each has its own instance as the owner."""
-        is_named = issubclass(type(self.owner), (type, ModuleType))
-        return f"{(self.owner if is_named else type(self.owner)).__name__}.{self.attribute}"
-
 
 class Replacements:
     """Those that are in place, each under a key that stands for whoever will undo it."""
 
     def __init__(self) -> None:
         self._by_patcher: dict[int, list[Replacement]] = {}
+        self._instances: dict[int, tuple[object, str]] = {}  # by their ids, which stay theirs while they are here
 
     def add(self, patcher: object, replacement: Replacement) -> None:
         self._by_patcher.setdefault(id(patcher), []).append(replacement)
@@ -39,8 +37,24 @@ class Replacements:
     def _all(self) -> list[Replacement]:
         return [replacement for group in list(self._by_patcher.values()) for replacement in group]
 
-    def names(self) -> list[str]:
-        return sorted({replacement.name for replacement in self._all()})
+    def needed_names(self) -> list[str]:
+        """Return those without which a request might do harm. An instance that has no name is known by its number."""
+        needed = (replacement for replacement in self._all() if not is_clock_or_logger(replacement.original))
+        return sorted({f"{self._name_of(replacement.owner)}.{replacement.attribute}" for replacement in needed})
+
+    def describe(self, replacement: Replacement) -> str:
+        """Return a name such as `requests.post`, which is the same in every run."""
+        return f"{self._name_of(replacement.owner).partition('#')[0]}.{replacement.attribute}"
+
+    def _name_of(self, owner: Any) -> str:
+        if issubclass(type(owner), ModuleType):
+            return str(owner.__name__)
+        if issubclass(type(owner), type):
+            return f"{owner.__module__}.{owner.__qualname__}"
+        if id(owner) not in self._instances:
+            name = _global_name_of(owner) or f"{type(owner).__name__}#{len(self._instances)}"
+            self._instances[id(owner)] = owner, name
+        return self._instances[id(owner)][1]
 
     def of_mock(self, mock: object) -> Replacement | None:
         for replacement in self._all():
@@ -49,3 +63,12 @@ class Replacements:
             if substitute is mock or (inspect.isfunction(substitute) and vars(substitute).get("mock") is mock):
                 return replacement
         return None
+
+
+def _global_name_of(instance: object) -> str | None:
+    """Two tasks of Celery have one class, and only their variables tell them apart."""
+    for module_name, module in list(sys.modules.items()):
+        for name, value in list(vars(module).items()) if type(module) is ModuleType else ():
+            if value is instance:
+                return f"{module_name}.{name}"
+    return None

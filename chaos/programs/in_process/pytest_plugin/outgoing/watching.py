@@ -8,7 +8,6 @@ watched: a thread that it starts may send after the response, and would then be 
 from __future__ import annotations
 
 import hashlib
-import re
 import sys
 import traceback
 from collections.abc import Callable, Mapping
@@ -21,10 +20,9 @@ from urllib.parse import urlsplit
 from ..messages import SAFE_METHODS, Outgoing, OutgoingKind
 from ..web.http_run import Patches, WebContext, outgoing_of_request
 from ..web.httpx import is_in_process
-from .mocked_calls import classify_call
+from .mocked_calls import IDEMPOTENCY_KEY, classify_call
 from .replacements import Replacement
 
-IDEMPOTENCY_KEY = re.compile(r"(?i)(x-)?idempotency[-_](key|token)")
 PLUGIN_PACKAGE = __name__.rsplit(".", 2)[0]
 
 Describe = Callable[..., "list[Outgoing]"]
@@ -86,7 +84,7 @@ def _describe_mock_call(context: WebContext, mock: Any, /, *arguments: Any, **ke
     if replacement is None:
         name, original = mock._mock_name or "a mock", mock._spec_class
     else:
-        name, original = replacement.name, replacement.original
+        name, original = context.replacements.describe(replacement), replacement.original
     kind = classify_call(original, [name.rpartition(".")[2], *steps], [*arguments, *keywords.values()])
     if kind is None:
         return []

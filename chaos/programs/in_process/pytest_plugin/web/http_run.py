@@ -275,7 +275,7 @@ class HttpRun:
         self._set_streaming(None)
         self.is_request_running = True
         _is_within_request.set(True)
-        return self._link.exchange(replace(call, replacements=[*call.replacements, *self._replacements.names()]))
+        return self._link.exchange(replace(call, replacements=[*call.replacements, *self._replacements.needed_names()]))
 
     def _guard_network(self, command: SendHttp) -> None:
         if command.is_borrowed and self._network_guard is None:

@@ -1,5 +1,7 @@
 """Mails, calls and one-time values as a part of a race's outcome."""
 
+import json
+
 import pytest
 
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Outgoing, OutgoingKind
@@ -65,8 +67,9 @@ def explore_reveal(line, response="K7-QX", rows=ORDER, *, checks_result=False):
     return explore_web([reveal], [line], rows, "double-submit")
 
 
-def test_a_one_time_value_that_both_callers_get_is_a_finding():
-    (finding,) = explore_reveal("POST /reveal").findings
+@pytest.mark.parametrize("response", ["K7-QX", "<p>K7-QX</p> is shown once, in any state"])
+def test_a_one_time_value_that_both_callers_get_is_a_finding(response):
+    (finding,) = explore_reveal("POST /reveal", response).findings
     assert finding.harm.startswith("both callers receive the value of postgres:orders.voucher")
     assert not explore_reveal("POST /reveal", checks_result=True).entries
 
@@ -83,3 +86,29 @@ def test_a_one_time_value_that_both_callers_get_is_a_finding():
 def test_a_value_that_is_not_meant_for_one_caller_is_no_finding(arguments):
     exploration = explore_reveal(*arguments)
     assert (len(exploration.findings), len(exploration.warnings)) == (0, 1)
+
+
+def test_a_value_that_is_cleared_counts_although_the_response_has_the_name_of_its_field():
+    async def reveal(db):
+        db.http.response = json.dumps(await db.read("orders", "1"))
+        await db.change("orders", "1", voucher=None)
+        return 200
+
+    (finding,) = explore_web([reveal], ["POST /reveal"], ORDER).findings
+    assert "orders.voucher" in finding.harm
+
+
+@pytest.mark.parametrize("takes_lock", [False, True])
+def test_a_mail_that_neither_request_sends_is_a_finding_until_both_take_one_lock(takes_lock):
+    async def sign(db, name, other):
+        db.begin()
+        await db.read("orders", "1", for_update=takes_lock)
+        await db.change("signers", name, signed=True)
+        if (await db.read("signers", other))["signed"]:
+            db.http.outgoing = [Outgoing(OutgoingKind.MAIL, "")]
+        await db.commit()
+        return 200
+
+    rows = [*ORDER, ("signers", "ann", {"signed": False}), ("signers", "bob", {"signed": False})]
+    findings = explore_web([sign], ["POST /sign/ann/bob", "POST /sign/bob/ann"], rows, "overlap").findings
+    assert ["one common lock" in finding.diagnosis.remedy for finding in findings] == ([] if takes_lock else [True])
