@@ -29,9 +29,17 @@ from tenfold.chaos.programs.explore.races.beyond_stores import (
 )
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.logs import LogUse
-from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder, without_referring_rows
+from tenfold.chaos.programs.explore.races.serial import (
+    Answer,
+    Deviation,
+    Outcome,
+    SerialOrder,
+    is_cache_entry,
+    without_referring_rows,
+)
 from tenfold.chaos.programs.gating.ids_and_times import mask_times
 from tenfold.chaos.programs.gating.plan import Lane
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
 
@@ -248,7 +256,7 @@ RULES: tuple[Callable[[Trial], Verdict | None], ...] = (
 def judge_overlap(trial: Trial) -> Verdict:
     """Judge two requests that have overlapped."""
     verdict = _judge_statuses_and_data(trial)
-    if verdict.harm is Harm.HANG:
+    if verdict.harm is Harm.HANG or _only_fills_cache(trial.outcome):
         return verdict
     outcome, orders = trial.outcome, trial.orders
     clauses = describe_surplus(outcome, orders, CERTAIN_KINDS) + describe_shared_values(outcome, trial.pair_orders)
@@ -261,6 +269,15 @@ def judge_overlap(trial: Trial) -> Verdict:
     if uncertain and not _is_finding(verdict):
         return _with_harm(verdict, Harm.BOTH_SUCCEED, uncertain)
     return verdict
+
+
+def _only_fills_cache(outcome: Outcome) -> bool:
+    """Two readers that miss a cache both fetch its value, such as an access token, and may need a POST for that."""
+    only_reads = all(http.call.method in SAFE_METHODS for http in outcome.requests.values())
+    call_kinds = (OutgoingKind.CALL, OutgoingKind.UNCERTAIN)
+    only_calls = all(item.kind in call_kinds for http in outcome.requests.values() for item in http.outgoing)
+    fills = [effect is Effect.ADDED and is_cache_entry(record, outcome.run.trace) for effect, record in outcome.effects]
+    return only_reads and only_calls and bool(fills) and all(fills)
 
 
 def _is_finding(verdict: Verdict) -> bool:

@@ -112,3 +112,22 @@ def test_a_mail_that_neither_request_sends_is_a_finding_until_both_take_one_lock
     rows = [*ORDER, ("signers", "ann", {"signed": False}), ("signers", "bob", {"signed": False})]
     findings = explore_web([sign], ["POST /sign/ann/bob", "POST /sign/bob/ann"], rows, "overlap").findings
     assert ["one common lock" in finding.diagnosis.remedy for finding in findings] == ([] if takes_lock else [True])
+
+
+def findings_of_fill(line, *, expires):
+    async def rates(db):
+        if not await db.get("token"):
+            db.http.outgoing = [REFUND]
+            await db.set("token", "abc", ex=expires)
+        return 200
+
+    return explore_web([rates], [line]).findings
+
+
+def test_two_readers_that_miss_a_cache_may_both_fetch_its_value():
+    assert not findings_of_fill("GET /rates", expires=True)
+
+
+@pytest.mark.parametrize(("line", "expires"), [("POST /rates", True), ("GET /rates", False)])
+def test_a_marker_that_is_to_prevent_a_second_call_is_no_such_cache(line, expires):
+    assert len(findings_of_fill(line, expires=expires)) == 1
