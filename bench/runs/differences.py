@@ -14,7 +14,7 @@ from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.runs.folders import Run
-from tenfold.bench.runs.points import Point
+from tenfold.bench.runs.points import FAILURES, Point
 
 GAP_RATIO_MIN = 1.1
 """A host's speed drifts by this much between two runs, however steady the rounds of each are."""
@@ -66,7 +66,9 @@ def compare_runs(a: Run, b: Run) -> Diff:
         differences.append(Difference(point_a, point_b, _decide(point_a, point_b, gap_min)))
     only_a = _without(a.points, (point for point, _ in pairs))
     only_b = _without(b.points, (point for _, point in pairs))
-    return Diff(a, b, differences, only_a, only_b, [*_warn_of_hosts(a, b), *_warn_of_options(a, b)])
+    return Diff(
+        a, b, differences, only_a, only_b, [*_warn_of_failures(a, b), *_warn_of_hosts(a, b), *_warn_of_options(a, b)]
+    )
 
 
 def _typical_ranges(points: Sequence[Point]) -> dict[str, float]:
@@ -129,6 +131,11 @@ def _find_undelayed(point: Point, others: Sequence[Point]) -> Point | None:
 
 
 # -- warnings ----------------------------------------------------------------------------------------------------------
+
+
+def _warn_of_failures(a: Run, b: Run) -> list[str]:
+    count_a, count_b = (sum(point.value for point in run.points if point.metric == FAILURES) for run in (a, b))
+    return [f"Failed operations: {count_a:,.0f} in A and {count_b:,.0f} in B."] if count_a or count_b else []
 
 
 def _warn_of_hosts(a: Run, b: Run) -> list[str]:

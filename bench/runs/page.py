@@ -18,6 +18,8 @@ from tenfold.cluster.formats.counts import format_count
 COLUMNS = ("measurement", "metric", "A", "B", "B ÷ A", "B is")
 NUMBER_COLUMNS = ("A", "B", "B ÷ A")
 TERMINAL_ROWS_MAX = 20
+NOTABLE_RATIO = 2
+"""A figure without rounds, such as the count of slow puts, is listed if it has changed by this factor."""
 METRICS = {"p50_ms": "median ms", "p99_ms": "p99 ms", "operations_per_s": "operations/s"}
 SETTINGS = {
     "factor": "replicas {}",
@@ -66,12 +68,13 @@ def _format_row(difference: Difference) -> list[str]:
     return [describe_measurement(a, b), _name_metric(a), _format_point(a), _format_point(b), ratio, verdict]
 
 
-def _largest_first(differences: Sequence[Difference]) -> list[Difference]:
-    def size(difference: Difference) -> float:
-        lower, higher = sorted((abs(difference.a.value), abs(difference.b.value)))
-        return higher / lower if lower else math.inf
+def _ratio_of(difference: Difference) -> float:
+    lower, higher = sorted((abs(difference.a.value), abs(difference.b.value)))
+    return higher / lower if lower else math.inf
 
-    return sorted(differences, key=size, reverse=True)
+
+def _largest_first(differences: Sequence[Difference]) -> list[Difference]:
+    return sorted(differences, key=_ratio_of, reverse=True)
 
 
 def _group(diff: Diff) -> tuple[list[Difference], list[Difference], list[Difference]]:
@@ -101,7 +104,8 @@ def render_text(diff: Diff, page_path: Path) -> str:
     """Return the warnings, the summary and the largest differences."""
     clear, unknown, _ = _group(diff)
     has_rounds = any(row.a.spread and row.b.spread for row in diff.differences)
-    rows = [_format_row(row) for row in (clear if has_rounds else unknown)[:TERMINAL_ROWS_MAX]]
+    notable = [row for row in unknown if not has_rounds or _ratio_of(row) >= NOTABLE_RATIO]
+    rows = [_format_row(row) for row in (*clear[:TERMINAL_ROWS_MAX], *notable[:TERMINAL_ROWS_MAX])]
     blocks = [
         f"A: {diff.a.path}\nB: {diff.b.path}",
         "\n".join(f"Warning: {warning}" for warning in diff.warnings),
@@ -128,7 +132,7 @@ def write_page(path: Path, diff: Diff) -> None:
         "Figures",
         METHOD,
         _render_differences("Beyond the noise", clear, is_open=True),
-        _render_differences("Changed, with unknown noise", unknown, is_open=not clear),
+        _render_differences("Changed, with unknown noise", unknown, is_open=True),
         _render_differences("Equal, or within the noise", others, is_open=not clear),
         _render_unpaired("Only in A", diff.only_a),
         _render_unpaired("Only in B", diff.only_b),

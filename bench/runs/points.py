@@ -34,6 +34,8 @@ CASE_SETTINGS = (
     "followers",
 )
 CASE_METRICS = ("p50_ms", "p99_ms", "operations_per_s")
+FAILURES = "failures"
+"""A case has a point with this metric only if an operation has failed."""
 REPLICATION_TABLES = ("follower_faults", "recovery", "counts", "modes")
 ROW_NAMES = ("name", "scenario", "store", "phase", "mode", "fault", "workload", "program")
 ROW_SETTINGS = ("nodes", "shards", "factor", "callers", "r", "w", "seed", "data_mib")
@@ -75,7 +77,7 @@ def _case_points(case: Document) -> Iterator[Point]:
     for metric in CASE_METRICS:
         yield _metric_point(case, str(case["work"]), settings, metric)
     if failures := sum(dict(case["failures"]).values()):
-        yield Point(str(case["work"]), settings, "failures", failures)
+        yield Point(str(case["work"]), settings, FAILURES, failures)
 
 
 def _metric_point(row: Document, name: str, settings: Settings, metric: str) -> Point:

@@ -134,3 +134,13 @@ def test_a_file_that_cannot_be_compared_is_named(keep, diff, tmp_path, content, 
         (tmp_path / "other.json").write_text(content)
     error = diff(keep("x"), tmp_path / "other.json", exit_code=Exit.USAGE)
     assert "other.json" in error and message in error and not (tmp_path / "diff").exists()
+
+
+def test_slow_puts_and_failures_are_named_although_they_have_no_rounds(run, diff, tmp_path):
+    report = run(*FEW)
+    for name, count in (("a", 0), ("b", 200)):
+        report["follower_faults"] = [{"fault": "slow disk", "slow_puts": count}]
+        report["points"][0]["failures"] = {"Unavailable": count}
+        (tmp_path / f"{name}.json").write_text(json.dumps(report))
+    output = diff(tmp_path / "a.json", tmp_path / "b.json")
+    assert "slow puts" in output and "Failed operations: 0 in A and 200 in B." in output
