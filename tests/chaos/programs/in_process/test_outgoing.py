@@ -101,7 +101,7 @@ def test_a_mock_of_something_that_sends_counts_once(context, original, use):
     ("original", "use"),
     [
         (time.time, lambda clock: clock()),
-        (time, lambda module: module.sleep(1)),
+        (time, lambda module: module.gmtime(1)),
         (uuid.uuid5, lambda function: function(1, 2)),
         (log, lambda logger: logger.info("text")),
         (send_mail, lambda function: function("text")),
@@ -142,7 +142,7 @@ def test_a_replacement_is_known_only_while_it_is_in_place(context):
 def test_the_mocks_of_two_instances_differ_and_those_of_clocks_and_loggers_are_not_needed(context):
     with mock.patch.object(Gateway(), "refund"), mock.patch.object(Gateway(), "refund"):
         assert len(context.replacements.needed_names()) == 2
-    with mock.patch(f"{__name__}.log"), mock.patch(f"{__name__}.send_mail"), mock.patch(f"{__name__}.time"):
+    with mock.patch("logging.info"), mock.patch(f"{__name__}.send_mail"), mock.patch(f"{__name__}.time"):
         assert context.replacements.needed_names() == []
 
 

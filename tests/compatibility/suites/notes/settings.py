@@ -1,3 +1,5 @@
+"""The settings of django_app.py."""
+
 SECRET_KEY = "only for tests"
 ROOT_URLCONF = "django_app"
 INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "django.contrib.sessions"]
