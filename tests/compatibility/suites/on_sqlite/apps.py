@@ -19,6 +19,7 @@ api = fastapi.FastAPI()
 class Counter(sqlmodel.SQLModel, table=True):
     id: int = sqlmodel.Field(primary_key=True)
     n: int
+    name: str = sqlmodel.Field(max_length=3)
 
 
 @event.listens_for(Engine, "connect")

@@ -5,7 +5,7 @@ import asyncio
 import apps
 import pytest
 from fastapi.testclient import TestClient
-from sqlalchemy import create_engine, inspect, text
+from sqlalchemy import Column, ForeignKey, Integer, MetaData, Table, create_engine, inspect, text
 
 TABLE = apps.Counter.__table__
 
@@ -13,7 +13,7 @@ TABLE = apps.Counter.__table__
 def fill(connection):
     connection.execute(text("PRAGMA busy_timeout = 100"))
     TABLE.create(connection)
-    connection.execute(TABLE.insert().values(id=1, n=0))
+    connection.execute(TABLE.insert().values(id=1, n=0, name="longer than declared"))
 
 
 @pytest.fixture(scope="module")
@@ -56,3 +56,12 @@ def test_only_engines_of_one_file_share_data_and_a_reader_blocks_no_drop():
     with create_engine(second.url).connect() as reader:
         assert reader.scalar(apps.READ) == 0
         TABLE.drop(first)
+
+
+def test_tables_that_refer_to_each_other_are_dropped():
+    engine, metadata = create_engine("sqlite://"), MetaData()
+    for name, other in ("ab", "ba"):
+        Table(name, metadata, Column("id", Integer, primary_key=True), Column("other", ForeignKey(f"{other}.id")))
+    metadata.create_all(engine)
+    metadata.drop_all(engine)
+    assert not inspect(engine).get_table_names()

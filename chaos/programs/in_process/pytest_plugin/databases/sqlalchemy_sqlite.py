@@ -9,6 +9,8 @@ The project's code was written for SQLite, so these things are bridged:
 - Its pool and its `connect_args` are dropped. A `StaticPool` would give two racing requests one connection.
 - Its listeners for new connections, which send PRAGMAs, get a scratch connection to SQLite.
 - A session that a test has left open blocks no DROP TABLE in SQLite, so its transaction is ended first.
+- A table can be dropped although others refer to it, so `drop_all` copes with a cycle of foreign keys.
+- A VARCHAR has no maximum length, since SQLite ignores that.
 - A database's file exists, although empty, since fixtures delete it.
 """
 
@@ -35,6 +37,7 @@ DATABASE_PARAMETER = "tenfold_sqlite"
 SQLITE_OPTIONS = ("connect_args", "creator", "module", "native_datetime", "paramstyle")
 POOL_OPTIONS = ("pool", "poolclass", "pool_size", "max_overflow", "pool_timeout", "pool_use_lifo")
 EXCLUSIVE_STATEMENT = re.compile(r"\s*(DROP|ALTER)\s", re.IGNORECASE)
+PLAIN_DROP = re.compile(r"""\s*DROP TABLE [\w."]+\s*""")
 LOCK_TIMEOUT = "20s"
 """Two sessions of one thread may now wait for each other. This is longer than any hold of a race."""
 
@@ -79,6 +82,7 @@ class SqliteEngines:
             options |= {"poolclass": sqlalchemy.pool.NullPool} if is_async else {"max_overflow": -1}
             engine = original(self._url_for(sqlalchemy, database, is_async=is_async), **options)
             self._adapt(sqlalchemy.event, engine, database)
+            _ignore_lengths(engine.dialect.type_compiler)
             self._on_replaced()
             return engine
 
@@ -86,6 +90,22 @@ class SqliteEngines:
             if name.startswith(("sqlalchemy", "sqlmodel")) and module is not None:
                 vars(module).update({key: create_engine for key, value in vars(module).items() if value is original})
         _divert_connect_listeners(sqlalchemy.event.registry._EventKey)
+        self._patch_dropper(sqlalchemy.sql.ddl.SchemaDropper)
+
+    def _patch_dropper(self, dropper_class: Any) -> None:
+        """A dialect with ALTER drops the foreign keys of a cycle first, and fails unless they have names."""
+        drop_all = dropper_class.visit_metadata
+
+        def drop_all_without_alter(dropper: Any, metadata: Any) -> None:
+            dialect, supports_alter = dropper.dialect, dropper.dialect.supports_alter
+            if any(engine.dialect is dialect for engine in self._engines):
+                dialect.supports_alter = False
+            try:
+                drop_all(dropper, metadata)
+            finally:
+                dialect.supports_alter = supports_alter
+
+        dropper_class.visit_metadata = drop_all_without_alter
 
     def _sqlite_database_of(self, url: Any) -> str | None:
         """Return the absolute path of a database, or a name for one in memory. Return None for any other server."""
@@ -129,6 +149,8 @@ class SqliteEngines:
         def translate(connection: Any, _cursor: Any, statement: str, parameters: Any, *_: Any) -> tuple[str, Any]:
             if EXCLUSIVE_STATEMENT.match(statement):
                 self._commit_others(database, connection.connection._connection_record)
+            if PLAIN_DROP.fullmatch(statement):
+                statement += " CASCADE"
             return for_postgres(statement), parameters
 
         self._engines[engine] = database
@@ -155,6 +177,15 @@ class SqliteEngines:
             with suppress(OSError):
                 if os.path.getsize(database) == 0:
                     os.remove(database)
+
+
+def _ignore_lengths(type_compiler: Any) -> None:
+    render = type_compiler.visit_VARCHAR
+
+    def render_without_length(column_type: Any, **options: Any) -> str:
+        return re.sub(r"\(\d+\)", "", render(column_type, **options), count=1)
+
+    type_compiler.visit_VARCHAR = render_without_length
 
 
 def _divert_connect_listeners(event_key: Any) -> None:
