@@ -68,6 +68,13 @@ Redelivered = Annotated[
         "further effect. Write it as 'POST /webhooks/*'. May be repeated.",
     ),
 ]
+Timeout = Annotated[
+    str | None,
+    typer.Option(metavar="DURATION", help="Report a command that runs for longer than this. Default: 60s."),
+]
+Accepted = Annotated[
+    Path | None, typer.Option(metavar="FILE", help="Do not count the findings whose ids this file lists.")
+]
 Thorough = Annotated[
     bool,
     typer.Option(
@@ -133,10 +140,7 @@ async def chaos_explore(
     strict: Strict = False,
     ignore: Ignore = None,
     budget: Budget = None,
-    timeout: Annotated[
-        str | None,
-        typer.Option(metavar="DURATION", help="Report a command that runs for longer than this. Default: 60s."),
-    ] = None,
+    timeout: Timeout = None,
     env: Env = None,
     preload: Preload = None,
     no_preload: NoPreload = False,
@@ -147,9 +151,7 @@ async def chaos_explore(
     shard: Shard = None,
     jobs: Jobs = None,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first finding.")] = False,
-    accepted: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="Do not count the findings whose ids this file lists.")
-    ] = None,
+    accepted: Accepted = None,
     out: Out = None,
     standard_ports: StandardPorts = False,
     aws_fallback: AwsFallback = "",
@@ -190,17 +192,8 @@ async def chaos_explore(
         isolation=parse_isolation(isolate, port, allow_host_servers),
     )
     modules = tuple(module.strip() for module in preload.split(",")) if preload is not None else ()
-    rules = ExploreRules(
-        rerun,
-        strict,
-        tuple(ignore or ()),
-        faults,
-        modules,
-        thorough,
-        no_preload,
-        tuple(source or ()),
-        tuple(redelivered or ()),
-    )
+    ignored, sources, routes = tuple(ignore or ()), tuple(source or ()), tuple(redelivered or ())
+    rules = ExploreRules(rerun, strict, ignored, faults, modules, thorough, no_preload, sources, routes)
     options = ExploreOptions(program, rules, budget, jobs, fail_fast, out, accepted, require_complete, resume, shard)
     experiment = build_explored_experiment(options)
     guard_fresh_cluster(experiment, jobs or 1)
