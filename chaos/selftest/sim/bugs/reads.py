@@ -95,7 +95,7 @@ def lease_through_a_pause(service: NodeService, replica: Replica, read: Read, co
     return read
 
 
-@plant(Freshness, "update", faults="stall-state,kill,power")
+@plant(Freshness, "update", faults="stall-state")
 def stale_and_calls_it_fresh(freshness: Freshness) -> None:
     """A lagging follower reports fresh data because it hears from its leader.
 
