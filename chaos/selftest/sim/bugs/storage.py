@@ -179,7 +179,7 @@ async def snapshot_ahead_of_state(snapshots: SnapshotSender, replica: Replica, m
     return FrozenSnapshot(frozen_late.header, early_source)
 
 
-@plant(follower, "wants_snapshot", profile="left behind", faults="laggard,lost-answers,slow-link,clog")
+@plant(follower, "wants_snapshot", profile="left behind", faults="laggard,lost-answers")
 def older_snapshot_wins(state: State, message: Message) -> bool:
     """A snapshot is installed over a newer state.
 
