@@ -10,8 +10,8 @@ caller. It must not reach both:
     GET /secrets/k1, twice     serial: "hush", 404     overlapped: "hush", "hush"
 
 A text is no such value if a caller has sent it, or if another record has it too. Neither is it if the response only
-reports the change that was asked for: the response to a DELETE, or JSON that has the text beside the record's new
-state. That does not excuse a record which the server has picked from a pool, such as the next free voucher.
+reports the change that was asked for: the response to a PUT, a PATCH or a DELETE, or one that shows a text which stays
+beside more of its record. That does not excuse a record that was picked from a pool, such as a free voucher.
 """
 
 from __future__ import annotations
@@ -132,14 +132,16 @@ def _is_in_other_record(text: str, record: Record, records: Sequence[Record]) ->
 
 def _reports_change(http: HttpRequest, record: Record, path: tuple[str, ...], outcome: Outcome) -> bool:
     """Return whether a response shows a field only as the result of the change that its caller has asked for."""
-    if http.call.method == "DELETE":
+    if http.call.method in ("PUT", "PATCH", "DELETE"):
         return True
     for changed in outcome.effects.records[Effect.CHANGED]:
         if (changed.service, changed.resource, changed.key) == (record.service, record.resource, record.key):
             changed_paths = [names for names, _ in leaves(changed.value) if names]
             fields = {names[-1] for names in changed_paths}
-            shows_new_state = path not in changed_paths and any(f'"{name}":' in http.response for name in fields)
-            if shows_new_state and not _is_picked_from_pool(http, record, fields):
+            shows_new_state = any(f'"{name}":' in http.response for name in fields)
+            shown = {text for _, text in _texts_of(record) if _contains(http.response, text)}
+            shows_record = shows_new_state or sum(text not in _sent_text(http) for text in shown) > 1
+            if path not in changed_paths and shows_record and not _is_picked_from_pool(http, record, fields):
                 return True
     return False
 

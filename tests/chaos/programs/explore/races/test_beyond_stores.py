@@ -78,6 +78,7 @@ def test_a_one_time_value_that_both_callers_get_is_a_finding(response):
     "arguments",
     [
         pytest.param(["POST /reveal/K7-QX"], id="the caller has sent it"),
+        pytest.param(["PUT /reveal"], id="an update returns its record"),
         pytest.param(["DELETE /reveal"], id="a delete returns its record"),
         pytest.param(["POST /reveal", '{"state": "shown", "voucher": "K7-QX"}'], id="the new state is reported"),
         pytest.param(["POST /reveal", "K7-QX", [*ORDER, ("ads", "1", {"code": "K7-QX"})]], id="another record has it"),
@@ -131,3 +132,9 @@ def test_two_readers_that_miss_a_cache_may_both_fetch_its_value():
 @pytest.mark.parametrize(("line", "expires"), [("POST /rates", True), ("GET /rates", False)])
 def test_a_marker_that_is_to_prevent_a_second_call_is_no_such_cache(line, expires):
     assert len(findings_of_fill(line, expires=expires)) == 1
+
+
+@pytest.mark.parametrize(("response", "count"), [("K7-QX for Annabel", 0), ("K7-QX", 1)])
+def test_a_response_that_shows_more_of_a_record_reports_it_and_one_with_a_single_text_reveals_that(response, count):
+    rows = [("orders", "1", {"state": "paid", "voucher": "K7-QX", "buyer": "Annabel"})]
+    assert len(explore_reveal("POST /reveal", response, rows).findings) == count
