@@ -10,6 +10,7 @@ The results count only if all of this holds. Otherwise they are dropped, and the
 
 1. A's first control has the status and the writes that A had in a clean run.
 2. Each last control takes the *course* of its first: it sends the same store requests, and gets the same status.
+   It may skip the reads of data that no branch has written, since a cache of that cannot be stale.
 3. It also writes the same values, apart from texts that vary between whole runs too, such as a random token.
 
 For example, a cache saves the last control its SELECT, and a rate limiter answers it with 429. Both break rule 2. A
@@ -35,11 +36,13 @@ from tenfold.chaos.programs.explore.races.pair_judge import (
     serial_fault,
     tries_partner_alone,
 )
+from tenfold.chaos.programs.explore.races.planner import writes_of
 from tenfold.chaos.programs.explore.races.serial import Outcome
 from tenfold.chaos.programs.explore.runs import Result, Run, Runner
+from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.branch_point import BranchPoint, CannotBranch
 from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Pairing, PlannedFault
-from tenfold.chaos.programs.gating.trace import HttpRequest, Trace
+from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Trace
 
 NUMBER = re.compile(r"-?\d+(\.\d+)?")
 VISIT_S_MIN = 2.0
@@ -63,25 +66,42 @@ class _Course(NamedTuple):
     """What an HTTP request has done, apart from values."""
 
     status: int | None
-    store_requests: Counter[Hashable]
+    store_requests: Sequence[Request]
 
     @classmethod
     def of(cls, alone: Outcome) -> _Course:
         (http,) = alone.requests.values()
-        return cls(
-            http.status, Counter((request.point.shape, request.outcome, request.is_miss) for request in http.requests)
-        )
+        return cls(http.status, http.requests)
+
+    def repeats(self, first: _Course, writes: Sequence[Request]) -> bool:
+        """Apply rule 2. `writes` are those of all branches."""
+        earlier, now = (Counter(map(_step_of, course.store_requests)) for course in (first, self))
+        skipped_steps = earlier - now
+        skipped = [request for request in first.store_requests if _step_of(request) in skipped_steps]
+        may_be_stale = any(request.changes_data or any(map(request.conflicts_with, writes)) for request in skipped)
+        return self.status == first.status and now <= earlier and not may_be_stale
+
+
+def _step_of(request: Request) -> Hashable:
+    """The shape of a commit has all tables of its transaction, and so repeats the other steps."""
+    return None if is_commit(request) else request.point.shape, request.outcome, request.is_miss
 
 
 @dataclass
 class _Visit:
     """What has happened at one branch point."""
 
+    trunk: Trace
     judgements: list[Judgement] | None = None
     """None until the last control has ended."""
     first_controls: dict[Pairing, Outcome] = field(default_factory=dict)
     last_controls: dict[Pairing, Outcome] = field(default_factory=dict)
     error: Exception | None = None
+
+    @property
+    def writes(self) -> list[Request]:
+        pairs = (branch.pair for branch in self.trunk.branches if branch.pair is not None)
+        return [write for pair in pairs for http in pair.requests.values() for write in writes_of(http)]
 
 
 _Work = Callable[[PairJudge, _Visit], Awaitable[list[Judgement]]]
@@ -154,7 +174,7 @@ class Branching:
             async def send(fault: PlannedFault, *, shifts_sequences: bool = False) -> Run:
                 return Run((fault,), await point.branch(fault, shifts_sequences=shifts_sequences))
 
-            visit = visits[point.trunk] = _Visit()
+            visit = visits[point.trunk] = _Visit(point.trunk)
             try:
                 visit.judgements = await work(PairJudge(send, self._context), visit)
             except Exception as error:  # It is raised below, once the run has ended in the usual way.
@@ -201,7 +221,7 @@ class Branching:
     async def _run_last_controls(self, judge: PairJudge, controls: Sequence[Pairing], visit: _Visit) -> None:
         for control in controls:
             outcome = Outcome.of(await judge.send(serial_fault(control)), self._context.now_s)
-            if outcome is None or _Course.of(outcome) != self._usual_courses[control]:
+            if outcome is None or not _Course.of(outcome).repeats(self._usual_courses[control], visit.writes):
                 raise StateInMemory("a request takes another course when it is repeated on the same data")
             visit.last_controls[control] = outcome
 
@@ -227,4 +247,4 @@ def _numbers_in(outcome: Outcome) -> Counter[str]:
 
 
 def _writes_of(http: HttpRequest) -> set[Hashable]:
-    return {request.point.shape for request in http.requests if request.message.is_write and request.has_changed_data}
+    return {write.point.shape for write in writes_of(http)}

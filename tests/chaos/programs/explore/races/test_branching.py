@@ -110,6 +110,16 @@ def test_an_application_with_state_in_memory_gets_whole_runs_and_their_verdict(h
     assert (branched.verdict, harms(branched), branched.unjudged) == (whole.verdict, harms(whole), {})
 
 
+@pytest.mark.parametrize(("table", "is_written"), [("settings", False), ("accounts", True)])
+def test_a_cache_in_memory_needs_whole_runs_only_if_a_branch_writes_its_source(table, is_written):
+    async def pay(db):
+        if "rows" not in db.memory:
+            db.memory["rows"] = await db.rows(table)
+        return await add_atomically(db)
+
+    assert needs_whole_runs(explore_web([pay], ["POST /pay"], ACCOUNT)) is is_written
+
+
 def test_a_rate_limit_on_the_partner_of_an_overlap_is_noticed():
     handlers = [deposit, rate_limited(add_atomically)]
     exploration = explore_web(handlers, ["POST /deposit", "POST /limited"], ACCOUNT, "overlap")
