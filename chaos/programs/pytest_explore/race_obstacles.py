@@ -23,6 +23,10 @@ OWN_CONNECTIONS = (
 FIXTURE_TRANSACTION = (
     f"a fixture keeps the test in one transaction on one connection, which both requests would share; {OWN_CONNECTIONS}"
 )
+UNCOMMITTED_WRITES = (
+    "a request leaves writes uncommitted on one connection that outlives it, as with the session of a fixture or a "
+    f"pushed application context of Flask; {OWN_CONNECTIONS}"
+)
 NEEDS_TRANSACTION = (
     "the test passes only within the transaction of Django's TestCase, whose data a second request cannot see; add a "
     "test of this route that passes as a TransactionTestCase"
@@ -79,7 +83,9 @@ def obstacle_of(clean: Recording, *, ignores_transaction: bool) -> str | None:
     if clean.ending.can_commit and any(request.message.protocol == "postgres" for request in store_requests):
         return NEEDS_TRANSACTION
     is_enclosed = any(request.message.id in clean.enclosed for request in store_requests)
-    return FIXTURE_TRANSACTION if is_enclosed or any(map(_leaves_writes_uncommitted, clean.trace.http)) else None
+    if is_enclosed:
+        return FIXTURE_TRANSACTION
+    return UNCOMMITTED_WRITES if any(map(_leaves_writes_uncommitted, clean.trace.http)) else None
 
 
 def _leaves_writes_uncommitted(http: HttpRequest) -> bool:
