@@ -47,6 +47,8 @@ ACKNOWLEDGE = "done"
 _RECEIVES = (RECEIVE, RECEIVE_DEAD_LETTERS)
 DRAIN_ABANDONED = "DRAIN_ABANDONED"
 """The error of a lane's last receive if the final reads did not wait for its hidden items to return."""
+EARLIER_BATCH_MISSING = "EARLIER_BATCH_MISSING"
+"""The error of a send if the lane does not know the last batch that it accepted from the same producer."""
 
 _BEFORE_FIRST = -1
 """The position that precedes the first item of a group."""
@@ -203,6 +205,7 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroy
     accepted = [item for item in sends if any(send.type == "ok" for send in sends[item])]
     violations = [
         *breaking(DURABLE, _find_phantoms(sends, _group_by_item(all_operations, *_RECEIVES))),
+        *breaking(DURABLE, islice(_find_sequence_gaps(operations), 1)),
         *_find_ineffective_acks(operations, receives),
         *breaking(EXCLUSIVE, _find_concurrent_deliveries(receives), _find_double_commits(receives, acks)),
         *breaking(ORDERED, _find_reorderings(accepted, receives, acks)),
@@ -229,6 +232,13 @@ def _check_lane(all_operations: Sequence[Operation], faults: NodeFaults, destroy
     unverified = len(undelivered) - len(wiped)
     occasions = _count_occasions(sends, receives, acks, faults)
     return _LaneFindings(len(accepted), acknowledged, violations, losses, is_drained, unverified, occasions)
+
+
+def _find_sequence_gaps(operations: Sequence[Operation]) -> Iterator[Witness]:
+    """Report the sends that found a batch missing. If it had been consumed already, nothing else shows its loss."""
+    for send in operations:
+        if send.error == EARLIER_BATCH_MISSING:
+            yield Witness(f"{send.value} was refused because its producer's last accepted batch is missing", [send])
 
 
 def _drop_uncommitted_receives(operations: Sequence[Operation]) -> Sequence[Operation]:

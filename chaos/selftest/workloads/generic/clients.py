@@ -153,6 +153,10 @@ class BaseWorkload:
             self.stop()
 
 
+class ImpossibleReply(Exception):
+    """A reply that no correct cluster gives. The message is the `error` under which the checker finds it."""
+
+
 class LogicalProcess:
     """One client in the history. It runs one operation at a time."""
 
@@ -189,6 +193,8 @@ class LogicalProcess:
             completion = Completion("ok", await work)
         except TenfoldError as error:
             completion = _completion_for(error)
+        except ImpossibleReply as reply:
+            completion = Completion("info", {"error": str(reply)})
         complete(completion.type, **completion.fields)
         return completion
 

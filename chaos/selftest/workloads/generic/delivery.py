@@ -18,7 +18,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Any, NamedTuple, Protocol
 
-from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, DRAIN_ABANDONED, RECEIVE, RECEIVE_DEAD_LETTERS, SEND
+from tenfold.chaos.selftest.checkers.delivery import (
+    ACKNOWLEDGE,
+    DRAIN_ABANDONED,
+    EARLIER_BATCH_MISSING,
+    RECEIVE,
+    RECEIVE_DEAD_LETTERS,
+    SEND,
+)
 from tenfold.chaos.selftest.history import EventFields
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
@@ -212,7 +219,7 @@ class DeliveryWorkload(BaseWorkload):
                 lane.outstanding.update(set(items) - lane.acknowledged)
             if completion.type != "fail":  # a failure says nothing about earlier attempts
                 is_in_doubt = completion.type == "info"
-            if not lane.guarantees.ordered:
+            if not lane.guarantees.ordered or completion.fields.get("error") == EARLIER_BATCH_MISSING:
                 return
             if not is_in_doubt and producer.rng.random() >= RESEND_SHARE:
                 return

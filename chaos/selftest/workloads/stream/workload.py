@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers import delivery
 from tenfold.chaos.selftest.checkers.delivery import check_delivery
-from tenfold.chaos.selftest.workloads.generic.clients import combined_error, raise_unexpected_error
+from tenfold.chaos.selftest.workloads.generic.clients import ImpossibleReply, combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.stream.probes import NOT_CHECKED, PROBES
@@ -27,7 +27,7 @@ from tenfold.client.client import Client
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.record_batches import Record, RecordFields, pack
-from tenfold.node.engines.stream.error_codes import AGGREGATE_CHANGED
+from tenfold.node.engines.stream.error_codes import AGGREGATE_CHANGED, SEQUENCE_GAP
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupTopic
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
 
@@ -113,6 +113,8 @@ class StreamChannel:
     async def _append(self, op: StreamOp) -> StreamOpResult:
         """Send an append twice at once. The only error that its result may have is AGGREGATE_CHANGED."""
         result = await self._run_twice(op)
+        if result.error == SEQUENCE_GAP:  # A sender's sequence number advances only after an acknowledgement.
+            raise ImpossibleReply(delivery.EARLIER_BATCH_MISSING)
         assert not result.error or result.error == AGGREGATE_CHANGED, result
         return result
 
