@@ -6,6 +6,7 @@ All nodes share one Redis address, so a probe cannot choose its node. It opens e
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -24,7 +25,8 @@ BOUND_DATABASE = 1
 CONNECTIONS = 24
 """With five nodes, so many connections miss the leader once in two hundred trials."""
 BUSY_CONNECTIONS = 6
-"""So many writers without a pause nearly always have a commit in flight."""
+FAILOVER_S_MIN = 0.5
+"""A staged failover leaves its shard without a working leader for at least this long."""
 
 cache_guarantee = partial(Guarantee, service="cache", advice=ADD_FAILOVERS)
 
@@ -203,12 +205,32 @@ async def _leave_after_resumption(trial: Trial) -> None:
 
 
 async def repeat_commands(trial: Trial) -> None:
+    """The occasion is a command that the old leader ran and the new one answered.
+
+    The ID of a stream entry shows when its command ran. A command that waited through the fault ran at the old leader
+    if its ID is close to that of the connection's previous command.
+    """
     key = trial.new_name()
-    async with _connections(trial, BUSY_CONNECTIONS) as connections:
-        writers = [partial(_push, connection, key) for connection in connections]
+    last_run_s: dict[Connection, float] = {}
+    has_repeated = False
+
+    async def append(connection: Connection, element: str) -> None:
+        nonlocal has_repeated
+        sent_at = time.monotonic()
+        (entry_id,) = await connection.execute(_command(f"XADD {key} * element {element}"))
+        waited_s = time.monotonic() - sent_at
+        run_s = int(entry_id.partition(b"-")[0]) / 1000
+        if sent_at < trial.fault_time < sent_at + waited_s and connection in last_run_s:
+            has_repeated |= waited_s > FAILOVER_S_MIN > 2 * (run_s - last_run_s[connection])
+        last_run_s[connection] = run_s
+
+    async with _connections(trial, CONNECTIONS) as connections:
+        writers = [partial(append, connection) for connection in connections]
         await scenarios.write_through_failover(trial, writers, pause_s=0)
-    elements = await _read_list(trial, key)
-    expect(len(elements) - len(set(elements)), 0, f"the number of elements that were pushed twice to {key}")
+    elements = [element for _, (_, element) in await _run(trial, f"XRANGE {key} - +")]
+    expect(len(elements) - len(set(elements)), 0, f"the number of elements that were added twice to {key}")
+    if not has_repeated:
+        raise NoOccasion("no command that the old leader had replicated was repeated at the new one")
 
 
 async def write_pairs(trial: Trial) -> None:
