@@ -391,7 +391,7 @@ class GrpcChannel:
         A multiplexed request that is too large raises InvalidArgument at once.
         """
         if (service, method) not in CARRIERS:
-            return self._call_directly(service, method, request, timeout_s)
+            return self.call_directly(service, method, request, timeout_s)
         body = request.SerializeToString()
         if len(body) > self._body_bytes_max:
             raise TenfoldError(Code.INVALID_ARGUMENT, f"message: {len(body)} bytes, at most {self._body_bytes_max}")
@@ -404,7 +404,7 @@ class GrpcChannel:
             )
         return multiplexer.call(body, timeout_s)
 
-    async def _call_directly(self, service: str, method: str, request: Any, timeout_s: float) -> Any:
+    async def call_directly(self, service: str, method: str, request: Any, timeout_s: float) -> Any:
         """Make a unary call as a gRPC call of its own."""
         try:
             return await self._multicallable(service, method)(request, timeout=timeout_s, metadata=self._metadata)

@@ -90,7 +90,7 @@ class Failover:
     async def wait_for_answers(self, cluster: ClusterHandle) -> None:
         """Note what the resumed victim claims to lead, and wait until it has answered the probes.
 
-        A victim that has stepped down refuses their reads, faulty or not. Those arrived first, but a read takes one
+        A victim that has stepped down refuses their reads, faulty or not. A read that arrived first takes one
         round of the node's ready loop and a status request does not, so only a second status counts.
         """
         await cluster.status()

@@ -9,12 +9,16 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from contextlib import suppress
+from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.faults.failovers import STEP_TIMEOUT_S, Failover
 from tenfold.client.client import Client
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.proto.gen import node_pb2
 
 R = TypeVar("R")
@@ -85,6 +89,7 @@ class Trial:
         self._asked = failover.asked.expect() if asks_deposed else asyncio.Event()
         self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
         self._interceptor: Interceptor | None = None
+        self._has_asked_too_late = False
         router = client._router
         dial = router._dial
         router._dial = lambda address: _InterceptedChannel(dial(address), lambda: self._interceptor)
@@ -109,12 +114,25 @@ class Trial:
 
     async def fail_over(self) -> None:
         """Let the fault happen, and return once the shard has changed its leader. Raises NoOccasion."""
+        if self.asks_deposed and not self._prepared.is_set():
+            with suppress(ChannelBroken, TenfoldError, TimeoutError):  # This call only opens the connection.
+                await self._spare_channel().call("Node", "Status", node_pb2.StatusRequest(), timeout_s=STEP_TIMEOUT_S)
         if self._failover.prepared.has_passed and not self._prepared.is_set():
             raise NoOccasion("the probe was not ready before the fault")
         self._prepared.set()
         await self._failover.ended.wait()
         if self._shard not in self._failover.moved_shards:
             raise NoOccasion(f"shard {self._shard} got no new leader during the fault")
+
+    def _spare_channel(self) -> Channel:
+        """Return a connection to the victim that stays idle until the deposed leader is asked.
+
+        The keepalive closes a connection whose calls wait for a paused node. A new one is often not ready before the
+        resumed node has stepped down.
+        """
+        channel = self.client._router.bulk_channel(self._failover.node)
+        assert isinstance(channel, _InterceptedChannel)
+        return channel.inner
 
     async def lose_reply_in_failover(self, write: Awaitable[R]) -> R:
         """Await a write whose first reply is lost after its commit, so that the client retries at the next leader."""
@@ -151,8 +169,7 @@ class Trial:
 
         Any replica may get a stale read, so all attempts of one go there, until it has stepped down and answers.
         """
-        deposed = self.client._router.channel(self._failover.node)
-        assert isinstance(deposed, _InterceptedChannel)
+        deposed = self._spare_channel()
         replies = 0
 
         async def misdirect(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
@@ -160,7 +177,7 @@ class Trial:
             is_stale = all(part.consistency == node_pb2.STALE for part in request.requests)
             if replies and not is_stale:
                 return await _call(channel, request, timeout_s)
-            reply = await _call(deposed.inner, request, STEP_TIMEOUT_S + timeout_s)
+            reply = await self._call_deposed(deposed, request, STEP_TIMEOUT_S + timeout_s)
             replies += 1
             if not is_stale:
                 self._answered.set()
@@ -169,10 +186,29 @@ class Trial:
         self.resume_deposed_leader()
         return await self._intercepting(misdirect, send())
 
+    async def _call_deposed(
+        self, deposed: Channel, request: node_pb2.CallRequest, timeout_s: float
+    ) -> node_pb2.CallReply:
+        """Call the deposed leader, and note if a read found that it had stepped down already.
+
+        The refusal does not show that, so a stale copy of the read goes in the same call. A follower answers the copy,
+        whereas a leader treats both alike.
+        """
+        read = request.requests[0]
+        if read.mode != node_pb2.QUERY or read.consistency == node_pb2.STALE:
+            return await _call_paused(deposed, request, timeout_s)
+        with_copy = deepcopy(request)
+        with_copy.requests.append(read)
+        with_copy.requests[-1].consistency = node_pb2.STALE
+        reply = await _call_paused(deposed, with_copy, timeout_s)
+        copy_code = reply.replies.pop().code
+        self._has_asked_too_late = reply.replies[0].code == Code.NOT_LEADER and copy_code != Code.NOT_LEADER
+        return reply
+
     async def require_unaware_leader(self) -> None:
         """Raise NoOccasion unless the deposed leader still took itself for the leader when it was asked."""
         await self._failover.resumed.wait()
-        if self._shard not in self._failover.claimed_shards:
+        if self._has_asked_too_late or self._shard not in self._failover.claimed_shards:
             raise NoOccasion("the old leader had stepped down before it was asked")
 
     @property
@@ -194,6 +230,13 @@ class Trial:
 
 async def _call(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
     reply: node_pb2.CallReply = await channel.call("Node", "Call", request, timeout_s=timeout_s)
+    return reply
+
+
+async def _call_paused(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
+    """Make a call that waits in a paused node's socket. A Unix socket sends nothing until the node has greeted it."""
+    call = channel.call_directly if isinstance(channel, GrpcChannel) else channel.call
+    reply: node_pb2.CallReply = await call("Node", "Call", request, timeout_s=timeout_s)
     return reply
 
 
