@@ -83,6 +83,7 @@ STAGED_EVERY = 3
 """The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
 REPEATED_FAILOVERS_MAX = 6
 """Some occasions, such as a Redis command in the last unconfirmed commit, arise in only half of all failovers."""
+RESERVED_PAUSES = 2
 CUT_OFF_BEFORE_KILL_S = 0.5
 """Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""
 
@@ -188,10 +189,14 @@ class FaultInjector:
         has_paused = any(self.injected[fault] for fault in FAULTS_BY_KIND["pause"])
         if self._probes is None or not (has_paused or self.injected["kill"]):
             return
-        planned = PlannedFault(0.0, "leader", victim_draw=0.0, down_s=0.0, fault="pause" if has_paused else "kill")
-        for _ in range(REPEATED_FAILOVERS_MAX):
+        for attempt in range(REPEATED_FAILOVERS_MAX):
             if not await self._probes.have_missed(is_pause=has_paused):
                 return
+            # Only a kill leaves unconfirmed writes on purpose. The last attempts are kept for probes that need a pause.
+            may_kill = self.injected["kill"] and attempt < REPEATED_FAILOVERS_MAX - RESERVED_PAUSES
+            wants_kill = may_kill and self._probes.wants_unconfirmed_writes
+            is_kill = not has_paused or (wants_kill and await self._probes.have_missed(is_pause=False))
+            planned = PlannedFault(0.0, "leader", victim_draw=0.0, down_s=0.0, fault="kill" if is_kill else "pause")
             if node := await self._wait_for_victim_in_overtime(planned, is_staged=True):
                 node = await self._stage(node, planned.fault)
                 await self.inject(node, planned.fault)

@@ -25,6 +25,7 @@ BOUND_DATABASE = 1
 CONNECTIONS = 24
 """With five nodes, so many connections miss the leader once in two hundred trials."""
 BUSY_CONNECTIONS = 6
+"""So many writers without a pause often have a command in the commit that is in flight."""
 FAILOVER_S_MIN = 0.5
 """A staged failover leaves its shard without a working leader for at least this long."""
 
@@ -224,7 +225,7 @@ async def repeat_commands(trial: Trial) -> None:
             has_repeated |= waited_s > FAILOVER_S_MIN > 2 * (run_s - last_run_s[connection])
         last_run_s[connection] = run_s
 
-    async with _connections(trial, CONNECTIONS) as connections:
+    async with _connections(trial, BUSY_CONNECTIONS) as connections:
         writers = [partial(append, connection) for connection in connections]
         await scenarios.write_through_failover(trial, writers, pause_s=0)
     elements = [element for _, (_, element) in await _run(trial, f"XRANGE {key} - +")]
