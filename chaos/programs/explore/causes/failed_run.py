@@ -43,6 +43,7 @@ class FailedRun:
         self.overtaking = run.trace.requests_overtaking(self.hit)
         self.has_stopped_early = run.data is None or run.gave_up is not None
         """Whether the program did not reach its end, as when a test fails at its first assertion."""
+        self.jobs_without_retries = run.trace.job_queues.jobs_without_retries(run.data or ())
         self._overtaking = set(self.overtaking)
         self._event_positions = {event: position for position, event in enumerate(run.trace.events)}
 

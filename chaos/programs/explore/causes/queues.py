@@ -160,6 +160,33 @@ def _deliveries_of(job_id: str, send: Request, requests: Sequence[Request]) -> l
 
 
 @cause_rule(
+    "job-without-retries",
+    evidence="A worker failed after taking a job of RQ and before its first write, and the stored job has no retries.",
+    remedy="RQ runs an interrupted or failed job again only if it has retries. Queue it with `retry=Retry(max=3)`, "
+    "and make it safe to run twice.",
+)
+def job_without_retries(record: WrongRecord) -> Explanation | None:
+    run = record.run
+    is_interrupted = run.has_sender_died or run.has_call_failed
+    receipt = run.receipt_behind(run.hit)
+    if run.is_race or record.is_only_extra or not is_interrupted or receipt is None:
+        return None
+    if not any(job_id in receipt.result for job_id in run.jobs_without_retries):
+        return None
+    process = run.hit.point.shape.process
+    lost = next((write for write in record.missing_writes if write.point.shape.process == process), None)
+    # A retry alone would repeat the part that is done, so other causes explain a job that has written something.
+    has_written = any(
+        request.actor == receipt.actor and run.is_application_write(request) and run.timeline.has_lasted(request)
+        for request in (*run.timeline.between(receipt, run.hit), run.hit)
+    )
+    if lost is None or has_written:
+        return None
+    failure = run.fault_step(f". The job is not run again, so its {describe_request(lost)} is missing")
+    return Explanation(receipt, [Step(receipt, "receives a job that has no retries"), failure])
+
+
+@cause_rule(
     "early-acknowledgement",
     evidence="A job left its queue before its work was done, and that work is missing.",
     remedy="Remove or acknowledge a job only after its work has succeeded. Until then, keep it where a timeout or a "
@@ -235,4 +262,4 @@ def _lost_pop(record: WrongRecord) -> Explanation | None:
     return Explanation(first, [run.fault_step(), loss])
 
 
-CAUSES = (queued_before_commit, duplicate_job_id, early_acknowledgement)
+CAUSES = (queued_before_commit, duplicate_job_id, job_without_retries, early_acknowledgement)

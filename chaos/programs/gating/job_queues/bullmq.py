@@ -89,6 +89,9 @@ class BullMq:
             parked.add(f"{self.prefix}active")
         return parked
 
+    def jobs_without_retries(self, data: Mapping[str, JSON]) -> set[str]:
+        return set()  # It runs an interrupted job again, whatever its options.
+
     def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
         schedule = f"{self.prefix}delayed"
         delayed_ids = data.get(schedule)

@@ -82,6 +82,9 @@ class Celery:
         tasks = f"{self.prefix}unacked"
         return {tasks} if tasks in data and f"{tasks}_index" in data else set()
 
+    def jobs_without_retries(self, data: Mapping[str, JSON]) -> set[str]:
+        return set()  # Its retries are in the code of the task, not in the data.
+
     def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
         return ()  # A task for later waits in a worker's memory.
 

@@ -55,6 +55,10 @@ class JobQueues:
         values = _values_by_key(data)
         return {key for queue in self for key in queue.parked_jobs(values)}
 
+    def jobs_without_retries(self, data: Iterable[Record]) -> set[str]:
+        values = _values_by_key(data)
+        return {job_id for queue in self for job_id in queue.jobs_without_retries(values)}
+
     def stored_jobs(self, data: Iterable[Record]) -> list[Job]:
         """Return the jobs in any state. RQ may be known with several settings, and then lists each once for each."""
         values = _values_by_key(data)

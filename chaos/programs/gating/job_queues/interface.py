@@ -70,5 +70,8 @@ class JobQueue(Protocol):
         `data` has the value of each key that exists.
         """
 
+    def jobs_without_retries(self, data: Mapping[str, JSON]) -> set[str]:
+        """Return the ids of the interrupted or failed jobs in `data` that were queued without any retry."""
+
     def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
         """Return the jobs in `data`, if the library keeps a schedule of jobs for later."""

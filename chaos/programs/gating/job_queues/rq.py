@@ -140,6 +140,17 @@ class Rq:
                 parked.add(key)
         return parked
 
+    def jobs_without_retries(self, data: Mapping[str, JSON]) -> set[str]:
+        registries = (f"{self.prefix}:wip:", f"{self.prefix}:failed:")
+        unfinished: set[str] = set()
+        for key, entries in data.items():
+            lists_unfinished_jobs = key.startswith(registries) or (self.owns(key) and key.endswith(INTERMEDIATE))
+            if lists_unfinished_jobs and isinstance(entries, list | dict):
+                unfinished.update(str(entry).partition(":")[0] for entry in entries)
+        jobs = {job_id: data.get(f"{self.prefix}:job:{job_id}") for job_id in unfinished}
+        # A job that has used up its retries has the field, with the value 0.
+        return {job_id for job_id, job in jobs.items() if isinstance(job, dict) and job.get("retries_left", "") == ""}
+
     def stored_jobs(self, data: Mapping[str, JSON]) -> Iterable[Job]:
         schedules = {key: ids for key, ids in data.items() if key.startswith(f"{self.prefix}:scheduled:")}
         schedule_by_id = {job_id: key for key, ids in schedules.items() if isinstance(ids, dict) for job_id in ids}

@@ -17,6 +17,7 @@ from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge, assess
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.plan import Action, PlannedFault
 from tenfold.chaos.programs.gating.trace import Incident, IncidentKind, Request, Trace
 from tenfold.client.dump import Contract, Record
@@ -119,9 +120,10 @@ def mail(recipient):
     return Record("mail", "POST /send", "", recipient)
 
 
-def finding_of(clean, failed, expected=(), actual=None):
+def finding_of(clean, failed, expected=(), actual=None, job_queues=()):
     """Return the finding for a run whose check has failed. Without `actual` data, it stopped before its end."""
     knowledge = Knowledge(CleanTraces([trace_of(clean)]), Baseline([expected, expected], now_s=0))
     trace = trace_of(failed)
+    trace.job_queues = JobQueues(job_queues)
     run = Run(tuple(trace.hits), trace, violation=failure("check"), data=actual)
     return Finding(assess(run, knowledge, Criteria(has_check=True)), knowledge.clean)

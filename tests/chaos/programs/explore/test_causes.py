@@ -8,6 +8,7 @@ import pytest
 from tenfold.chaos.programs.explore.causes.catalog import CAUSES
 from tenfold.chaos.programs.explore.reporting.page import Replay, finding_section
 from tenfold.chaos.programs.explore.reporting.reports import _finding_lines
+from tenfold.chaos.programs.gating.job_queues.rq import Rq
 from tenfold.client.dump import Record
 from tests.chaos.programs.explore.scripts import finding_of, key, mail, row
 
@@ -81,6 +82,23 @@ def test_a_job_that_is_dropped_for_its_id(second_id, cause):
     failed = f"{first}worker delayed\n{edit.format(1500, second_id)}{render.format(1900)} ! race"
     finding = finding_of(clean, failed, [row("listings", "lamp", cents=1500)], [row("listings", "lamp", cents=1900)])
     assert finding.cause.key == cause
+
+
+@pytest.mark.parametrize(
+    ("job_id", "job", "earlier_work", "is_named"),
+    [
+        ("ours", {}, "", True),
+        ("ours", {"retries_left": "0"}, "", False),
+        ("other", {}, "", False),
+        ("ours", {}, "worker INCR sent\n", False),
+    ],
+    ids=["no retries", "retries used up", "another job", "partly done"],
+)
+def test_an_interrupted_job_of_rq_that_has_no_retries(job_id, job, earlier_work, is_named):
+    clean = f"worker BLMOVE rq:queue:a -> ours\nworker ZADD rq:wip:a -> 1\n{earlier_work}worker POST /send ann"
+    data = [key("rq:wip:a", {f"{job_id}:1": 5}), key(f"rq:job:{job_id}", job)]
+    finding = finding_of(clean, f"{clean} ! crash-before\nworker killed", [mail("ann")], data, job_queues=[Rq()])
+    assert (finding.cause.key == "job-without-retries") == is_named
 
 
 @pytest.mark.parametrize(("is_early", "cause"), [(True, "early-acknowledgement"), (False, "unknown")])
