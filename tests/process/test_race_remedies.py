@@ -1,6 +1,7 @@
 """Each remedy for a race in Postgres is given for the bug that it fits, and removes it when it is applied."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -46,5 +47,9 @@ def test_following_a_remedy_removes_its_race(tmp_path, is_fixed):
         assert entries == [], output
         return
     for route, advice in ADVICE.items():
-        assert [advice in entry["remedy"] for entry in entries if f"POST {route}" in entry["routes"]] == [True], output
+        headed_by_route = [entry for entry in entries if re.search(rf"POST {route}\b", entry["summary"])]
+        assert [advice in entry["remedy"] for entry in headed_by_route] == [True], output
+    # Five routes write the same count. Each lost update has the other four as partners, which do not have its cause.
+    assert set(re.findall("The same cause shows in (.*)", output)) == {"POST /seats."}
+    assert "It also races with POST /boxes, POST /spend, POST /tally, POST /withdraw." in output
     assert ["POST /seat", "POST /seats"] in [entry["routes"] for entry in entries]

@@ -59,6 +59,7 @@ class RaceFinding(Finding):
     verdict: Verdict
     harm_kind: Harm
     other_routes: set[str] = field(default_factory=set)
+    other_blamed_routes: set[str] = field(default_factory=set)
     other_lines: set[str] = field(default_factory=set)
     other_causes: set[Hashable] = field(default_factory=set)
     """Those of the entries that this one has absorbed."""
@@ -113,6 +114,13 @@ class RaceFinding(Finding):
     @property
     def routes(self) -> list[str]:
         return sorted({*self.pairing.routes, *self.other_routes})
+
+    @property
+    def _blamed_routes(self) -> set[str]:
+        """Those that send the write to blame. The other routes have only met them, and may well be correct."""
+        sender = self.diagnosis.culprit.http
+        own = self.pairing.routes if sender is None or self.cause is UNKNOWN else (sender.route,)
+        return {*own, *self.other_blamed_routes}
 
     @cached_property
     def plan(self) -> Plan:
@@ -191,6 +199,8 @@ class RaceFinding(Finding):
         self.variants += [other.plan, *other.variants]
         self.variant_ids.update(other.ids)
         self.other_routes.update(other.routes)
+        if other.cause is not UNKNOWN:
+            self.other_blamed_routes |= other._blamed_routes
         self.other_lines |= other._lines | other.other_lines
         self.other_causes |= other._causes
         self.other_symptoms |= other._symptoms
@@ -212,7 +222,7 @@ class RaceFinding(Finding):
         general_name = "repeated request" if self.fault.action.kind == GateFault.RESEND else "race"
         name = general_name if self.cause is UNKNOWN else self.cause.title
         routes = " and ".join(self.pairing.routes)
-        if others := len(self.routes) - len(self.pairing.routes):
+        if others := len(self._blamed_routes.difference(self.pairing.routes)):
             routes += f" (and {others:,} more)"
         site = self.diagnosis.culprit.call_site
         place = f" at {site}" if site and self.cause is not UNKNOWN else ""
@@ -322,8 +332,10 @@ class RaceFinding(Finding):
 
     @property
     def reservations(self) -> list[str]:
-        others = sorted(self.other_routes.difference(self.pairing.routes))
+        others = sorted(self._blamed_routes.difference(self.pairing.routes))
         sentences = [f"The same cause shows in {', '.join(others)}."] if others else []
+        if partners := sorted(self.other_routes.difference(self.pairing.routes, others)):
+            sentences.append(f"It also races with {', '.join(partners)}.")
         if lines := sorted(self.other_lines - self._lines):
             sentences.append(f"It also leads to a wrong write at {', '.join(lines)}.")
         return sentences
