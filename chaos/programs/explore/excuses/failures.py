@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.comparison import Difference
+from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
 from tenfold.chaos.programs.explore.planning.fault_options import STALL
@@ -36,11 +36,16 @@ def gave_up(run: Run) -> str | None:
 @excuse_rule(
     "delayed",
     evidence="""A running process keeps polling a key that will expire, or a job queue has parked a job. Waiting repairs
-    no extra record, no number beyond its clean value, and no broken invariant, so these stay findings.""",
+    no other extra record, no number beyond its clean value, and no broken invariant, so these stay findings.""",
     lenient=True,
 )
 def delayed(run: Run, damage: Sequence[Difference], _clean: CleanTraces) -> str | None:
-    if not run.may_catch_up or _has_surplus(damage):
+    def is_awaited_lock(difference: Difference) -> bool:
+        is_left_over = difference.change is Change.EXTRA and difference.is_expiring_record
+        return is_left_over and difference.record.key in run.awaited_keys
+
+    lasting_damage = [difference for difference in damage if not is_awaited_lock(difference)]
+    if not run.may_catch_up or _has_surplus(lasting_damage):
         return None
     return f"{describe_wait(run.awaited_keys)}, and a process is still running"
 

@@ -362,6 +362,30 @@ def test_work_behind_a_polled_lock_is_delayed_but_not_skipped_work_or_a_doubled_
     assert "delayed" not in rules(exploration)
 
 
+def job_that_releases_its_lock(*, leaves_voucher):
+    """Only a crash leaves the lock behind, so it is an extra record. So is the voucher, for which no one waits."""
+
+    async def worker(client):
+        while not await client.set("lock", 1, nx=True, ex=True):
+            await client.pause(0.05)
+        if leaves_voucher:
+            await client.set("voucher", 1, ex=True)
+        await client.set("done", 1)
+        await client.delete("voucher")
+        await client.delete("lock")
+        await client.pause(1000)
+
+    return Program(workers={"worker": worker}, check=lambda data: "done" in data.keys)
+
+
+def test_the_lock_for_which_a_worker_waits_is_no_surplus():
+    assert_excused("delayed", job_that_releases_its_lock(leaves_voucher=False), "crash")
+
+
+def test_another_expiring_record_beside_an_awaited_lock_is_a_surplus():
+    assert "extra record voucher" in assert_reported(job_that_releases_its_lock(leaves_voucher=True), "crash").summary
+
+
 async def declare_celery(client):
     await client.call("redis", "SADD", ["_kombu.binding.celery"], [], lambda data: 1)
 
