@@ -49,7 +49,8 @@ def test_following_a_remedy_removes_its_race(tmp_path, is_fixed):
     for route, advice in ADVICE.items():
         headed_by_route = [entry for entry in entries if re.search(rf"POST {route}\b", entry["summary"])]
         assert [advice in entry["remedy"] for entry in headed_by_route] == [True], output
-    # Five routes write the same count. Each lost update has the other four as partners, which do not have its cause.
+    # Several routes write the same count. Each lost update has the others as partners, which do not have its cause.
     assert set(re.findall("The same cause shows in (.*)", output)) == {"POST /seats."}
-    assert "It also races with POST /boxes, POST /spend, POST /tally, POST /withdraw." in output
+    assert "It also races with POST /boxes, POST /spend, POST /tally." in output
+    assert "It also races with POST /deposit." in output
     assert ["POST /seat", "POST /seats"] in [entry["routes"] for entry in entries]

@@ -8,7 +8,7 @@ import psycopg
 FIXED = bool(os.environ["FIXED"])
 JOURNEYS = [
     *("/count", "/tally", "/redeem", "/exchange", "/withdraw", "/spend", "/seat", "/seats", "/name", "/join"),
-    *("/leave /demote", "/boxes /discard"),
+    *("/deposit", "/leave /demote", "/boxes /discard"),
 ]
 app = flask.Flask("shop")
 
@@ -20,6 +20,7 @@ def connect(*, in_transaction=False):
 with connect() as setup:
     setup.execute(f"""
         CREATE TABLE counts (id int PRIMARY KEY, n int); INSERT INTO counts VALUES (1, 5);
+        CREATE TABLE balances (id int PRIMARY KEY, n int); INSERT INTO balances VALUES (1, 5);
         CREATE TABLE coupons (id int PRIMARY KEY, used bool); INSERT INTO coupons VALUES (1, false);
         CREATE TABLE codes (id int PRIMARY KEY); INSERT INTO codes VALUES (1);
         CREATE TABLE credits (cents int);
@@ -77,11 +78,21 @@ def exchange():
 @app.post("/withdraw")
 def withdraw():
     with connect(in_transaction=True) as db:
-        (n,) = db.execute("SELECT n FROM counts WHERE id = 1").fetchone()
+        (n,) = db.execute("SELECT n FROM balances WHERE id = 1").fetchone()
         db.execute("SELECT id FROM teams WHERE id = 1 FOR UPDATE")
         if FIXED:
-            (n,) = db.execute("SELECT n FROM counts WHERE id = 1").fetchone()
-        db.execute("UPDATE counts SET n = %s WHERE id = 1", [n - 1])
+            (n,) = db.execute("SELECT n FROM balances WHERE id = 1").fetchone()
+        db.execute("UPDATE balances SET n = %s WHERE id = 1", [n - 1])
+    return ""
+
+
+@app.post("/deposit")
+def deposit():
+    """The other writer in the remedy of /withdraw. If it wrote `counts`, its lock would hide the other remedies."""
+    with connect(in_transaction=True) as db:
+        if FIXED:
+            db.execute("SELECT id FROM teams WHERE id = 1 FOR UPDATE")
+        db.execute("UPDATE balances SET n = n + 3 WHERE id = 1")
     return ""
 
 

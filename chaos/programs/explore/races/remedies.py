@@ -98,7 +98,10 @@ def for_stale_decision(
             "UPDATE affects no row. Or read the row with SELECT ... FOR UPDATE, in the transaction that writes."
         )
     if not read.message.may_block and any(request.message.may_block or request.holdings for request in between):
-        return "The lock is taken only after the read. Take it first, or read again once it is held."
+        return (
+            "The lock is taken only after the read. Take it first, or read again once it is held. Every other request "
+            "that writes this data must take the same lock."
+        )
     if read.message.protocol == "postgres":
         return _for_postgres(cause, read, rival, write, lane_requests)
     if write.message.protocol == "redis" and is_deletion(rival) and write.conflicts_with(rival):
