@@ -199,4 +199,6 @@ def test_ctrl_c_before_the_session_begins_prints_no_traceback(project, module):
     source = "import os, signal\nif 'TENFOLD_LAUNCH' in os.environ: os.kill(os.getpid(), signal.SIGINT)\n"
     ((project if module == "conftest" else site) / f"{module}.py").write_text(source)
     process = start(project, "pytest")
-    assert (finish(project, process), process.returncode) == ("interrupted\n", 130)
+    # The cluster starts before a conftest.py is imported, which may need its addresses.
+    progress = "Tenfold: starting a cluster\n" if module == "conftest" else ""
+    assert (finish(project, process), process.returncode) == (f"{progress}interrupted\n", 130)

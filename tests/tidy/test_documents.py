@@ -68,6 +68,7 @@ def execute(language, code, directory):
     command = ["bash", "-eu", "-o", "pipefail", "-c", code] if language == "sh" else [sys.executable, "-c", code]
     environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
     environment |= {"VIRTUAL_ENV": sys.prefix}
+    environment.pop("PYTEST_XDIST_WORKER", None)  # A document's pytest would take itself for a worker of this one.
     # The examples get the pytest plugin of this tree, whether or not its entry point is installed.
     environment |= {"PYTEST_ADDOPTS": "-p no:tenfold -p tenfold.pytest_plugin"}
     return subprocess.run(
