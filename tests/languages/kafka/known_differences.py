@@ -23,6 +23,9 @@ KNOWN_DIFFERENCES = {
         # For 90 seconds after an election, the missing batch may still be on its way to the old leader.
         "gap": error("OUT_OF_ORDER_SEQUENCE_NUMBER", "NOT_LEADER_OR_FOLLOWER"),
         "new epoch that does not start at 0": error("OUT_OF_ORDER_SEQUENCE_NUMBER", "NOT_LEADER_OR_FOLLOWER"),
+        # Kafka lets such a batch overtake a refused first one, whose records are then lost (KAFKA-15591).
+        "unknown producer that does not start at 0": error("NONE", "NOT_ENOUGH_REPLICAS"),
+        "first batch of a partition that does not start at 0": error("NONE", "NOT_ENOUGH_REPLICAS"),
     },
     "fetch_and_list_offsets": {
         # Kafka refuses the request, and Tenfold answers both questions.

@@ -94,12 +94,12 @@ def idempotence(s):
     s.step("new epoch").produce_as(later, topic, 0)
     s.step("old epoch").produce_as(producer, topic, 14)
     s.step("retry from the old epoch").produce_as(producer, topic, 12, count=2)
+    s.step("log").fetch(topic)  # Only Kafka stores the next two batches.
     stranger = s.init(None)
     s.step("unknown producer that does not start at 0").produce_as(stranger, topic, 5)
     s.step("first batch of a partition that does not start at 0").produce_as(producer, topic, 5, partition=1)
     s.step("init with an id").init(None, producer_id=producer["producer_id"], producer_epoch=0)
     s.step("init with only an id").init(None, producer_id=producer["producer_id"])
-    s.step("log").fetch(topic)
 
 
 @scenario
