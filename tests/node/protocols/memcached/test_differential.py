@@ -109,14 +109,15 @@ def random_request(draw):
     return draw.choices(requests, weights)[0]
 
 
-@pytest.mark.parametrize(("seed", "requests"), [(1, 1500), pytest.param(2, 8000, marks=pytest.mark.extended)])
+# A world has one deadline for all its requests, so more requests take more seeds.
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.extended) for seed in range(2, 8))])
 @pytest.mark.long
-async def test_random_and_malformed_requests_get_the_replies_of_memcached(reference, seed, requests):
+async def test_random_and_malformed_requests_get_the_replies_of_memcached(reference, seed):
     draw = random.Random(seed)
     async with MemcachedWorld() as world:
         ours = Side(await world.connect())
         theirs = Side(reference)
-        for number in range(requests):
+        for number in range(1500):
             request = random_request(draw)
             assert await ours.send(request) == await theirs.send(request), (number, request)
         our_figures, their_figures = await ours.wire.statistics(), await reference.statistics()
