@@ -1,4 +1,4 @@
-"""Each remedy for a race in Postgres is given for the bug that it fits, and removes it when it is applied."""
+"""The common remedies for races in Postgres are given for the bugs that they fit, and remove them when applied."""
 
 import json
 import re

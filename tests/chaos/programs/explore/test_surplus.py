@@ -50,11 +50,11 @@ def test_a_doubled_write_is_found_in_the_data_of_a_failed_command():
 
 
 @pytest.mark.parametrize("program", [deposits(100, 500), deposits(100, cleans_up=True)], ids=["stops", "cleans up"])
-def test_it_is_found_in_an_answer_if_the_final_data_does_not_show_it(program):
+def test_a_surplus_is_found_in_an_answer_if_the_final_data_does_not_show_it(program):
     assert harm_of(program) == "GET balance returns 200 instead of 100"
 
 
-def test_it_is_found_under_a_key_that_is_new_in_each_run():
+def test_a_surplus_is_found_under_a_key_that_is_new_in_each_run():
     async def command(client):
         key = f"balance:{client.world.random.randrange(10**6)}"
         for amount, total in ((100, 100), (500, 600)):
@@ -66,7 +66,7 @@ def test_it_is_found_under_a_key_that_is_new_in_each_run():
     assert harm_of(command).endswith("returns 200 instead of 100")
 
 
-def test_it_is_found_in_the_answer_to_the_write_itself():
+def test_a_surplus_is_found_in_the_answer_to_the_write_itself():
     async def command(client):
         exit_unless(await client.incr("balance", 100) == 100)
         await client.incr("balance", 500)
@@ -74,7 +74,7 @@ def test_it_is_found_in_the_answer_to_the_write_itself():
     assert harm_of(command) == "INCRBY balance returns 200 instead of 100"
 
 
-def test_it_is_found_in_a_number_that_the_command_itself_has_set_up():
+def test_a_surplus_is_found_in_a_number_that_the_command_itself_has_set_up():
     async def command(client):
         await client.set("stock", 10)
         await client.incr("stock", -1)
@@ -83,7 +83,7 @@ def test_it_is_found_in_a_number_that_the_command_itself_has_set_up():
     assert harm_of(command) == "redis:db0/stock is 8 instead of 9"
 
 
-def test_a_check_that_was_skipped_does_not_hide_it():
+def test_a_skipped_check_does_not_hide_a_surplus():
     assert harm_of(Program(deposits(100), check=lambda data: data.keys["balance"] == 100))
 
 
@@ -100,7 +100,7 @@ def test_a_retry_under_a_new_id_is_a_repeated_write():
     assert "another copy under a new key" in harm_of(command, "lose-reply")
 
 
-def test_so_is_an_earlier_step_that_the_program_repeats_with_the_failed_one():
+def test_an_earlier_step_that_is_retried_with_the_failed_one_is_a_repeated_write():
     async def command(client):
         client.attempts = 1
         for _ in range(2):
@@ -117,11 +117,11 @@ def test_an_idempotent_write_leaves_no_surplus():
     assert_gives_up_honestly(deposits(100, 500, is_idempotent=True))
 
 
-def test_a_command_that_does_not_retry_leaves_none():
+def test_a_command_that_does_not_retry_leaves_no_surplus():
     assert_gives_up_honestly(Program(deposits(100, 500), attempts=1))
 
 
-def test_a_stage_of_the_work_is_none_although_its_write_was_repeated():
+def test_a_stage_of_the_work_is_no_surplus_although_its_write_was_repeated():
     async def command(client):
         await client.set("progress", 10)
         await client.set("draft", "text")
@@ -132,7 +132,7 @@ def test_a_stage_of_the_work_is_none_although_its_write_was_repeated():
     assert_gives_up_honestly(command)
 
 
-def test_nor_are_the_attempts_that_a_command_logs_before_it_gives_up():
+def test_attempts_that_a_command_logs_before_it_gives_up_are_no_surplus():
     async def command(client):
         client.attempts = 1
         for _ in range(2):
@@ -148,7 +148,7 @@ def test_nor_are_the_attempts_that_a_command_logs_before_it_gives_up():
     assert any(fault.point.shape.resource == "order" for plan in exploration.gave_up for fault in plan)
 
 
-def test_nor_is_the_next_round_of_a_loop_that_reports_its_errors_at_the_end():
+def test_the_next_round_of_a_loop_that_reports_errors_at_the_end_is_no_surplus():
     async def command(client):
         client.attempts, has_failed = 1, False
         for _ in range(3):
@@ -162,7 +162,7 @@ def test_nor_is_the_next_round_of_a_loop_that_reports_its_errors_at_the_end():
     assert_gives_up_honestly(command)
 
 
-def test_nor_is_a_record_that_was_deleted_and_created_again_under_the_next_id():
+def test_a_record_that_is_recreated_under_the_next_id_is_no_surplus():
     async def command(client):
         client.attempts = 1
         for number in (1, 2):
