@@ -164,12 +164,12 @@ def caught_by_test(case: Disturbance) -> str | None:
 
 @excuse_rule(
     "error-response",
-    evidence="""A request failed for good, and the HTTP request for which it was sent answered 429 or 5xx, however the
-    test looks at that. A POST that answers 200 instead of its usual redirect counts too, as it shows its form again.
-    So does an unusual 400 after a failed write, with which Django reports that it could not save a session.
-    Without a [known test client](../guides/explore-tests.md#web-applications), a call must have returned
-    such a response or a failed process, and a bare number is no status. Then the test also sent no further request, or
-    nothing was written from that call on.""",
+    evidence="""A request to a store failed for good, and the application answered the HTTP request with 429 or 5xx.
+    Two other responses count too: a 200 that shows a form again instead of the usual redirect, and an unusual 400 after
+    a failed write, with which Django reports an unsaved session. Without a
+    [known test client](../guides/explore-tests.md#web-applications), a call must have returned such a response or a
+    failed process; a bare number does not count. In that case, the test must have sent no further request, or nothing
+    may have been written from that call on.""",
     lenient=True,
 )
 def error_response(case: Disturbance) -> str | None:
