@@ -2,7 +2,8 @@
 
 The terms are those of `decisions.py`: a read, the rival that outdates it, and the write that does the harm. A remedy
 must remove the finding when it is followed to the letter. `SELECT ... FOR UPDATE`, for example, is no remedy for a row
-that does not exist yet, nor for a count. tests/process/test_race_remedies.py applies them on a real Postgres.
+that does not exist yet, nor for a count. tests/process/test_race_remedies.py applies them on a real Postgres,
+and tests/chaos/programs/explore/races/test_remedies.py in a simulation.
 """
 
 from __future__ import annotations
@@ -169,9 +170,13 @@ def for_leftover(leftover: Request, rejected: Request) -> str:
 def for_stale_copy(read: Request) -> str:
     if read.message.protocol == "postgres":
         return (
-            "If the copy must be current, read its source with SELECT ... FOR UPDATE, in the transaction that writes."
+            "If the copy must be current, read its source with SELECT ... FOR UPDATE, in the transaction that writes. "
+            "If the request also changes the source, do that in the same transaction."
         )
-    return "If the copy must be current, let one lock cover the read of its source and the write."
+    return (
+        "If the copy must be current, let one lock cover the read of its source, the write, and any change of the "
+        "source. Every other request that changes the source must take the same lock."
+    )
 
 
 def for_resend(http: HttpRequest, *, only_fails: bool) -> str:

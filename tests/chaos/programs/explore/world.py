@@ -119,9 +119,9 @@ class Client:
     async def get(self, key):
         return await self.call("redis", "GET", [key], [], lambda data: data.keys.get(key))
 
-    async def set(self, key, value, *, nx=False, ex=False):
+    async def set(self, key, value, *, nx=False, xx=False, ex=False):
         def effect(data):
-            if nx and key in data.keys:
+            if (nx and key in data.keys) or (xx and key not in data.keys):
                 return None
             data.keys[key] = value
             (data.expiring.add if ex else data.expiring.discard)(key)
@@ -130,7 +130,7 @@ class Client:
         def expire(data):
             return data.keys.get(key) == value and data.keys.pop(key)
 
-        shape = "SET" + " NX" * nx + " EX" * bool(ex)
+        shape = "SET" + " NX" * nx + " XX" * xx + " EX" * bool(ex)
         return await self.call("redis", "SET", [key], [value], effect, shape=shape, expire=ex == "lease" and expire)
 
     async def incr(self, key, amount=1):

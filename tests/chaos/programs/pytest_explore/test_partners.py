@@ -51,6 +51,17 @@ def test_an_edit_brings_back_what_another_test_deletes(tmp_path, has_checkpoints
     assert (replay.test.partition("::")[2], replay.other_test.partition("::")[2]) == ("edit", "remove")
 
 
+@pytest.mark.long
+def test_the_remedy_of_set_xx_keeps_the_note_deleted(tmp_path):
+    async def edit_if_present(db):
+        if not await find(db) or not await db.set("note", "edited", xx=True):
+            return 404
+
+    suite = explore(tmp_path, edit=[http("POST /edit", edit_if_present)], remove=[http("DELETE /note", remove)])
+    assert not any(result.findings or result.warnings for result in suite.results.values())
+    assert pairs_of(suite)["DELETE /note and POST /edit"]["judged"] == 1
+
+
 def test_a_replay_file_that_lacks_its_second_test_is_refused(tmp_path):
     (finding,) = explore(tmp_path, edit=[http("POST /edit", edit)], remove=[http("DELETE /note", remove)]).findings
     path = Path(finding["replay"])

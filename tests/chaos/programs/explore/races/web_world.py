@@ -60,13 +60,15 @@ class Session(Client):
         self.uncommitted = None
         self.world.locks = {row: owner for row, owner in self.world.locks.items() if owner is not self}
 
-    async def read(self, table, key, *, for_update=False):
+    async def read(self, table, key, *, columns="", for_update=False):
+        """Return a whole row. `columns` only adds a select list to the statement, which explanations parse."""
+
         async def effect():
             if for_update and self._find(table, key):
                 await self._lock(table, key)
             return copy.deepcopy((row := self._find(table, key)) and row.value)
 
-        return await self._statement("SELECT", table, effect, key, may_block=for_update)
+        return await self._statement("SELECT", table, effect, key, select_list=columns, may_block=for_update)
 
     async def rows(self, table):
         async def effect():
@@ -103,12 +105,17 @@ class Session(Client):
         self.world.last_serial += 1
         return self.world.last_serial
 
-    async def change(self, table, key, where=None, **fields):
-        """Update a row, and return whether it matched. A function as a value is applied to the old value."""
+    async def change(self, table, key, where=None, snapshot=None, **fields):
+        """Update a row, and return whether it matched. A function as a value is applied to the old value.
+
+        `snapshot` is the row as a REPEATABLE READ transaction has read it. The update fails if it has changed since.
+        """
 
         async def effect():
             await self._lock(table, key)
             row = self._find(table, key)
+            if snapshot is not None and (row is None or row.value != snapshot):
+                raise SqlError("40001")
             if row is None or not (where or {}).items() <= row.value.items():
                 return None
             values = {name: value(row.value[name]) if callable(value) else value for name, value in fields.items()}
@@ -143,9 +150,10 @@ class Session(Client):
         if self.uncommitted is not None:
             self.world.locks[table, key] = self
 
-    async def _statement(self, verb, table, effect, key="", *columns, may_block=False):
+    async def _statement(self, verb, table, effect, key="", *columns, select_list="", may_block=False):
         world = self.world
-        shape = " ".join(filter(None, (verb, table, *columns, "FOR UPDATE" * may_block)))
+        target = f"{select_list} FROM {table}" if select_list else table
+        shape = " ".join(filter(None, (verb, target, *columns, "FOR UPDATE" * may_block)))
         message = TracedRequest(
             id=next(world.ids),
             client=self.connection,
