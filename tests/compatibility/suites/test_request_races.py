@@ -18,13 +18,13 @@ FRAMEWORKS = ("flask", "webtest", "fastapi", "httpx", "httpx2", "sqlalchemy", "p
 DJANGO = ("pytest-django", "djangorestframework")
 
 
-def explore(root, folder, requirements, *arguments, **variables):
+def explore(root, folder, requirements, *arguments, faults="double-submit", **variables):
     """Return the report of the suite in `folder`, with its tests by name."""
     shutil.copytree(HERE / folder, root, dirs_exist_ok=True)
     create_environment(root, "3.11", "pytest", "psycopg[binary]", *requirements)
     command = [Path(sys.executable).with_name("tenfold"), "pytest", "--python", ".venv", "--", "user_tests.py"]
     process = subprocess.run(
-        [*command, "--tenfold-faults=double-submit", *arguments],
+        [*command, f"--tenfold-faults={faults}", *arguments],
         cwd=root,
         env=os.environ | variables,
         capture_output=True,
@@ -65,6 +65,14 @@ def test_wsgi_and_asgi_clients_show_the_double_redemption(tmp_path):
 def test_wsgi_and_asgi_clients_pass_with_a_row_lock(tmp_path):
     report = explore(tmp_path, "coupons", FRAMEWORKS, "--tenfold-setup=python schema.py", FIXED="1")
     assert (report["verdict"], report["warnings"], report["coverage"]["routes_raced"]) == ("ok", [], len(ROUTES))
+
+
+@pytest.mark.long
+@pytest.mark.adapters
+def test_the_thread_pool_of_fastapi_gets_no_race_plans_but_a_thread_of_the_application_does(tmp_path):
+    tests = explore(tmp_path, "thread_pool", FRAMEWORKS, faults="race")["tests"]
+    assert tests["thread_pool"]["planned"] == 0
+    assert tests["own_thread"]["planned"] > 0
 
 
 @pytest.mark.adapters
