@@ -27,7 +27,7 @@ export AWS_EC2_METADATA_DISABLED := true
 # `make programs` puts those that Debian lacks here.
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
-.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools postgis test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done
@@ -103,7 +103,7 @@ $(CONDA_TOOLS)/.ready:
 
 test-compatibility: export PATH := $(PATH):$(CONDA_TOOLS)/bin
 test-compatibility: export TERRAFORM_PROVIDER_MIRROR ?= $(CONDA_TOOLS)/plugins
-test-compatibility: node-tools $(CONDA_TOOLS)/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
+test-compatibility: node-tools postgis $(CONDA_TOOLS)/.ready ## run the quick starts of third-party libraries and tools across a node kill (needs npm and micromamba)
 	@$(MAKE) VENV=$(COMPATIBILITY)/venv $(COMPATIBILITY)/venv/.ready
 	@for version in 3.9 3.11 3.13; do .ci/programs python $$version >/dev/null; done
 	@echo "setup: the libraries of tests/compatibility"
@@ -131,6 +131,11 @@ java-tools:
 
 node-tools:
 	$(call require,npm,npm)
+
+postgis:
+	@compgen -G '/usr/share/postgresql/*/extension/postgis.control' >/dev/null || \
+	  { [ "$$(id -u)" = 0 ] && apt-get update -qq && apt-get install --yes -qq --no-install-recommends postgresql-postgis; } || \
+	  { echo "These tests need PostGIS. Install it, on Debian as the package postgresql-postgis." >&2; exit 1; }
 
 # From version 1.21, Go fetches the newer toolchain that a module asks for.
 go-tools:
