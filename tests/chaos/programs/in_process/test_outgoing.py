@@ -15,6 +15,7 @@ import requests
 
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
 from tenfold.chaos.programs.in_process.pytest_plugin.outgoing import loopback_only, watching
+from tenfold.chaos.programs.in_process.pytest_plugin.outgoing.replacements import Replacement
 from tenfold.chaos.programs.in_process.pytest_plugin.web.http_run import WebContext, outgoing_of_request
 
 log = logging.getLogger(__name__)
@@ -144,6 +145,16 @@ def test_the_mocks_of_two_instances_differ_and_those_of_clocks_and_loggers_are_n
         assert len(context.replacements.needed_names()) == 2
     with mock.patch("logging.info"), mock.patch(f"{__name__}.send_mail"), mock.patch(f"{__name__}.time"):
         assert context.replacements.needed_names() == []
+
+
+def test_a_replaced_test_function_is_not_needed_by_a_request(context, request):
+    context.replacements.add(request, Replacement(request.node, "obj", Gateway.refund, None))
+    assert context.replacements.needed_names() == []
+
+
+def test_the_same_attribute_of_an_applications_object_is_needed(context, request):
+    context.replacements.add(request, Replacement(Gateway(), "obj", Gateway.refund, None))
+    assert context.replacements.needed_names() == ["Gateway#0.obj"]
 
 
 def test_a_borrowed_request_connects_only_to_loopback(monkeypatch):

@@ -11,6 +11,8 @@ import sys
 from types import ModuleType
 from typing import Any, NamedTuple
 
+import pytest
+
 from .mocked_calls import is_clock_or_logger
 
 
@@ -39,7 +41,7 @@ class Replacements:
 
     def needed_names(self) -> list[str]:
         """Return those without which a request might do harm. An instance that has no name is known by its number."""
-        needed = (replacement for replacement in self._all() if not is_clock_or_logger(replacement.original))
+        needed = filter(_may_prevent_harm, self._all())
         return sorted({f"{self._name_of(replacement.owner)}.{replacement.attribute}" for replacement in needed})
 
     def describe(self, replacement: Replacement) -> str:
@@ -63,6 +65,12 @@ class Replacements:
             if substitute is mock or (inspect.isfunction(substitute) and vars(substitute).get("mock") is mock):
                 return replacement
         return None
+
+
+def _may_prevent_harm(replacement: Replacement) -> bool:
+    # pytest-asyncio replaces the function of each test item that it runs. No request of the application calls that.
+    is_of_test_item = issubclass(type(replacement.owner), pytest.Item)
+    return not is_of_test_item and not is_clock_or_logger(replacement.original)
 
 
 def _global_name_of(instance: object) -> str | None:
