@@ -79,6 +79,8 @@ class _Weight(NamedTuple):
     names_row_of_rival: bool
     gets_other_answer: bool
     is_of_written_data: bool
+    finds_something: bool
+    """The trace shows only the start of a row, whose rest may differ. Two empty answers are certainly equal."""
 
 
 def _weigh(race: Race, decision: Interleaving) -> _Weight:
@@ -92,6 +94,7 @@ def _weigh(race: Race, decision: Interleaving) -> _Weight:
         names_row_of_rival=names_same_row(read, rival),
         gets_other_answer=gets_other_answer,
         is_of_written_data=writes_what_is_read(write, read),
+        finds_something=not read.is_miss,
     )
 
 

@@ -147,7 +147,9 @@ def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, l
         for request in lane_requests[lane_requests.index(read) :]
         if request.message.operation in ("UPDATE", "DELETE")
     )
-    claim = next((request for request in changes if request.message.resources[:1] == [table]), None)
+    of_table = (request for request in changes if request.message.resources[:1] == [table])
+    # The first one may be a purge of expired rows, which finds none.
+    claim = min(of_table, key=lambda request: request.is_miss, default=None)
     changes_other_row = claim is not None and not may_share_rows(claim, rival)
     if changes_other_row or sql.structure_of(read.message).aggregates:
         return WRITE_SKEW

@@ -1,5 +1,7 @@
 """What an entry says about a race. Each application is the outline of one in which a public race was reported."""
 
+import pytest
+
 from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUNTER, only
 from tests.chaos.programs.explore.races.web_world import explore_web
 
@@ -21,6 +23,20 @@ def test_a_claim_that_comes_after_the_harm_is_one_cause_at_every_hold():
     finding = only(explore_web([exchange], ["POST /exchange/c1"], CODE).findings)
     assert (len(finding.variants), len(finding.ids)) == (1, 1)
     assert finding.remedy.startswith("Send the DELETE of codes first")
+
+
+@pytest.mark.long
+def test_a_purge_that_finds_nothing_is_not_where_the_condition_belongs():
+    async def exchange(db, code):
+        if (await db.read("codes", code))["user"] != "ann":
+            return 400
+        await db.remove("codes", "expired")
+        await db.change("codes", code, user="")
+        await db.add("tokens", {"secret": db.new_id()})
+        return 200
+
+    finding = only(explore_web([exchange], ["POST /exchange/c1"], CODE).findings)
+    assert finding.remedy.startswith("Put the condition into the WHERE clause of the UPDATE of codes")
 
 
 def test_a_request_that_fails_at_a_vanished_row_is_explained_by_its_second_read():
