@@ -157,6 +157,14 @@ def test_the_same_attribute_of_an_applications_object_is_needed(context, request
     assert context.replacements.needed_names() == ["Gateway#0.obj"]
 
 
+@pytest.mark.parametrize(("module", "needed"), [("pytest_flask.plugin", []), ("fakes", ["Gateway#0.response_class"])])
+def test_only_the_response_class_of_pytest_flask_is_not_needed(context, request, module, needed):
+    helpers = type("JSONResponse", (), {"__module__": module})
+    substitute = type("Response", (helpers,), {})
+    context.replacements.add(request, Replacement(Gateway(), "response_class", Gateway, substitute))
+    assert context.replacements.needed_names() == needed
+
+
 def test_a_borrowed_request_connects_only_to_loopback(monkeypatch):
     reached = []
     monkeypatch.setattr(socket.socket, "connect", lambda _, address: reached.append(address[0]))

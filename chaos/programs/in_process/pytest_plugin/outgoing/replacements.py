@@ -70,7 +70,11 @@ class Replacements:
 def _may_prevent_harm(replacement: Replacement) -> bool:
     # pytest-asyncio replaces the function of each test item that it runs. No request of the application calls that.
     is_of_test_item = issubclass(type(replacement.owner), pytest.Item)
-    return not is_of_test_item and not is_clock_or_logger(replacement.original)
+    # pytest-flask gives each test's application a subclass of its response, which only adds helpers for assertions.
+    substitute = replacement.substitute
+    classes = substitute.__mro__ if issubclass(type(substitute), type) else ()
+    is_test_response = any(base.__module__ == "pytest_flask.plugin" for base in classes)
+    return not is_of_test_item and not is_test_response and not is_clock_or_logger(replacement.original)
 
 
 def _global_name_of(instance: object) -> str | None:
