@@ -12,9 +12,17 @@ from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, END
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
 from tenfold.client.queue.operations import Message
 
+MAX_RECEIVES = 2
+"""One delivery before the failover, and one after it."""
+
 queue_guarantee = partial(Guarantee, service="queue", advice=ADD_FAILOVERS)
 
 DURABLE = delivery.DURABLE._replace(bug="commits-alone", service="queue")
+DEAD_LETTERS = delivery.DEAD_LETTERS._replace(
+    occasion=f"{delivery.DEAD_LETTERS.occasion} The deliveries of one such message span a failover.",
+    bug="queues-give-up-early",
+    service="queue",
+)
 IN_FLIGHT = queue_guarantee(
     "in-flight",
     "A message in flight stays hidden across a failover, and its worker can still acknowledge it.",
@@ -158,6 +166,32 @@ async def order_by_priority(trial: Trial) -> None:
     expect(await _receive_all(trial, queue), ["9", "5", "1", "0"], f"the order of priorities in {queue}")
 
 
+async def exhaust_deliveries(trial: Trial) -> None:
+    """The workload's consumers abandon messages at random, so a short run may have no dead letter without this one."""
+    queues = trial.client.queue
+    queue = trial.new_name()
+    dead_letters = f"{queue}-dead"
+    deliveries = 0
+
+    async def deliver_and_release() -> None:
+        nonlocal deliveries
+        if message := await queues.receive(queue, visibility=ENDLESS_S):
+            deliveries += 1
+            await queues.release(message, delay=0)
+
+    async def is_exhausted() -> bool:
+        await deliver_and_release()
+        return deliveries > MAX_RECEIVES or bool((await queues.peek(dead_letters)).messages)
+
+    await queues.create(dead_letters)
+    await queues.create(queue, max_receives=MAX_RECEIVES, dead_letters=dead_letters)
+    await queues.send(queue, "job")
+    await deliver_and_release()
+    await trial.fail_over()
+    await scenarios.eventually(is_exhausted, f"the message from {queue} was not in {dead_letters}")
+    expect(deliveries, MAX_RECEIVES, f"across a failover, the number of deliveries of the message in {queue}")
+
+
 async def move_dead_letter(trial: Trial) -> None:
     queues = trial.client.queue
     queue = trial.new_name()
@@ -192,6 +226,7 @@ PROBES = (
         needs_crash=True,
         may_ask_deposed=True,
     ),
+    Probe(DEAD_LETTERS, exhaust_deliveries, f"a message became a dead letter after {MAX_RECEIVES} deliveries"),
     Probe(IN_FLIGHT, hold_message, "a message stayed hidden and was then acknowledged"),
     Probe(REDELIVERED, abandon_messages, "abandoned messages returned, and none early"),
     Probe(DELAYED, delay_messages, "delayed messages arrived, and none early"),

@@ -101,7 +101,7 @@ GUARANTEES = (
     delivery.NOT_REPEATED._replace(bug="queues-keep-what-is-deleted"),
     delivery.EXCLUSIVE._replace(bug="queues-hide-nothing"),
     delivery.ORDERED._replace(bug="queues-lock-no-group"),
-    delivery.DEAD_LETTERS._replace(bug="queues-give-up-early"),
+    delivery.DEAD_LETTERS,
 )
 WORKLOAD = WorkloadSpec(
     partial(DeliveryWorkload, create_channel=QueueChannel),
