@@ -134,12 +134,13 @@ class ConnectionPool:
             raise
         idle.append(connection)
 
-    async def _connect(self, db: int) -> Connection:
-        """Open a connection to REDIS_URL, authenticate, and select the database."""
+    async def _connect(self, db: int, node_address: tuple[str, int] | None = None) -> Connection:
+        """Open a connection to REDIS_URL or to one node, authenticate, and select the database."""
         (url,) = self._context.environment(endpoint="redis", protocol="redis", names=["REDIS_URL"])
         address = urlsplit(url)
         tls = self._context.tls_for(url)
-        connection = Connection(*await asyncio.open_connection(address.hostname, address.port or DEFAULT_PORT, ssl=tls))
+        host, port = node_address or (address.hostname, address.port or DEFAULT_PORT)
+        connection = Connection(*await asyncio.open_connection(host, port, ssl=tls))
         self._context.tasks.close_hooks[self._close_idle] = None  # The dict is used as an ordered set.
         commands: list[RedisCommand] = []
         if address.password:

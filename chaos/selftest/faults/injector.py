@@ -82,7 +82,7 @@ DEPOSING_FAULTS = frozenset({"kill", "pause", "pause-both", *PARTITION_DIRECTION
 STAGED_EVERY = 3
 """The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
 REPEATED_FAILOVERS_MAX = 6
-"""Some occasions, such as a Redis command in the last unconfirmed commit, arise in only half of all failovers."""
+"""On a busy host, a probe can miss its occasion in several failovers in a row."""
 RESERVED_PAUSES = 2
 CUT_OFF_BEFORE_KILL_S = 0.5
 """Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""

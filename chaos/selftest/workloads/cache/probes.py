@@ -1,11 +1,13 @@
 """The guarantees of the durable Redis database and of a bound one, each with its probe.
 
-All nodes share one Redis address, so a probe cannot choose its node. It opens enough connections to reach each.
+A probe connects to each node's own Redis port. On the shared port, one node often accepts a whole burst of connections.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
+import random
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -16,16 +18,17 @@ from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
-from tenfold.client.cache.connection import REPLY_TIMEOUT_S, Connection, RedisCommand, RedisReply
+from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.security.addresses import split_address
 
 DURABLE_DATABASE = 0
 BOUND_DATABASE = 1
 CONNECTIONS = 24
-"""With five nodes, so many connections miss the leader once in two hundred trials."""
-BUSY_CONNECTIONS = 6
-"""So many writers without a pause often have a command in the commit that is in flight."""
+"""Gives each node of a usual cluster several writers."""
+PAIR_CONNECTIONS = 6
+"""Two write pairs of keys, and the others watch a key."""
 FAILOVER_S_MIN = 0.5
 """A staged failover leaves its shard without a working leader for at least this long."""
 
@@ -109,17 +112,23 @@ async def _require_durable_database(trial: Trial) -> None:
 
 
 @asynccontextmanager
-async def _connections(trial: Trial, count: int) -> AsyncIterator[list[Connection]]:
-    """Open connections to the durable database, which never repeat a command."""
-    cache = trial.client.cache
-    await _require_durable_database(trial)
-    connections: list[Connection] = []
+async def _connections(trial: Trial, count: int = 1, *, avoiding: str = "") -> AsyncIterator[dict[Connection, str]]:
+    """Open at least `count` connections to the durable database, and yield them with their nodes.
 
-    async def connect() -> None:
-        connections.append(await cache._pool._connect(DURABLE_DATABASE))
+    Each node except `avoiding` gets the same number. The connections never repeat a command.
+    """
+    await _require_durable_database(trial)
+    addresses = await trial.own_addresses("redis")
+    addresses.pop(avoiding, None)
+    if not addresses:
+        raise NoOccasion("no other node serves Redis")
+    connections: dict[Connection, str] = {}
+
+    async def connect(node: str) -> None:
+        connections[await trial.client.cache._pool._connect(DURABLE_DATABASE, split_address(addresses[node]))] = node
 
     try:
-        await run_together(connect() for _ in range(count))
+        await run_together(map(connect, [*addresses] * math.ceil(count / len(addresses))))
         yield connections
     finally:
         for connection in connections:
@@ -156,45 +165,24 @@ async def write_to_doomed_leader(trial: Trial) -> None:
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
-    """The connections that stay silent while the old leader is paused are those that lead to it."""
+    """Every node is asked, because the others may still pass a read on to the old leader."""
     key = trial.new_name()
-    late_replies = 0
 
     async def read(connection: Connection) -> None:
-        nonlocal late_replies
         with suppress(TenfoldError):  # An error is a refusal.
             (value,) = await connection.execute(_command(f"GET {key}"))
             expect(value, b"new", f"while a deposed leader was cut off, the reply to GET {key}")
-        late_replies += trial.is_deposed_leader_running
 
-    async with _connections(trial, 2 * CONNECTIONS) as connections:
-        await connections[0].execute(_command(f"SET {key} old"))
+    async with _connections(trial) as connections:
+        await _run(trial, f"SET {key} old")
         await trial.fail_over()
-        # The write goes to a node that is running, or else the old leader would find it in its socket too.
-        running = await _first_to_answer(connections[CONNECTIONS:])
-        await running.execute(_command(f"SET {key} new"))
+        running = [connection for connection, node in connections.items() if node != trial.victim]
+        if not running or trial.victim not in connections.values():
+            raise NoOccasion("the probe was not connected to both the deposed leader and another node")
+        await running[0].execute(_command(f"SET {key} new"))
         trial.resume_deposed_leader()
-        await run_together([*map(read, connections[:CONNECTIONS]), _leave_after_resumption(trial)])
-    if not late_replies:
-        raise NoOccasion("no connection led to the deposed leader")
+        await run_together([*map(read, connections), _leave_after_resumption(trial)])
     await trial.require_unaware_leader()
-
-
-async def _first_to_answer(connections: list[Connection]) -> Connection:
-    """Return a connection to a node that is running. The others cannot be used afterwards."""
-    answered: asyncio.Queue[Connection] = asyncio.Queue()
-
-    async def send_ping(connection: Connection) -> None:
-        await connection.execute(_command("PING"))
-        answered.put_nowait(connection)
-
-    pings = [asyncio.create_task(send_ping(connection)) for connection in connections]
-    try:
-        return await asyncio.wait_for(answered.get(), REPLY_TIMEOUT_S)
-    finally:
-        for ping in pings:
-            ping.cancel()
-        await asyncio.gather(*pings, return_exceptions=True)
 
 
 async def _leave_after_resumption(trial: Trial) -> None:
@@ -210,6 +198,9 @@ async def repeat_commands(trial: Trial) -> None:
 
     The ID of a stream entry shows when its command ran. A command that waited through the fault ran at the old leader
     if its ID is close to that of the connection's previous command.
+
+    One commit is in flight at a time. Writers that never pause fall into step and miss every second commit, so each
+    pauses for a random part of its last wait.
     """
     key = trial.new_name()
     last_run_s: dict[Connection, float] = {}
@@ -224,8 +215,10 @@ async def repeat_commands(trial: Trial) -> None:
         if sent_at < trial.fault_time < sent_at + waited_s and connection in last_run_s:
             has_repeated |= waited_s > FAILOVER_S_MIN > 2 * (run_s - last_run_s[connection])
         last_run_s[connection] = run_s
+        await asyncio.sleep(random.uniform(0, min(waited_s, scenarios.POLL_S)))
 
-    async with _connections(trial, BUSY_CONNECTIONS) as connections:
+    # Only a node that survives the fault can repeat a command.
+    async with _connections(trial, CONNECTIONS, avoiding=trial.victim) as connections:
         writers = [partial(append, connection) for connection in connections]
         await scenarios.write_through_failover(trial, writers, pause_s=0)
     elements = [element for _, (_, element) in await _run(trial, f"XRANGE {key} - +")]
@@ -250,7 +243,7 @@ async def write_pairs(trial: Trial) -> None:
             *_, results = await connection.execute(*map(_command, ["MULTI", f"GET {watched}", "EXEC"]))
             expect(results, None, f"after the watched key {watched} had changed, the reply to EXEC")
 
-    async with _connections(trial, BUSY_CONNECTIONS) as (transacting, scripting, *watching):
+    async with _connections(trial, PAIR_CONNECTIONS) as (transacting, scripting, *watching):
         for connection in watching:
             await connection.execute(_command(f"WATCH {watched}"))
         await _run(trial, f"SET {watched} changed")

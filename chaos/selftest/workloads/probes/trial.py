@@ -19,7 +19,7 @@ from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken, Stream
 from tenfold.cluster.wire.channel import GrpcChannel
-from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen import cluster_pb2, node_pb2
 
 R = TypeVar("R")
 Interceptor = Callable[[Channel, node_pb2.CallRequest, float], Awaitable[node_pb2.CallReply]]
@@ -98,6 +98,20 @@ class Trial:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
         shard_of = shard_of or (lambda name: self.client._router.shard_of(name.encode()))
         return next(name for name in self._names if shard_of(name) == self._shard)
+
+    async def own_addresses(self, protocol: str) -> dict[str, str]:
+        """Return the address at which each running node alone serves a protocol. Raises NoOccasion."""
+        channel = self.client._router.channel(self.victim)
+        try:
+            reply = await channel.call("Cluster", "Describe", cluster_pb2.DescribeRequest(), timeout_s=STEP_TIMEOUT_S)
+        except ChannelBroken as error:
+            raise NoOccasion(f"{self.victim} did not answer before the fault: {error}") from None
+        return {node: own.addresses[protocol] for node, own in reply.endpoints.items() if protocol in own.addresses}
+
+    @property
+    def victim(self) -> str:
+        """The node that the fault hits. Until then, it changes if the shard's leader does."""
+        return self._failover.node
 
     @property
     def fault_time(self) -> float:
