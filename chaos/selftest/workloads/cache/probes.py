@@ -193,11 +193,16 @@ async def _leave_after_resumption(trial: Trial) -> None:
     trial.leave()
 
 
+def was_repeated(ran_within_s: float, fault_s: float, reply_s: float) -> bool:
+    """Return whether a command ran before the fault and then waited for a failover. Times count from its sending."""
+    return ran_within_s < fault_s < reply_s and reply_s - ran_within_s > FAILOVER_S_MIN
+
+
 async def repeat_commands(trial: Trial) -> None:
     """The occasion is a command that the old leader ran and the new one answered.
 
-    The ID of a stream entry shows when its command ran. A command that waited through the fault ran at the old leader
-    if its ID is close to that of the connection's previous command.
+    The ID of a stream entry shows when its command ran, by the leader's clock. A command is sent after the previous
+    one of its connection has run, so the difference of their IDs limits how long after its sending it ran.
 
     One commit is in flight at a time. Writers that never pause fall into step and miss every second commit, so each
     pauses for a random part of its last wait.
@@ -212,8 +217,8 @@ async def repeat_commands(trial: Trial) -> None:
         (entry_id,) = await connection.execute(_command(f"XADD {key} * element {element}"))
         waited_s = time.monotonic() - sent_at
         run_s = int(entry_id.partition(b"-")[0]) / 1000
-        if sent_at < trial.fault_time < sent_at + waited_s and connection in last_run_s:
-            has_repeated |= waited_s > FAILOVER_S_MIN > 2 * (run_s - last_run_s[connection])
+        if connection in last_run_s:
+            has_repeated |= was_repeated(run_s - last_run_s[connection], trial.fault_time - sent_at, waited_s)
         last_run_s[connection] = run_s
         await asyncio.sleep(random.uniform(0, min(waited_s, scenarios.POLL_S)))
 
