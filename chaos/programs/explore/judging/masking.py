@@ -35,6 +35,8 @@ PLAIN_NAME = re.compile(r"(?:[A-Z]?[a-z]{2,}+[_-]?)+")
 """A word that a person might have chosen, such as `refund`, `createdAt` or `line_items`."""
 MASKED_WORDS = re.compile(r"\*(?:[/.]+\*)+")
 """A token may contain slashes or dots by chance. It becomes one `*`, however many words it falls into."""
+OUTER_SLASHES = re.compile(r"(?:(?<!\w)/+)?\*(?:/+(?!\w))?")
+"""Base64 may also begin or end with slashes. A slash that separates the token from a word belongs to the name."""
 CURRENT_S = 2 * 86_400
 """A time this close to now may come from the clock, in any time zone, or be a deadline that was computed from it."""
 NESTING_MAX = 32
@@ -134,7 +136,7 @@ class Masks:
         if self._do_times_in_names_vary:
             name = self._mask_times(name)
         name = WORD.sub(lambda word: "*" if self._may_be_random(word[0]) else word[0], name)
-        return MASKED_WORDS.sub("*", name)
+        return OUTER_SLASHES.sub("*", MASKED_WORDS.sub("*", name))
 
     def _may_be_random(self, word: str) -> bool:
         if word in self._stable_words:

@@ -511,6 +511,26 @@ def test_current_times_are_no_difference():
     assert_passes(explore_web([touch], ["POST /touch"], CHECK))
 
 
+@pytest.mark.parametrize("has_race", [False, True])
+def test_slashes_at_the_ends_of_a_random_key_neither_block_nor_hide_a_verdict(has_race):
+    forms = itertools.cycle(["{}", "{}/", "/{}", "{}//", "/{}/"])
+
+    async def redeem(db, code):
+        db.begin()
+        if (await db.read("coupons", code, for_update=not has_race))["used"]:
+            return 409
+        await db.change("coupons", code, used=True)
+        await db.add("credits", {}, key="token:" + next(forms).format(db.new_id()))
+        await db.commit()
+        return 200
+
+    exploration = explore_web([redeem], ["POST /redeem/C1"], COUPON)
+    if has_race:
+        assert "gains 2 records instead of 1" in only(exploration.findings).headline
+    else:
+        assert_passes(exploration)
+
+
 # -- outcomes that are not judged --------------------------------------------------------------------------------------
 
 
