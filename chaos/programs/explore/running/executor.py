@@ -238,9 +238,9 @@ class Executor:
         self._journal.append(entry)
         if lists_excuses:
             exploration.add_excuses(entry.excuses, candidate.plan)
-        if entry.result in TRIED:
+        if entry.result in (*TRIED, Result.NOT_JUDGED):
             self._tried_choices.update(choice for choice in self._selection.choices if choice.names(candidate.plan[-1]))
-            if entry.is_judged:
-                exploration.coverage.judged += 1
+        if entry.result in TRIED and entry.is_judged:
+            exploration.coverage.judged += 1
         if entry.gave_up and len(exploration.gave_up) < EXAMPLES_MAX:
             exploration.gave_up[candidate.plan] = entry.gave_up

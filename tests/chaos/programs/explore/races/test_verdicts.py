@@ -546,6 +546,7 @@ def test_serial_runs_that_disagree_are_not_judged():
     exploration = explore_web([sample], ["POST /sample"], CHECK)
     assert (exploration.verdict, exploration.entries) == ("unknown", [])
     assert "serial runs disagree" in exploration.unjudged["POST /sample"]
+    assert "double-submit" not in exploration.notes["choices"]
 
 
 def test_requests_that_never_overlap_are_not_judged():
