@@ -39,6 +39,25 @@ def test_a_purge_that_finds_nothing_is_not_where_the_condition_belongs():
     assert finding.remedy.startswith("Put the condition into the WHERE clause of the UPDATE of codes")
 
 
+@pytest.mark.long
+def test_of_two_reads_that_look_unchanged_the_one_that_finds_a_row_is_blamed():
+    class Abridged(dict):
+        def __str__(self):  # The trace shows only the start of a long row.
+            return "1 row"
+
+    async def exchange(db, code):
+        row = await db.read("codes", code)
+        await db.read("codes", "expired", columns="id")
+        if row["used"]:
+            return 400
+        await db.change("codes", code, used=True)
+        await db.add("tokens", {"secret": db.new_id()})
+        return 200
+
+    finding = only(explore_web([exchange], ["POST /exchange/c1"], [("codes", "c1", Abridged(used=False))]).findings)
+    assert finding.diagnosis.steps[0].request.message.summary == "SELECT codes c1"
+
+
 def test_a_request_that_fails_at_a_vanished_row_is_explained_by_its_second_read():
     async def delete(db, code):
         if await db.read("checks", code) is None:
