@@ -11,6 +11,7 @@ from tests.process.pytest_project.project import Project
 
 ADVICE = {
     "/count": "compute counts in the UPDATE",
+    "/label": "with || or jsonb_set",
     "/tally": "in the DO UPDATE clause",
     "/redeem": "Put the condition into the WHERE clause of the UPDATE of coupons",
     "/exchange": "Send the DELETE of codes first",

@@ -4,11 +4,12 @@ import os
 
 import flask
 import psycopg
+from psycopg.types.json import Jsonb
 
 FIXED = bool(os.environ["FIXED"])
 JOURNEYS = [
     *("/count", "/tally", "/redeem", "/exchange", "/withdraw", "/spend", "/seat", "/seats", "/name", "/join"),
-    *("/deposit", "/leave /demote", "/boxes /discard"),
+    *("/deposit", "/leave /demote", "/boxes /discard", "/label/colour /label/size"),
 ]
 app = flask.Flask("shop")
 
@@ -23,6 +24,7 @@ with connect() as setup:
         CREATE TABLE balances (id int PRIMARY KEY, n int); INSERT INTO balances VALUES (1, 5);
         CREATE TABLE coupons (id int PRIMARY KEY, used bool); INSERT INTO coupons VALUES (1, false);
         CREATE TABLE codes (id int PRIMARY KEY); INSERT INTO codes VALUES (1);
+        CREATE TABLE parcels (id int PRIMARY KEY, labels jsonb); INSERT INTO parcels VALUES (1, '{{}}');
         CREATE TABLE credits (cents int);
         CREATE TABLE tokens (code int);
         CREATE TABLE seats (n int {"UNIQUE" if FIXED else ""}, paid bool);
@@ -39,6 +41,17 @@ def count():
     with connect() as db:
         (n,) = db.execute("SELECT n FROM counts WHERE id = 1").fetchone()
         db.execute(f"UPDATE counts SET n = {'n + 1' if FIXED else n + 1} WHERE id = 1")
+    return ""
+
+
+@app.post("/label/<name>")
+def label(name):
+    with connect() as db:
+        (labels,) = db.execute("SELECT labels FROM parcels WHERE id = 1").fetchone()
+        if FIXED:
+            db.execute("UPDATE parcels SET labels = labels || %s WHERE id = 1", [Jsonb({name: "set"})])
+        else:
+            db.execute("UPDATE parcels SET labels = %s WHERE id = 1", [Jsonb({**labels, name: "set"})])
     return ""
 
 

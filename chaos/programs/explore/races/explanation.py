@@ -36,6 +36,7 @@ from tenfold.chaos.programs.explore.races.race import Race, lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer
 from tenfold.chaos.programs.explore.races.statements import quote_statement
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
+from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.trace import Request, Status
 
@@ -126,10 +127,17 @@ def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
         _step(write, _remark_on_write(race, decision, kind)),
     ]
     steps.sort(key=lambda step: race.requests.index(step.request))
-    remedy = remedies.for_stale_decision(CAUSES[kind], read, rival, write, lane_requests)
+    remedy = remedies.for_stale_decision(
+        CAUSES[kind], read, rival, write, lane_requests, is_nested=_spoils_nested_value(race, write)
+    )
     if was_uncommitted and _unlocks_before_commit(race, rival):
         remedy = remedies.EARLY_UNLOCK
     return Diagnosis(CAUSES[kind], write, steps, remedy=_remedy_for_leftover(race, write) or remedy)
+
+
+def _spoils_nested_value(race: Race, write: Request) -> bool:
+    differences = (deviation.difference for deviation in race.verdict.deviations)
+    return any("." in wrong.path and vocabulary.touches(write, wrong.record, mask_ids) for wrong in differences)
 
 
 def _remedy_for_leftover(race: Race, write: Request) -> str | None:

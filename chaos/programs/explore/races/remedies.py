@@ -76,9 +76,18 @@ ATOMIC_FORMS = MappingProxyType(
 
 
 def for_stale_decision(
-    cause: Cause, read: Request, rival: Request, write: Request, lane_requests: Sequence[Request]
+    cause: Cause,
+    read: Request,
+    rival: Request,
+    write: Request,
+    lane_requests: Sequence[Request],
+    *,
+    is_nested: bool = False,
 ) -> str:
-    """`lane_requests` has all store requests of the HTTP request that has sent `read` and `write`."""
+    """`lane_requests` has all store requests of the HTTP request that has sent `read` and `write`.
+
+    `is_nested` says that a wrong value lies inside a field, as in a JSON column.
+    """
     between = lane_requests[lane_requests.index(read) + 1 : lane_requests.index(write)]
     if cause is stale_cache_fill:
         return cause.remedy
@@ -104,7 +113,7 @@ def for_stale_decision(
             "that writes this data must take the same lock."
         )
     if read.message.protocol == "postgres":
-        return _for_postgres(cause, read, rival, write, lane_requests)
+        return _for_postgres(cause, read, rival, write, lane_requests, is_nested=is_nested)
     if write.message.protocol == "redis" and is_deletion(rival) and write.conflicts_with(rival):
         return "Write the key only if it still exists, with SET XX, EXPIRE, a Lua script, or WATCH with MULTI."
     if form := ATOMIC_FORMS.get(read.message.protocol):
@@ -124,7 +133,9 @@ def _inserts_after_missed_update(write: Request, earlier: Sequence[Request]) -> 
     return vocabulary.is_insertion(write) and is_same_table
 
 
-def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, lane_requests: Sequence[Request]) -> str:
+def _for_postgres(
+    cause: Cause, read: Request, rival: Request, write: Request, lane_requests: Sequence[Request], *, is_nested: bool
+) -> str:
     table = rival.message.resources[0]
     if vocabulary.is_insertion(rival) and not only_inserts(rival):
         return f"Compute the new value in the DO UPDATE clause, as in n = {table}.n + 1, and not from an earlier read."
@@ -139,6 +150,8 @@ def _for_postgres(cause: Cause, read: Request, rival: Request, write: Request, l
             "transaction, with FOR UPDATE."
         )
     lock = f"read the row of {table} with SELECT ... FOR UPDATE, in the transaction that writes"
+    if cause is lost_update and is_nested:
+        return f"Write only the columns that change, and edit JSON in the UPDATE, with || or jsonb_set. Or {lock}."
     if cause is lost_update:
         return f"Write only the columns that change, and compute counts in the UPDATE, as in n = n + 1. Or {lock}."
     # Only a statement of this very request can carry the condition, and only before the write that does the harm.
