@@ -34,12 +34,15 @@ class SuiteProgress:
         self._finished_s += duration_s
 
     @asynccontextmanager
-    async def of_first_run(self, case: Case) -> AsyncIterator[None]:
+    async def of_first_run(self, case: Case, refusal: str) -> AsyncIterator[None]:
+        """`refusal` says why some data could not be saved. The estimate, which omits shared fixtures, is then wrong."""
         self.test = case.node_id
         detail = f"test {self._finished_count + 1:,}"
         if case.test_count:
             detail += f" of {case.test_count:,}"
-        if case.test_count and self._finished_count >= TESTS_FOR_ESTIMATE:
+        if refusal:
+            detail += f" (shared fixtures run again, because their data cannot be saved: {refusal})"
+        elif case.test_count and self._finished_count >= TESTS_FOR_ESTIMATE:
             left_s = (case.test_count - self._finished_count) * self._finished_s / self._finished_count
             detail += f", about {format_seconds(left_s)} left"
         detail += f", then up to {format_seconds(self._budget_s)} of plans"

@@ -91,7 +91,7 @@ class SuiteSearch:
             return await self._replay(case, replay)
         start_s = time.monotonic()
         runner = JudgedRunner(case, self._resources, self._logs, self._sites)
-        async with self._progress.of_first_run(case):
+        async with self._progress.of_first_run(case, self._resources.fixtures.refusal):
             first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
         self._progress.note_first_run(time.monotonic() - start_s - first.shared_setup_s)
         if not case.is_enabled:

@@ -137,7 +137,7 @@ class Summary:
         if set(self.statuses) == {CaseStatus.NO_REQUESTS}:
             about_sqlite = (reason for reason in self.unjudged_races.values() if "SQLite" in reason)
             advice = next(about_sqlite, "use the variables of `tenfold env`, or --tenfold-isolate")
-            return f"no test reached the cluster; {advice}"
+            return f"no test reached the cluster, not counting fixtures and setUp; {advice}"
         clauses = self._describe_plans()
         if self.warnings:
             clauses.append(format_count(len(self.warnings), "warning"))
