@@ -105,8 +105,8 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
 
 
 def _format_number(value: float) -> str:
-    """Format a figure with two decimals below 10, one below 100, and none from there on."""
-    if value >= 100:
+    """Format a figure with two decimals below 10, one below 100, and none from there on or for zero."""
+    if value >= 100 or value == 0:
         return f"{value:,.0f}"
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
 
