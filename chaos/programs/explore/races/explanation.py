@@ -137,7 +137,8 @@ def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
 
 def _spoils_nested_value(race: Race, write: Request) -> bool:
     differences = (deviation.difference for deviation in race.verdict.deviations)
-    return any("." in wrong.path and vocabulary.touches(write, wrong.record, mask_ids) for wrong in differences)
+    records = (difference.record for difference in differences if "." in difference.path)
+    return any(vocabulary.touches(write, record, mask_ids) for record in records)
 
 
 def _remedy_for_leftover(race: Race, write: Request) -> str | None:

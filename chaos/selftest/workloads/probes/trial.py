@@ -106,7 +106,11 @@ class Trial:
             reply = await channel.call("Cluster", "Describe", cluster_pb2.DescribeRequest(), timeout_s=STEP_TIMEOUT_S)
         except ChannelBroken as error:
             raise NoOccasion(f"{self.victim} did not answer before the fault: {error}") from None
-        return {node: own.addresses[protocol] for node, own in reply.endpoints.items() if protocol in own.addresses}
+        return {
+            node: endpoints.addresses[protocol]
+            for node, endpoints in reply.endpoints.items()
+            if protocol in endpoints.addresses
+        }
 
     @property
     def victim(self) -> str:
