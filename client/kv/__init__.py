@@ -106,8 +106,9 @@ class Kv:
 
     Writes accept `if_fence`: a held lock, or a pair of lock name and fencing token. If the token is outdated, the write
     raises StaleToken and changes nothing. In the lock's own shard, the token must belong to a current holder. Any other
-    shard rejects a token that is lower than the highest it has seen for that lock, so there a newer holder of a shared
-    lock or semaphore also fences out older holders. Fenced writes are not batched with other writes.
+    shard knows only the highest token that it has seen for that lock, and rejects lower ones. It therefore accepts a
+    former holder's write until a later holder has written to it. It also rejects a current holder of a shared lock or
+    semaphore once a newer holder has written to it. Fenced writes are not batched with other writes.
     """
 
     def __init__(self, context: ClientContext) -> None:
@@ -253,9 +254,9 @@ class Kv:
     ) -> list[BatchResult]:
         """Apply several writes and return one BatchResult per entry, in order.
 
-        The entries are Put, Delete, Increment, CompareAndSet and CompareAndDelete from `tenfold.client.kv.results`. An
-        entry can fail while others succeed, so check the `error` of each result. Entries in the same shard are
-        committed together, but the batch is not atomic across shards.
+        The entries are Put, Delete, Increment, CompareAndSet and CompareAndDelete from `tenfold.client.kv.results`.
+        Each entry succeeds or fails separately, so check the `error` of each result. The successful entries of one
+        shard are committed together, but the batch is not atomic across shards.
 
         Each shard checks `if_fence` separately. If a shard rejects it, all of that shard's entries fail with
         StaleToken, while other shards may have applied theirs.
@@ -289,7 +290,7 @@ class Kv:
         VersionMismatch, its error is raised and nothing is written.
 
         All keys must be in one shard: give them the same hash tag in {braces}. Otherwise the call fails with the code
-        CROSS_SHARD. For writes across shards, use `Client.transaction`.
+        CROSS_SHARD. For writes across shards, use `Client.transaction`. `Fence` is the internal form of `if_fence`.
         """
         # A held lock passes a ready-made Fence for its own transactions.
         fences = (if_fence,) if isinstance(if_fence, Fence) else parse_fences(if_fence, self._limits)

@@ -147,8 +147,8 @@ class BatchResult(NamedTuple):
 class OpResult(NamedTuple):
     """The result of one entry of `Kv.transaction`.
 
-    For a Get, `found` says whether the key exists and `value` is its value. For other entries, the fields are those of
-    BatchResult.
+    For a Get, `found` says whether the key exists and `value` is its value. For other entries, `version`, `found` and
+    `number` mean the same as in BatchResult.
     """
 
     version: int

@@ -25,6 +25,7 @@ def test_the_headline_figures_of_the_readme_are_the_measured_ones():
         round(three_ms / one_ms, 1),
         *figures("A slow follower takes # ms longer", page),
         *figures("both followers slow, .*? a put takes # ms", page),
+        *figures(r"\| no fault \| \d+ of \d+ \| # ms", page),
         *figures("resume a median of # s", page),
         *figures("election timeout of # to # s", page),
     ]

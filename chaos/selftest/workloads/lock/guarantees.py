@@ -35,7 +35,7 @@ NEVER_EARLY = Guarantee(
 )
 FENCED = Guarantee(
     "fenced",
-    "Tokens increase, and a former holder's write is refused once a later one has written. No accepted write is lost.",
+    "Tokens increase, and a former holder's write is refused once a later one has written. No fenced write is lost.",
     "A former holder writes after the next one has, in the lock's shard and in another.",
     bug="fences-keep-the-first-token",
 )
