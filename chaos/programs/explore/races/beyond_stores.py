@@ -44,8 +44,8 @@ Destination = tuple[OutgoingKind, str]
 
 def describe_surplus(outcome: Outcome, orders: Sequence[SerialOrder], kinds: Collection[OutgoingKind]) -> list[str]:
     """Return a clause for each destination that gets too much, unless one serial run sends all that the race does."""
-    sent = _count_outgoing(outcome, kinds)
-    serial_counts = [_count_outgoing(sample, kinds) for order in orders for sample in order.samples]
+    sent = count_outgoing(outcome, kinds)
+    serial_counts = [count_outgoing(sample, kinds) for order in orders for sample in order.samples]
     closest = min(serial_counts, key=lambda counts: (sent - counts).total())
     return [
         f"{_describe_count(destination, sent[destination])} instead of {_times(closest[destination])}"
@@ -55,16 +55,17 @@ def describe_surplus(outcome: Outcome, orders: Sequence[SerialOrder], kinds: Col
 
 def describe_shortfall(outcome: Outcome, pair_orders: Sequence[SerialOrder]) -> list[str]:
     """Return a clause for each destination that gets nothing, although it does in every serial order."""
-    serial = [set(_count_outgoing(sample, CERTAIN_KINDS)) for order in pair_orders for sample in order.samples]
-    missing = set.intersection(*serial) - set(_count_outgoing(outcome, CERTAIN_KINDS)) if serial else set()
+    serial = [set(count_outgoing(sample, CERTAIN_KINDS)) for order in pair_orders for sample in order.samples]
+    missing = set.intersection(*serial) - set(count_outgoing(outcome, CERTAIN_KINDS)) if serial else set()
     return [f"{_describe_count(destination, 0)}, unlike in any serial order" for destination in sorted(missing)]
 
 
 def describe_outgoing(outcome: Outcome) -> list[str]:
-    return [_describe_count(*entry) for entry in _count_outgoing(outcome, CERTAIN_KINDS).items()]
+    return [_describe_count(*entry) for entry in count_outgoing(outcome, CERTAIN_KINDS).items()]
 
 
-def _count_outgoing(outcome: Outcome, kinds: Collection[OutgoingKind]) -> Counter[Destination]:
+def count_outgoing(outcome: Outcome, kinds: Collection[OutgoingKind]) -> Counter[Destination]:
+    """Count what the requests have sent. Calls with one idempotency key count once."""
     sent = Counter(item for http in outcome.requests.values() for item in http.outgoing if item.kind in kinds)
     counts = Counter[Destination]()
     for item, count in sent.items():

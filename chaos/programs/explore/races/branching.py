@@ -9,8 +9,8 @@ before and after the other branches:
 The results count only if all of this holds. Otherwise they are dropped, and the pair gets whole runs from then on:
 
 1. A's first control has the status and the writes that A had in a clean run.
-2. Each last control takes the *course* of its first: it sends the same store requests, and gets the same status.
-   It may skip the reads of data that no branch has written, since a cache of that cannot be stale.
+2. Each last control takes the *course* of its first: it sends the same store requests, mails and calls, and gets the
+   same status. It may skip the reads of data that no branch has written, since a cache of that cannot be stale.
 3. It also writes the same values, apart from texts that vary between whole runs too, such as a random token.
 
 For example, a cache saves the last control its SELECT, and a rate limiter answers it with 429. Both break rule 2. A
@@ -26,6 +26,7 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.judging.masking import leaves
+from tenfold.chaos.programs.explore.races.beyond_stores import CERTAIN_KINDS, Destination, count_outgoing
 from tenfold.chaos.programs.explore.races.pair_judge import (
     Judgement,
     PairJudge,
@@ -67,11 +68,12 @@ class _Course(NamedTuple):
 
     status: int | None
     store_requests: Sequence[Request]
+    outgoing: Counter[Destination]
 
     @classmethod
     def of(cls, alone: Outcome) -> _Course:
         (http,) = alone.requests.values()
-        return cls(http.status, http.requests)
+        return cls(http.status, http.requests, count_outgoing(alone, CERTAIN_KINDS))
 
     def repeats(self, first: _Course, writes: Sequence[Request]) -> bool:
         """Apply rule 2. `writes` are those of all branches."""
@@ -79,7 +81,8 @@ class _Course(NamedTuple):
         skipped_steps = earlier - now
         skipped = [request for request in first.store_requests if _step_of(request) in skipped_steps]
         may_be_stale = any(request.changes_data or any(map(request.conflicts_with, writes)) for request in skipped)
-        return self.status == first.status and now <= earlier and not may_be_stale
+        has_same_results = self.status == first.status and self.outgoing == first.outgoing
+        return has_same_results and now <= earlier and not may_be_stale
 
 
 def _step_of(request: Request) -> Hashable:

@@ -5,6 +5,7 @@ import itertools
 
 import pytest
 
+from tenfold.chaos.programs.in_process.pytest_plugin.messages import Outgoing, OutgoingKind
 from tests.chaos.programs.explore.races.web_world import explore_web
 
 ACCOUNT = [("accounts", "ann", {"cents": 100})]
@@ -125,6 +126,18 @@ def test_a_rate_limit_on_the_partner_of_an_overlap_is_noticed():
     exploration = explore_web(handlers, ["POST /deposit", "POST /limited"], ACCOUNT, "overlap")
     assert needs_whole_runs(exploration)
     assert harms(exploration) == ["cents of postgres:accounts/ann is 110 instead of 120"]
+
+
+def test_a_limit_on_mails_in_memory_does_not_hide_a_second_mail():
+    async def welcome(db):
+        if not (await db.read("accounts", "ann")).get("is_welcomed"):
+            await db.change("accounts", "ann", is_welcomed=True)
+            db.memory["mails"] = db.memory.get("mails", 0) + 1
+            db.http.outgoing = [Outgoing(OutgoingKind.MAIL, "")] if db.memory["mails"] <= 2 else []
+        return 204
+
+    exploration = explore_web([welcome], ["POST /welcome"], ACCOUNT, servers=("web",))
+    assert needs_whole_runs(exploration) and harms(exploration) == ["mail is sent twice instead of once"]
 
 
 def test_a_random_token_is_not_taken_for_state_in_memory():
