@@ -11,6 +11,7 @@ from collections import defaultdict
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
+from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.client.dump import Record
 
@@ -28,11 +29,14 @@ class LogUse:
     def __init__(self) -> None:
         self._appending_routes: dict[Resource, set[str]] = defaultdict(set)
         self._writing_routes: set[str] = set()
+        self._safe_routes: set[str] = set()
         self._examples: dict[Resource, Request] = {}
         self._used_otherwise: set[Resource] = set()
 
     def observe(self, trace: Trace) -> None:
         for http in trace.http:
+            if http.call.method in SAFE_METHODS:
+                self._safe_routes.add(http.route)
             for request in http.requests:
                 if not vocabulary.is_commit(request):
                     self._note(request, http.route)
@@ -52,13 +56,20 @@ class LogUse:
                 self._appending_routes[resource].add(route)
                 self._examples.setdefault(resource, request)
 
-    def is_in_access_log(self, record: Record) -> bool:
-        return self.is_in_log(record, max(ROUTES_MIN, len(self._writing_routes)))
+    def is_in_access_log(self, record: Record, *, needs_reader: bool) -> bool:
+        """With `needs_reader`, a request with a safe method, such as GET, must have appended to the log as well."""
+        routes = self._routes_that_log(record)
+        has_reader = not routes.isdisjoint(self._safe_routes)
+        return len(routes) >= max(ROUTES_MIN, len(self._writing_routes)) and (has_reader or not needs_reader)
 
     def is_in_log(self, record: Record, routes_min: int = ROUTES_MIN) -> bool:
-        return any(
-            len(routes) >= routes_min
-            and resource not in self._used_otherwise
-            and vocabulary.touches(self._examples[resource], record, mask_ids)
+        return len(self._routes_that_log(record)) >= routes_min
+
+    def _routes_that_log(self, record: Record) -> set[str]:
+        """Return the routes that append to a record's resource, or none if anything uses it in another way."""
+        appending = (
+            routes
             for resource, routes in self._appending_routes.items()
+            if resource not in self._used_otherwise and vocabulary.touches(self._examples[resource], record, mask_ids)
         )
+        return max(appending, key=len, default=set())

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
-from functools import cached_property
+from functools import cached_property, partial
 from http import HTTPStatus
 
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
@@ -327,7 +327,11 @@ def _judge_resent_data(trial: Trial) -> Verdict:
 
 
 def _is_only_logged_again(trial: Trial, alone: SerialOrder) -> bool:
-    """If a request writes nothing but such entries, they are its product, such as payments."""
-    is_entry = trial.logs.is_in_access_log
+    """If a request writes nothing but such entries, they are its product, such as payments.
+
+    All webhooks of a suite may append to one ledger. So their log counts only if a request that reads appends too.
+    """
+    is_redelivered = not trial.outcome.requests[Lane.A].call.is_idempotent
+    is_entry = partial(trial.logs.is_in_access_log, needs_reader=is_redelivered)
     has_other_effect = bool(alone.example.effects.without(is_entry))
     return has_other_effect and all(is_entry(deviation.difference.record) for deviation in trial.deviations[alone])

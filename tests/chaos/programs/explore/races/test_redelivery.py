@@ -45,6 +45,22 @@ def test_a_webhook_that_fails_on_a_known_event_is_advised_to_answer_with_success
     assert warning.diagnosis.remedy == remedies.FAILED_REDELIVERY
 
 
+@pytest.mark.parametrize(("further_requests", "finding_count"), [([], 1), (["GET /show"], 0)])
+def test_a_table_that_only_webhooks_append_to_is_no_access_log(further_requests, finding_count):
+    async def book(db, state):
+        await db.change("orders", "1", state=state)
+        return await show(db)
+
+    async def show(db):
+        await db.add("entries", {})
+        return 200
+
+    lines = ["POST /book/paid", "POST /book/refunded", *further_requests]
+    rows = [("orders", "1", {"state": "new"})]
+    exploration = explore_web([book, show], lines, rows, "resend", settings={"redelivered": ["POST /book/*"]})
+    assert (len(exploration.findings), len(exploration.entries)) == (finding_count, 1)
+
+
 def test_a_signature_header_only_suggests_the_option():
     exploration = explore_webhook()
     (note,) = notes_of(exploration)
