@@ -14,7 +14,12 @@ A fault *hits* the first attempt of one call.
 These functions state facts, and judge nothing.
 """
 
-from tenfold.chaos.programs.explore.evidence.caches import find_cache_fill, find_fills, has_worked_without_claim
+from tenfold.chaos.programs.explore.evidence.caches import (
+    entry_content,
+    find_cache_fill,
+    find_fills,
+    has_worked_without_claim,
+)
 from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces, excess_writes
 from tenfold.chaos.programs.explore.evidence.compensation import Compensation, find_compensation
 from tenfold.chaos.programs.explore.evidence.faults import (
@@ -40,6 +45,7 @@ __all__ = [
     "count_calls",
     "count_dropped_jobs",
     "count_write_calls",
+    "entry_content",
     "excess_writes",
     "find_cache_fill",
     "find_compensation",

@@ -86,8 +86,12 @@ def _is_copied(entry: Record, sources: Sequence[Request], data: Sequence[Record]
     for record in data:
         if any(vocabulary.touches(read, record) and vocabulary.may_name_item(read, record) for read in sources):
             source_values.append(record.value)
-    content = _tokens_of([entry.value]) - _tokens_of([entry.key]) - FLAGS
-    return not content.isdisjoint(_tokens_of(source_values))
+    return not entry_content(entry).isdisjoint(_tokens_of(source_values))
+
+
+def entry_content(entry: Record) -> set[str]:
+    """Return the words and numbers of an entry's value, without flags and without those of its key."""
+    return _tokens_of([entry.value]) - _tokens_of([entry.key]) - FLAGS
 
 
 def _tokens_of(values: Iterable[object]) -> set[str]:

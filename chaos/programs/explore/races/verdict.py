@@ -19,6 +19,7 @@ from enum import IntEnum
 from functools import cached_property, partial
 from http import HTTPStatus
 
+from tenfold.chaos.programs.explore import evidence
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.beyond_stores import (
@@ -42,6 +43,7 @@ from tenfold.chaos.programs.gating.plan import Lane
 from tenfold.chaos.programs.gating.routes import SAFE_METHODS
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import OutgoingKind
+from tenfold.client.dump import Record
 
 REDIRECTS_AFTER_FORM = (HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
 DEADLOCK_DETECTED = "40P01"
@@ -276,8 +278,16 @@ def _only_fills_cache(outcome: Outcome) -> bool:
     only_reads = all(http.call.method in SAFE_METHODS for http in outcome.requests.values())
     call_kinds = (OutgoingKind.CALL, OutgoingKind.UNCERTAIN)
     only_calls = all(item.kind in call_kinds for http in outcome.requests.values() for item in http.outgoing)
-    fills = [effect is Effect.ADDED and is_cache_entry(record, outcome.run.trace) for effect, record in outcome.effects]
+    fills = [
+        effect is Effect.ADDED and is_cache_entry(record, outcome.run.trace) and not _is_marker(record)
+        for effect, record in outcome.effects
+    ]
     return only_reads and only_calls and bool(fills) and all(fills)
+
+
+def _is_marker(record: Record) -> bool:
+    """A marker has only a flag or a masked current time. It records that a call was made, and not the call's result."""
+    return not evidence.entry_content(record)
 
 
 def _is_finding(verdict: Verdict) -> bool:

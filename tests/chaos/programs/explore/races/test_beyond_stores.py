@@ -115,11 +115,11 @@ def test_a_mail_that_neither_request_sends_is_a_finding_until_both_take_one_lock
     assert ["one common lock" in finding.diagnosis.remedy for finding in findings] == ([] if takes_lock else [True])
 
 
-def findings_of_fill(line, *, expires):
+def findings_of_fill(line, *, expires, value="abc"):
     async def rates(db):
         if not await db.get("token"):
             db.http.outgoing = [REFUND]
-            await db.set("token", "abc", ex=expires)
+            await db.set("token", value, ex=expires)
         return 200
 
     return explore_web([rates], [line]).findings
@@ -132,6 +132,11 @@ def test_two_readers_that_miss_a_cache_may_both_fetch_its_value():
 @pytest.mark.parametrize(("line", "expires"), [("POST /rates", True), ("GET /rates", False)])
 def test_a_marker_that_is_to_prevent_a_second_call_is_no_such_cache(line, expires):
     assert len(findings_of_fill(line, expires=expires)) == 1
+
+
+@pytest.mark.parametrize("flag", [1, "true"])
+def test_an_expiring_flag_behind_a_link_is_no_such_cache(flag):
+    assert len(findings_of_fill("GET /rates", expires=True, value=flag)) == 1
 
 
 @pytest.mark.parametrize(("response", "count"), [("K7-QX for Annabel", 0), ("K7-QX", 1)])
