@@ -34,6 +34,14 @@ def look_up(currency):
     return requests.get(f"http://rates.invalid/{currency}")
 
 
+def look_up_postage(parcel):
+    return requests.get(f"http://rates.invalid/{parcel.sender}/{parcel.delayed}")
+
+
+def mail_by_smtp(parcel):
+    smtplib.SMTP("mail.invalid").sendmail(parcel.sender, [], "")
+
+
 def mail_by_sdk(order):
     log.info("sending")
     boto3.client("ses").send_email(Source=order.get("shop"))
@@ -90,6 +98,7 @@ def kinds_of_calls(original, use, **options):
         (boto3, lambda module: module.client("ses").send_email(Source="shop")),
         (log_event, lambda function: function("text")),
         (mail_by_sdk, lambda function: function({})),
+        (mail_by_smtp, lambda function: function({})),
         (boto3, lambda module: module.resource("sqs").get_queue_by_name(QueueName="jobs").delete()),
         (Gateway(), lambda gateway: gateway.refund(5)),
     ],
@@ -110,6 +119,7 @@ def test_a_mock_of_something_that_sends_counts_once(context, original, use):
         (requests.request, lambda request: request("GET", "url")),
         (boto3, lambda module: module.client("ssm").get_parameter(Name="rate")),
         (look_up, lambda function: function("EUR")),
+        (look_up_postage, lambda function: function({})),
     ],
 )
 def test_a_mocked_clock_logger_or_read_does_not_count(context, original, use):

@@ -39,8 +39,10 @@ CLOCK_AND_LOGGER_NAMES = frozenset(
 )
 IDEMPOTENCY_KEY = re.compile(r"(?i)(x-)?idempotency[-_](key|token)")
 SENDING_METHOD = re.compile(
-    r"post|put|patch|delete|request|perform|send.*|mail_admins|mail_managers|delay.*|apply_async.*|a?enqueue.*|publish"
+    r"post|put|patch|delete|request|perform|publish|sendmail|mail_admins|mail_managers"
+    r"|(send|delay|apply_async|a?enqueue)([_A-Z].*)?"
 )
+"""The methods of `SENDING_LIBRARIES` that send. Each verb is a whole word, since `sender` may be any attribute."""
 READING_VERB = re.compile(r"(get|list|retrieve|describe|head|search|fetch|query|scan|construct|generate|verify)(_.*)?")
 """How SDKs begin the names of the methods that change nothing."""
 WRITING_VERB = re.compile(r"(create|modify|update|delete|cancel|capture|confirm|pay|refund|send|put|publish)(_.*)?")
