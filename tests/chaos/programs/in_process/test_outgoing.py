@@ -135,6 +135,25 @@ def test_a_mock_is_uncertain_if_its_original_does_not_show_what_it_would_send(co
     assert kinds_of_calls(original, lambda charge: charge(5)) == [OutgoingKind.UNCERTAIN]
 
 
+@pytest.mark.parametrize("mocked", ["requests.post", "requests.adapters.HTTPAdapter.send"])
+@pytest.mark.parametrize(
+    ("field", "values", "key_count"), [("idempotency_key", "aa", 1), ("idempotency_key", "ab", 2), ("order", "aa", 0)]
+)
+def test_only_an_equal_idempotency_key_in_a_json_body_joins_two_calls(
+    context, monkeypatch, mocked, field, values, key_count
+):
+    monkeypatch.setattr(requests.Session, "send", requests.Session.send)  # This undoes the patch afterwards.
+    watching.PATCHES["requests.sessions"](requests.sessions, context)
+    noted = []
+    with mock.patch(mocked, side_effect=requests.ConnectionError):
+        token = outgoing_of_request.set(noted)
+        for value in values:
+            with pytest.raises(requests.ConnectionError):
+                requests.post("http://bank.invalid", json={field: value})
+        outgoing_of_request.reset(token)
+    assert noted and len({item.idempotency_key for item in noted} - {""}) == key_count
+
+
 def test_what_the_handler_of_a_log_sends_does_not_count(context):
     def log_error(post):
         handler = logging.Handler()

@@ -8,6 +8,7 @@ watched: a thread that it starts may send after the response, and would then be 
 from __future__ import annotations
 
 import hashlib
+import json
 import sys
 import traceback
 from collections.abc import Callable, Mapping
@@ -69,7 +70,17 @@ def _describe_http_call(context: WebContext, /, _client: Any, request: Any, **_:
     url = urlsplit(str(request.url))
     if request.method in SAFE_METHODS or url.port in context.cluster_ports:
         return []
-    return [Outgoing(OutgoingKind.CALL, f"{request.method} {url.hostname}", _idempotency_key(request.headers))]
+    key = _idempotency_key(request.headers) or _idempotency_key(_json_body_of(request))
+    return [Outgoing(OutgoingKind.CALL, f"{request.method} {url.hostname}", key)]
+
+
+def _json_body_of(request: Any) -> object:
+    """Return the decoded body of a request of httpx or requests, or None. A streamed body is left unread."""
+    body = getattr(request, "_content", None) or getattr(request, "body", None)
+    if isinstance(body, (bytes, str)):
+        with suppress(ValueError):
+            return json.loads(body)
+    return None
 
 
 def _describe_httpx_call(context: WebContext, /, client: Any, request: Any) -> list[Outgoing]:
@@ -88,12 +99,13 @@ def _describe_mock_call(context: WebContext, mock: Any, /, *arguments: Any, **ke
     kind = classify_call(original, [name.rpartition(".")[2], *steps], [*arguments, *keywords.values()])
     if kind is None:
         return []
-    key = _idempotency_key(keywords) or _idempotency_key(keywords.get("headers"))
+    places = keywords, keywords.get("headers"), keywords.get("json")
+    key = next(filter(None, map(_idempotency_key, places)), "")
     return [Outgoing(kind, ".".join([name, *filter(str.isidentifier, steps)]), key)]
 
 
 def _idempotency_key(fields: object) -> str:
-    """Return a digest of the key among these headers or arguments, or ""."""
+    """Return a digest of the key among these headers, arguments or fields, or ""."""
     for name, value in fields.items() if isinstance(fields, Mapping) else ():
         if value and IDEMPOTENCY_KEY.fullmatch(str(name)):
             return hashlib.sha256(str(value).encode()).hexdigest()
