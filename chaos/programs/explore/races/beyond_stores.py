@@ -4,8 +4,8 @@
 idempotency key count once. A race may send fewer than a serial order, since its loser may be refused, but never more.
 If no request is refused, what every serial order sends must also be sent at least once.
 
-A *one-time value* is a text from a record that the pair changes or deletes, which every serial order shows to only one
-caller. It must not reach both:
+A *one-time value* is a text or a long number from a record that the pair changes or deletes, which every serial order
+shows to only one caller. It must not reach both:
 
     GET /secrets/k1, twice     serial: "hush", 404     overlapped: "hush", "hush"
 
@@ -37,6 +37,8 @@ from tenfold.client.dump import Record
 
 VALUE_CHARACTERS_MIN = 4
 """That of a PIN. A shorter text occurs in a response by chance."""
+NUMBER_DIGITS_MIN = 6
+"""That of a usual one-time code. Shorter numbers are mostly amounts and counts."""
 CERTAIN_KINDS = frozenset(OutgoingKind) - {OutgoingKind.UNCERTAIN}
 
 Destination = tuple[OutgoingKind, str]
@@ -123,12 +125,15 @@ def _kind_of_key(record: Record) -> str:
 
 def _texts_of(record: Record) -> Iterator[tuple[tuple[str, ...], str]]:
     for path, value in leaves(record.value):
-        if isinstance(value, str) and len(value) >= VALUE_CHARACTERS_MIN and mask_times(value) == value:
-            yield path, value
+        text = str(value)
+        is_long_text = isinstance(value, str) and len(text) >= VALUE_CHARACTERS_MIN
+        is_long_number = isinstance(value, int) and len(text) >= NUMBER_DIGITS_MIN
+        if (is_long_text or is_long_number) and mask_times(text) == text:
+            yield path, text
 
 
 def _is_in_other_record(text: str, record: Record, records: Sequence[Record]) -> bool:
-    return any(value == text for other in records if other is not record for _, value in leaves(other.value))
+    return any(str(value) == text for other in records if other is not record for _, value in leaves(other.value))
 
 
 def _reports_change(http: HttpRequest, record: Record, path: tuple[str, ...], outcome: Outcome) -> bool:

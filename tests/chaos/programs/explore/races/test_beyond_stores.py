@@ -89,6 +89,12 @@ def test_a_value_that_is_not_meant_for_one_caller_is_no_finding(arguments):
     assert (len(exploration.findings), len(exploration.warnings)) == (0, 1)
 
 
+@pytest.mark.parametrize(("number", "count"), [(482913, 1), (2500, 0)])
+def test_a_number_is_a_one_time_value_only_if_it_is_as_long_as_a_code(number, count):
+    rows = [("orders", "1", {"state": "paid", "voucher": number})]
+    assert len(explore_reveal("POST /reveal", str(number), rows).findings) == count
+
+
 def test_a_value_that_is_cleared_counts_although_the_response_has_the_name_of_its_field():
     async def reveal(db):
         db.http.response = json.dumps(await db.read("orders", "1"))
