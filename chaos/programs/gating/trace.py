@@ -32,7 +32,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.http_call import HttpCall
-from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
+from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_for_shape
 from tenfold.chaos.programs.gating.job_queues.in_use import JobQueues
 from tenfold.chaos.programs.gating.job_queues.interface import JobQueue
 from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, PlannedFault, Point, Shape
@@ -56,7 +56,7 @@ SHAPES_MAX = 1000
 RESOURCES_PER_SHAPE_MAX = 4
 """Keeps the shape of a batch short."""
 ANY_RESOURCE = "(any)"
-"""Stands in a shape for resources whose names change from run to run, in ways that `mask_ids` does not catch."""
+"""Stands in a shape for resources whose names change from run to run, in ways that `mask_for_shape` misses."""
 
 Operation = tuple[str, str]
 """A protocol and one of its operations."""
@@ -438,7 +438,7 @@ class Trace:
         if (message.protocol, message.operation) in self._generic:
             resource = ANY_RESOURCE
         else:
-            names = sorted({mask_ids(name) for name in message.resources})
+            names = sorted({mask_for_shape(name) for name in message.resources})
             resource = " ".join(names[:RESOURCES_PER_SHAPE_MAX])
         form = LONG_ID.sub("*", message.shape.removeprefix(message.operation).strip())
         shape = Shape(process, message.protocol, message.operation, resource, form)

@@ -36,6 +36,7 @@ from tenfold.chaos.programs.explore.running.shortcuts import EXACT_SHORTCUTS, NO
 from tenfold.chaos.programs.explore.runs import Run, Runner
 from tenfold.chaos.programs.explore.vocabulary import touches
 from tenfold.chaos.programs.gating.holds import HOLD_S_MAX
+from tenfold.chaos.programs.gating.ids_and_times import find_tokens
 from tenfold.chaos.programs.gating.loops import count_usual_rounds
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Action, GateFault, Plan, PlannedFault, Point, Shape
@@ -361,7 +362,23 @@ def _find_generic_operations(traces: Sequence[Trace]) -> set[Operation]:
         has_other_names = any(first - other and other - first for other in others)
         if has_other_names or len(first) > RESOURCES_PER_OPERATION_MAX:
             generic.add(operation)
+    first_tokens, *other_tokens = map(_tokens_by_operation, traces)
+    for tokens in other_tokens:  # Two random tokens often get the same shape by chance, and a third then does not.
+        generic.update(operation for operation in tokens if first_tokens[operation] - tokens[operation])
     return generic
+
+
+def _tokens_by_operation(trace: Trace) -> dict[Operation, set[str]]:
+    """Return the tokens in the names of resources, for the requests whose call site is known.
+
+    The id of any other request's finding contains its shape's resource, which must therefore stay as it was released.
+    """
+    tokens: dict[Operation, set[str]] = defaultdict(set)
+    for request in trace.requests:
+        if request.call_site is not None:
+            message = request.message
+            tokens[message.protocol, message.operation].update(*map(find_tokens, message.resources))
+    return tokens
 
 
 def _late_start_plans(trace: Trace) -> list[Plan]:
