@@ -24,7 +24,7 @@ FIXTURE_TRANSACTION = (
     f"a fixture keeps the test in one transaction on one connection, which both requests would share; {OWN_CONNECTIONS}"
 )
 UNCOMMITTED_WRITES = (
-    "a request leaves writes uncommitted on one connection that outlives it, as with the session of a fixture or a "
+    "{route} leaves writes uncommitted on one connection that outlives it, as with the session of a fixture or a "
     f"pushed application context of Flask; {OWN_CONNECTIONS}"
 )
 NEEDS_TRANSACTION = (
@@ -85,7 +85,8 @@ def obstacle_of(clean: Recording, *, ignores_transaction: bool) -> str | None:
     is_enclosed = any(request.message.id in clean.enclosed for request in store_requests)
     if is_enclosed:
         return FIXTURE_TRANSACTION
-    return UNCOMMITTED_WRITES if any(map(_leaves_writes_uncommitted, clean.trace.http)) else None
+    uncommitted = next(filter(_leaves_writes_uncommitted, clean.trace.http), None)
+    return None if uncommitted is None else UNCOMMITTED_WRITES.format(route=uncommitted.route)
 
 
 def _leaves_writes_uncommitted(http: HttpRequest) -> bool:

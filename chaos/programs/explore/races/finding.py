@@ -338,6 +338,9 @@ class RaceFinding(Finding):
             sentences.append(f"It also races with {', '.join(partners)}.")
         if lines := sorted(self.other_lines - self._lines):
             sentences.append(f"It also leads to a wrong write at {', '.join(lines)}.")
+        kinds = {fault.action.kind for plan in self.variants for fault in plan}
+        if GateFault.RESEND in kinds and self.fault.action.kind != GateFault.RESEND:
+            sentences.append("A repeat after the end of the request does harm too, which may need a fix of its own.")
         return sentences
 
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
+from tenfold.chaos.programs.explore.causes.operations import is_deletion
 from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
 from tenfold.chaos.programs.explore.judging.masking import to_text
@@ -174,6 +175,18 @@ class SerialOrder:
                     deviations.append(Deviation(effect, replace(difference, text=text)))
         return deviations
 
+    def compare_outcome(self, outcome: Outcome) -> list[Deviation]:
+        """As `compare`, but say that a record "was deleted" only if one of the requests has deleted something."""
+        deviations = self.compare(outcome.effects)
+        requests = (request for http in outcome.requests.values() for request in http.requests)
+        if any(is_deletion(request) and request.has_changed_data for request in requests):
+            return deviations
+        return [self._as_spared(deviation) if deviation.is_return else deviation for deviation in deviations]
+
+    def _as_spared(self, deviation: Deviation) -> Deviation:
+        text = f'{_name_of(deviation.difference.record)} exists although "{self.name}" deletes it'
+        return deviation._replace(difference=replace(deviation.difference, text=text))
+
     def _is_dropped_cache_entry(self, effect: Effect, difference: Difference) -> bool:
         """A cache may lack any entry. It must not have a stale one, so a surplus or a wrong value counts."""
         is_lacking = (difference.change is Change.MISSING) != (effect is Effect.DELETED)
@@ -214,6 +227,8 @@ def _describe_change(difference: Difference) -> str:
     if not difference.is_whole_record:
         if difference.text.endswith(" is missing"):
             return f"the change of {difference.text.removesuffix(' is missing')} is lost"
+        if difference.text.endswith(" instead of absent"):
+            return f"{difference.text.removesuffix('absent')}unchanged"
         return difference.text
     record = difference.record
     name = _name_of(record)

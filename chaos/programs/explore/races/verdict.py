@@ -99,7 +99,7 @@ class Trial:
 
     @cached_property
     def deviations(self) -> dict[SerialOrder, list[Deviation]]:
-        return {order: order.compare(self.outcome.effects) for order in self.orders}
+        return {order: order.compare_outcome(self.outcome) for order in self.orders}
 
     @property
     def pair_orders(self) -> list[SerialOrder]:

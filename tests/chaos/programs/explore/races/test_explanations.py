@@ -225,3 +225,36 @@ def test_a_resent_request_that_fails_is_not_called_a_race():
     warning = only(explore_web([delete], ["DELETE /delete/c1"], CHECK, "resend").warnings)
     assert warning.headline.startswith("Repeated request in DELETE /delete/{id}: B fails with 500")
     assert "Answer the repeat" in warning.remedy
+
+
+def explore_ticket(faults):
+    async def use(db):
+        if (await db.read("tickets", "1"))["is_used"]:
+            await db.remove("tickets", "1")
+            return 409
+        await db.change("tickets", "1", is_used=True)
+        await db.add("visits", {})
+        return 200
+
+    return only(explore_web([use], ["PUT /use"], [("tickets", "1", {"is_used": False})], faults).findings)
+
+
+def test_a_record_that_only_a_serial_order_deletes_is_not_said_to_have_been_deleted():
+    finding = explore_ticket("double-submit")
+    assert finding.harm.startswith('postgres:tickets/1 exists although "A then B" deletes it')
+    assert finding.reservations == []
+
+
+def test_a_race_that_has_absorbed_a_harmful_repeat_says_so():
+    assert only(explore_ticket("double-submit,resend").reservations).startswith("A repeat after the end")
+
+
+def test_a_field_that_a_serial_order_leaves_alone_is_not_called_absent():
+    async def toggle(db):
+        is_done = (await db.read("tasks", "1"))["is_done"]
+        await db.change("tasks", "1", is_done=not is_done, was_touched=True)
+        return 200
+
+    rows = [("tasks", "1", {"is_done": False, "was_touched": False})]
+    finding = only(explore_web([toggle], ["POST /toggle"], rows).findings)
+    assert finding.harm == "is_done of postgres:tasks/1 is true instead of unchanged"
