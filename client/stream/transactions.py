@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 import time
 
-from tenfold.client.stream.topics import Topics
+from tenfold.client.stream.topics import PARTITIONS_MAX, Topics
 from tenfold.cluster.formats.record_batches import coordinator_shard_of, txn_marker
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery, StreamTransaction
 
@@ -63,16 +63,15 @@ class TransactionMethods(Topics):
         # `pending` lists the offsets that open transactions have written. One for each group and producer is enough.
         pending = {(row.name, row.producer): row for row in unfinished.pending}
         for (group, producer), row in pending.items():
-            await self._sweep_offsets(group, producer, row.topic, row.partition)
+            await self._sweep_offsets(group, producer, row.topic)
 
-    async def _sweep_offsets(self, group: str, producer: int, topic: str, partition: int) -> None:
+    async def _sweep_offsets(self, group: str, producer: int, topic: str) -> None:
         """End the transaction in which `producer` has written offsets of `group`, if it is decided or has timed out.
 
-        An EXPIRE operation must name a partition, which then gets the transaction's marker. The partition of one of the
-        offsets (`topic` and `partition`) serves as a placeholder: a marker changes nothing where the transaction has
-        only read.
+        An EXPIRE operation must name a partition, which then joins the transaction. It names one that `topic` cannot
+        have, because the producer could otherwise write to a partition that it has not added.
         """
-        expire = StreamOp(kind=StreamOp.EXPIRE, producer=producer, topic=topic, partition=partition)
+        expire = StreamOp(kind=StreamOp.EXPIRE, producer=producer, topic=topic, partition=PARTITIONS_MAX)
         transaction = await self._expire(expire)
         # The producer has a transactional ID (`name`), but has neither begun a transaction nor one to complete.
         is_between_transactions = bool(transaction.name) and not transaction.decided and not transaction.begun

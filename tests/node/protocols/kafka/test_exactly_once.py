@@ -129,3 +129,13 @@ async def test_a_producer_is_not_fenced_by_its_own_delayed_request_to_a_former_c
         finally:
             leader.coordinator.close()
             follower.coordinator.close()
+
+
+async def test_a_sweep_of_pending_offsets_does_not_add_their_partition_to_the_transaction():
+    async with kafka_world() as kafka:
+        producer = await kafka.begin("a")
+        assert not await send_offset(kafka, producer, {"group_id": "g"})
+        await kafka.stream.sweep(1)
+        assert await kafka.produce_as(producer) == ErrorCode.transaction_abortable
+        assert not await kafka.error(ApiKey.END_TXN, **producer, committed=True)
+        assert (await kafka.committed(require_stable=True)).committed_offset == 1
