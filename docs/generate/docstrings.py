@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import inspect
 import textwrap
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from enum import Enum
 from functools import cached_property
 from itertools import pairwise
@@ -108,7 +108,7 @@ def _signature(function: Callable[..., object], class_name: str = "") -> str:
     arguments = definition.args
     if hasattr(function, "__signature__"):  # The function was built at run time, so its source lacks the parameters.
         arguments = _declared_arguments(function)
-    parameters = list(_parameters(arguments))
+    parameters = list(_parameters(arguments, _numeric_defaults(function)))
     if parameters and parameters[0].partition(":")[0] in ("self", "cls"):
         del parameters[0]
     if parameters[:1] == ["/"]:  # Only `self` was positional-only.
@@ -130,28 +130,36 @@ def _declared_arguments(function: Callable[..., object]) -> Any:
     return definition.args
 
 
-def _parameters(arguments: ast.arguments) -> Iterator[str]:
+def _numeric_defaults(function: Callable[..., object]) -> dict[str, float]:
+    """Return the defaults that are numbers. The source names them by constants, which a reader cannot look up."""
+    parameters = inspect.signature(function).parameters.values()
+    return {parameter.name: parameter.default for parameter in parameters if type(parameter.default) in (int, float)}
+
+
+def _parameters(arguments: ast.arguments, numbers: Mapping[str, float]) -> Iterator[str]:
     positional = [*arguments.posonlyargs, *arguments.args]
     required_count = len(positional) - len(arguments.defaults)
     defaults = [*[None] * required_count, *arguments.defaults]
     for argument, default in zip(positional, defaults, strict=True):
-        yield _parameter(argument, default)
+        yield _parameter(argument, default, numbers)
         if argument in arguments.posonlyargs[-1:]:
             yield "/"
     if arguments.vararg:
         yield f"*{ast.unparse(arguments.vararg)}"
     elif arguments.kwonlyargs:
         yield "*"
-    yield from map(_parameter, arguments.kwonlyargs, arguments.kw_defaults)
+    for argument, default in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
+        yield _parameter(argument, default, numbers)
     if arguments.kwarg:
         yield f"**{ast.unparse(arguments.kwarg)}"
 
 
-def _parameter(argument: ast.arg, default: ast.expr | None) -> str:
+def _parameter(argument: ast.arg, default: ast.expr | None, numbers: Mapping[str, float]) -> str:
     if default is None:
         return ast.unparse(argument)
     equals = " = " if argument.annotation else "="
-    return ast.unparse(argument) + equals + ast.unparse(default)
+    value = repr(numbers[argument.arg]) if argument.arg in numbers else ast.unparse(default)
+    return ast.unparse(argument) + equals + value
 
 
 def _code(text: str) -> str:

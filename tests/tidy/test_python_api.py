@@ -32,3 +32,6 @@ def test_the_reference_shows_the_real_parameters_of_each_method(topic):
         assert [argument.arg for argument in shown.posonlyargs + shown.args] == real.args[1:]
         assert [argument.arg for argument in shown.kwonlyargs] == real.kwonlyargs
         assert len(shown.defaults) == len(real.defaults or ())
+        for shown_default, default in zip(shown.defaults, real.defaults or (), strict=True):
+            if type(default) in (int, float):
+                assert ast.literal_eval(shown_default) == default
