@@ -14,7 +14,7 @@ def run_benchmark(*arguments):
 
 
 @pytest.mark.parametrize("plain_files", [(), ("--copies", 3, "--bytes", 5000)])
-def test_it_prints_one_json_document_and_leaves_nothing(tmp_path, plain_files):
+def test_the_benchmark_of_the_log_prints_one_json_document_and_leaves_nothing(tmp_path, plain_files):
     figures = json.loads(run_benchmark("--seconds", 0.2, "--dir", tmp_path, *plain_files).stdout)
     assert figures["rounds_per_s"] > 0 and os.listdir(tmp_path) == []
     if not plain_files:

@@ -106,7 +106,7 @@ def test_a_refund_without_its_debit_is_a_finding_and_a_count_of_failures_is_not(
     assert (counting.findings, counting.warnings) == ([], [])
 
 
-def test_it_is_a_warning_if_the_test_reads_one_part(tmp_path):
+def test_half_done_work_is_a_warning_if_the_test_reads_one_part(tmp_path):
     suite = explore(tmp_path, a=[transfer, expect("bob", 10)])
     assert (suite.findings, len(suite.warnings), suite.results["a"].failure) == ([], 1, "")
 
@@ -287,7 +287,7 @@ def test_the_row_of_a_log_is_no_half_done_work(tmp_path):
     assert "error INCRBY alice" in suite.order and (suite.warnings, suite.notes) == ([], [])
 
 
-def test_such_a_row_counts_once_a_route_reads_its_table(tmp_path):
+def test_the_row_of_a_log_counts_once_a_route_reads_its_table(tmp_path):
     async def list_accesses(db):
         await db.select("accesses")
 
@@ -305,7 +305,7 @@ def test_a_row_that_one_route_does_without_and_nothing_reads_is_only_a_note(tmp_
     assert suite.warnings == [] and "stays without INSERT audit" in suite.notes[0]
 
 
-def test_such_a_row_is_a_warning_if_a_route_reads_it(tmp_path):
+def test_a_row_that_one_route_does_without_is_a_warning_if_another_reads_it(tmp_path):
     async def list_audit(db):
         await db.select("audit")
 

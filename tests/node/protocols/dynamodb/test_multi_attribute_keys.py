@@ -60,7 +60,7 @@ async def test_a_query_fixes_the_partition_and_narrows_the_sort_key_from_the_lef
     assert "r1 needs an equality" in await db.refusal("Query", **query("h2 = :h2 AND r2 = :s", s="x"))
 
 
-async def test_such_an_index_is_refused_while_a_node_runs_an_older_release(db):
+async def test_a_multi_attribute_index_is_refused_while_a_node_runs_an_older_release(db):
     db.dynamodb = DynamoDbService(db.client, all_support=lambda feature: False)
     assert "finish the upgrade" in await db.refusal("CreateTable", **INDEXED_TABLE)
     await db.call("CreateTable", **TABLE, AttributeDefinitions=definitions("id"))
