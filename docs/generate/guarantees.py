@@ -18,6 +18,11 @@ HEADINGS_BY_WORKLOAD = {
 }
 """The workloads whose guarantees each have a planted bug."""
 
+STREAM_TERMS = paragraph(
+    """The first four are also guarantees of queues. For a stream, and for Kafka and Kinesis, a *message* is a record, and
+    a consumer *acknowledges* it by committing its offset. Each consumer group gets every record."""
+)
+
 
 def blocks() -> Iterator[str]:
     yield "# Guarantees"
@@ -31,6 +36,8 @@ def blocks() -> Iterator[str]:
     for workload, heading in HEADINGS_BY_WORKLOAD.items():
         yield f"## {heading}"
         yield f"`--workload {workload}` checks these guarantees."
+        if workload == "stream":
+            yield STREAM_TERMS
         rows = [
             (f"`{name}`", guarantee.promise, guarantee.occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`")
             for name, guarantee in guarantees_of([workload]).items()

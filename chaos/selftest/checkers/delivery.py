@@ -73,7 +73,7 @@ NOT_REPEATED = Guarantee(
 )
 EXCLUSIVE = Guarantee(
     "exclusive",
-    "Only one consumer has a message at a time, and only that consumer can acknowledge it.",
+    "In a queue or a consumer group, only one consumer has a message at a time, and no other can acknowledge it.",
     "Several consumers compete for a message during or after a fault. Some acknowledge too late.",
     ADD_KILLS,
 )
