@@ -281,9 +281,9 @@ def _findings_on_followers(results: Results) -> list[str]:
     healthy, *faults = results.follower_faults
     noise = f", so this host was {TOO_NOISY}" if healthy.slow_puts > NOISY_SHARE * healthy.puts else ""
     return [
-        f"From the moment at which one follower became {SLOW_FOLLOWER_MS:g} ms slower or was paused, at most "
-        f"{max(fault.slow_puts for fault in faults)} of the next {healthy.puts} puts were slow, meaning by "
-        f"{SLOW_BY_MS:g} ms or more. Without a fault, it was {healthy.slow_puts}{noise}. "
+        f"One follower was made {SLOW_FOLLOWER_MS:g} ms slower, or was paused. In the worst trial, "
+        f"{max(fault.slow_puts for fault in faults)} of the next {healthy.puts} puts were delayed by "
+        f"{SLOW_BY_MS:g} ms or more. Without a fault, {healthy.slow_puts} puts were that slow{noise}. "
         f"The p99 was at most {format_ms(max(fault.p99_ms for fault in faults))}, against {format_ms(healthy.p99_ms)}. "
         f"With both followers slow, every majority includes a slow one, and a {work} takes "
         f"{format_ms(all_slow.median)}.",
@@ -398,8 +398,8 @@ def _findings_on_counts(results: Results) -> list[str]:
     alone, shared = (results.counts[Case(Work.PUT, callers=callers)] for callers in (1, MANY_CALLERS))
     return [
         f"With {BASE_REPLICAS} replicas, one caller's put costs {alone.messages:.1f} Raft messages and "
-        f"{alone.fsyncs:.1f} fsyncs. With {MANY_CALLERS} callers, it costs {shared.messages:.2f} and "
-        f"{shared.fsyncs:.2f}."
+        f"{alone.fsyncs:.1f} fsyncs. With {MANY_CALLERS} callers, a put costs {shared.messages:.2f} messages and "
+        f"{shared.fsyncs:.2f} fsyncs."
     ]
 
 
