@@ -20,9 +20,9 @@ DOCUMENT = Path(__file__).parents[4] / "docs" / "internals" / "planted-bugs.md"
 
 def test_the_table_names_every_bug_and_no_other():
     """Each row also has the bug's description and fault profile."""
-    _, _, table = DOCUMENT.read_text().partition("| bug | what it does wrong | oracle | fault profile | seconds |\n")
+    _, _, table = DOCUMENT.read_text().partition("| bug | what it does wrong | oracle | fault profile |\n")
     rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.partition("\n\n")[0].splitlines()]
-    documented = {name: (description, profile) for name, description, _, profile, _ in rows[1:]}
+    documented = {name: (description, profile) for name, description, _, profile in rows[1:]}
     assert documented == {bug.name: (bug.description, bug.profile) for bug in CATALOGUE.values()}
     assert {profile for _, profile in documented.values()} <= {"", *(profile.name for profile in PROFILES)}
 
