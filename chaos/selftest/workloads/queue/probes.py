@@ -89,6 +89,12 @@ async def _delivers(trial: Trial, queue: str) -> bool:
     return bool(await _receive_all(trial, queue))
 
 
+async def _count(trial: Trial, queue: str) -> int:
+    """Return how many messages a queue has. During an upgrade from 0.2.0, the leader may be unable to `peek`."""
+    state = await trial.client.queue.state(queue)
+    return state.ready + state.in_flight + state.delayed
+
+
 async def send_to_doomed_leader(trial: Trial) -> None:
     queue = trial.new_name()
     accepted = await scenarios.write_through_failover(trial, [partial(trial.client.queue.send, queue)])
@@ -181,7 +187,7 @@ async def exhaust_deliveries(trial: Trial) -> None:
 
     async def is_exhausted() -> bool:
         await deliver_and_release()
-        return deliveries > MAX_RECEIVES or bool((await queues.peek(dead_letters)).messages)
+        return deliveries > MAX_RECEIVES or await _count(trial, dead_letters) > 0
 
     await queues.create(dead_letters)
     await queues.create(queue, max_receives=MAX_RECEIVES, dead_letters=dead_letters)
@@ -197,15 +203,13 @@ async def move_dead_letter(trial: Trial) -> None:
     queue = trial.new_name()
     dead_letters = f"{queue}-dead"  # It is usually in another shard.
 
-    async def count(name: str) -> int:
-        return len((await queues.peek(name)).messages)
-
     async def check_move(source: str, target: str) -> None:
         async def has_arrived() -> bool:
-            return await count(target) > 0
+            return await _count(trial, target) > 0
 
         await scenarios.eventually(has_arrived, f"the message from {source} was not in {target}")
-        expect((await count(source), await count(target)), (0, 1), f"the number of messages in {source} and {target}")
+        counts = await _count(trial, source), await _count(trial, target)
+        expect(counts, (0, 1), f"the number of messages in {source} and {target}")
 
     await queues.create(dead_letters)
     await queues.create(queue, max_receives=1, dead_letters=dead_letters)
