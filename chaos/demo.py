@@ -36,7 +36,7 @@ DOUBLE_SALE = "was sold twice"
 """What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(
-    nodes=3, shards=4, duration_s=18.0, seed=1, rounds=1, faults=("kill", POWER), workloads=("kv", "lock")
+    nodes=3, shards=4, duration_s=13.0, seed=1, rounds=1, faults=("kill", POWER), workloads=("kv", "lock")
 )
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
