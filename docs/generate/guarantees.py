@@ -19,8 +19,8 @@ HEADINGS_BY_WORKLOAD = {
 """The workloads whose guarantees each have a planted bug."""
 
 STREAM_TERMS = paragraph(
-    """The first four are also guarantees of queues. For a stream, and for Kafka and Kinesis, a *message* is a record, and
-    a consumer *acknowledges* it by committing its offset. Each consumer group gets every record."""
+    """The first four are also guarantees of queues. For a stream, and for Kafka and Kinesis, a *message* is a record,
+    and a consumer *acknowledges* it by committing its offset. Each consumer group gets every record."""
 )
 
 
