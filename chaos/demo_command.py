@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Annotated
@@ -34,7 +32,7 @@ async def demo(
     if missing := [package for package in SHOP_CLIENTS if find_spec(package) is None]:
         fail(Exit.FAILED, f"the demo's ticket shop needs more packages; run `{install_command(*missing)}`")
     from tenfold.chaos.demo import run_demo
+    from tenfold.chaos.programs.runtime.commands import prefer_own_python
 
-    # The shop's commands call `python`, which must be this one even if its virtual environment is not activated.
-    os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+    prefer_own_python()
     return await run_demo(create_run_directory(out, "demo").absolute())

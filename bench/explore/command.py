@@ -146,6 +146,9 @@ async def bench_explore(
     out: OutOption = DEFAULT_OUT,
 ) -> None:
     """Count the bugs that `chaos explore` finds in naive programs, and its false alarms in correct ones."""
+    from tenfold.chaos.programs.runtime.commands import prefer_own_python
+
+    prefer_own_python()
     if unknown := set(names or ()) - set(program_names()):
         raise invalid("NAMES", f"{min(unknown)!r} is not one of {', '.join(program_names())}")
     modes = [(check, naive) for check in ((True,) if only_checked else (True, False)) for naive in (True, False)]

@@ -51,6 +51,14 @@ def search_path() -> str:
     return os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
 
+def prefer_own_python() -> None:
+    """Make `python` mean this interpreter in later commands, even if its virtual environment is not activated.
+
+    The programs that come with Tenfold need the packages of that environment.
+    """
+    os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
+
+
 class RunningCommand:
     """One execution of a command, with all the processes that it starts. Its output is appended to `log`."""
 
