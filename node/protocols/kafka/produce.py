@@ -40,8 +40,8 @@ from tenfold.node.protocols.kafka.batches import check_batch, repair_max_time
 from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.configs import uses_append_time
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
-from tenfold.node.protocols.kafka.first_batches import FirstBatches
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.protocols.kafka.missing_batches import MissingBatches
 from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
 from tenfold.node.replication.replica import Replica
 from tenfold.node.services.stream import stream_machine_of
@@ -57,6 +57,9 @@ class Append(NamedTuple):
     replica: Replica
     op: StreamOp
     log_start_offset: int
+    log_end_offset: int
+    term: int
+    is_gap_final: bool
     unverified: Producer | None = None
 
 
@@ -73,7 +76,7 @@ class ProduceHandler:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
-        self._first_batches = FirstBatches()
+        self._missing_batches = MissingBatches()
 
     async def produce(self, request: ProduceRequest, caller: Caller) -> ProduceResponse | None:
         """Append batches. Those of one connection are proposed in the order of their arrival.
@@ -103,10 +106,11 @@ class ProduceHandler:
         results_by_replica = lost or await propose_locally(commands, timeout_s)
         for replica, op_results in results_by_replica.items():
             for position, op_result in zip(positions[replica], op_results, strict=True):
-                results[position] = _outcome(accepted[position], op_result)
-                if op_result.error in (0, UNKNOWN_SEQUENCE):
-                    op = accepted[position].op
-                    self._first_batches.note(op, replica.clock.time_ms, is_stored=not op_result.error)
+                append = accepted[position]
+                results[position] = _outcome(append, op_result)
+                if not op_result.error:
+                    is_duplicate = op_result.offset < append.log_end_offset
+                    self._missing_batches.note_stored(append.op, append.term, is_duplicate=is_duplicate)
         expects_response = request.acks != 0
         if expects_response:
             return build_produce_response(request, (results[position] for position in range(len(batches))))
@@ -134,9 +138,11 @@ class ProduceHandler:
         else:
             batch = repair_max_time(batch)
         op = StreamOp(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
-        if self._first_batches.must_start_at_zero(op, replica.clock.time_ms):
+        term = replica.core.term
+        arrival = self._missing_batches.note_arrival(op, term, replica.clock.time_ms)
+        if arrival.must_start_at_zero:
             op.starts_at_zero = self._broker.node.peers.all_support(FEATURE_FIRST_SEQUENCE)
-        append = Append(replica, op, partition.row.start)
+        append = Append(replica, op, partition.row.start, partition.end, term, arrival.is_gap_final)
         header = read_header(batch)
         is_in_transaction = header.producer_id in partition.open_transactions
         if not request.transactional_id or not header.attributes & TRANSACTIONAL:
@@ -227,8 +233,8 @@ def _outcome(append: Append, result: StreamOpResult) -> Appended | KafkaError:
         return KafkaError(result.error)
     # The shard's clock records in `since_ms` when this replica began to lead.
     leader_for_ms = replica.clock.time_ms - replica.clock.since_ms
-    is_new_leader = leader_for_ms < CLIENT_REQUEST_TIMEOUT_MS
-    return KafkaError(ErrorCode.not_leader_or_follower if is_new_leader else ErrorCode.out_of_order_sequence_number)
+    may_be_filled = leader_for_ms < CLIENT_REQUEST_TIMEOUT_MS and not append.is_gap_final
+    return KafkaError(ErrorCode.not_leader_or_follower if may_be_filled else ErrorCode.out_of_order_sequence_number)
 
 
 def build_produce_response(request: ProduceRequest, results: Iterator[Appended | KafkaError]) -> ProduceResponse:

@@ -139,6 +139,34 @@ async def test_a_producer_continues_in_a_partition_that_has_lost_its_state():
         assert [await produce(sequence, producer=2) for sequence in (8, 7, 8)] == [NOT_FIRST, (0, 1), (0, 2)]
 
 
+@pytest.mark.parametrize("retries", [1, 3])
+@pytest.mark.parametrize("in_flight", [1, 5])
+async def test_a_producer_that_abandons_batches_continues_with_its_oldest_remaining_one(retries, in_flight):
+    rounds = [range(oldest, oldest + in_flight) for oldest in range(7, 100, in_flight) for _ in range(1 + retries)]
+    async with idempotent_producers() as (world, _, produce):
+        for sequences in rounds[:12]:
+            results = [await produce(sequence) for sequence in sequences]
+            if set(results) != {NOT_FIRST}:
+                break
+            await world.advance_time(0.5)
+        assert results == [(0, offset) for offset in range(in_flight)]
+
+
+async def test_a_gap_is_final_once_a_producer_that_knows_no_former_leader_insists():
+    async with idempotent_producers() as (world, _, produce):
+
+        async def insist(sequence, producer):
+            for _ in range(3):
+                assert (await produce(sequence, producer))[0] in (NOT_FIRST[0], ErrorCode.not_leader_or_follower)
+            await world.advance_time(4)
+            return await produce(sequence, producer)
+
+        assert await produce(0) == (0, 0)
+        assert await insist(2, producer=1) == (ErrorCode.out_of_order_sequence_number, -1)
+        assert await insist(7, producer=2) == (0, 1)  # Its earlier batches went to another leader.
+        assert await insist(9, producer=2) == (ErrorCode.not_leader_or_follower, -1)
+
+
 async def test_a_sequence_gap_shortly_after_a_leader_change_is_retriable():
     """After OUT_OF_ORDER_SEQUENCE_NUMBER, clients resend stored batches as new ones."""
     async with idempotent_producers() as (world, _, produce):
