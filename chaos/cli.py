@@ -232,7 +232,7 @@ def _parse_bug(name: str | None) -> str:
     """Return the value of `--bug`, or "" for none. Raises InvalidArgument if the catalogue has no such bug."""
     if name is None:
         return ""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS
+    from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 
     if name not in ALL_BUGS:
         raise invalid("bug", f"{name!r} is not a planted bug; `tenfold docs reference/guarantees` lists them")

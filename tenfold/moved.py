@@ -47,10 +47,16 @@ MOVED_MODULES = {
 }
 
 MOVED_TREES = {
-    f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
-    for name in ("checkers", "experiment", "faults", "history", "sim", "workloads")
+    "tenfold.chaos.sim.bugs": "tenfold.chaos.selftest.bugs",
+    "tenfold.chaos.selftest.sim.bugs": "tenfold.chaos.selftest.bugs",
+    **{
+        f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
+        for name in ("checkers", "experiment", "faults", "history", "sim", "workloads")
+    },
 }
-"""Modules that have moved together with everything below them, except what `MOVED_MODULES` lists."""
+"""Modules that have moved together with everything below them, except what `MOVED_MODULES` lists.
+
+The first match counts."""
 
 RENAMED_MEMBERS = {
     "tenfold.client.examples.where": {"connected": "connect"},

@@ -35,6 +35,7 @@ from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
@@ -54,7 +55,6 @@ from tenfold.chaos.selftest.history import (
     merge_worker_histories,
     read_history,
 )
-from tenfold.chaos.selftest.planted_node import wrapper_for
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
@@ -212,8 +212,8 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
 
 def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
     """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS  # It imports most of the node.
-    from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+    from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS  # It imports most of the node.
+    from tenfold.chaos.selftest.bugs.patch import inject_bug
 
     cluster.launcher.wrapper = wrapper_for(name)
     stack.enter_context(inject_bug(ALL_BUGS[name]))

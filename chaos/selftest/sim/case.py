@@ -55,8 +55,8 @@ def _bug_context(bug: str) -> AbstractContextManager[None]:
     if not bug:
         return nullcontext()
     # The catalogue imports most of the product, so it is loaded only when a bug is needed.
-    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
-    from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+    from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+    from tenfold.chaos.selftest.bugs.patch import inject_bug
 
     check_bug_name(bug)
     return inject_bug(CATALOGUE[bug])
@@ -64,7 +64,7 @@ def _bug_context(bug: str) -> AbstractContextManager[None]:
 
 def check_bug_name(bug: str) -> None:
     """Raise InvalidArgument unless `bug` is empty or is in the catalogue."""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+    from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 
     if bug and bug not in CATALOGUE:
         raise invalid("bug", f"{bug!r} is not one of {', '.join(sorted(CATALOGUE))}")

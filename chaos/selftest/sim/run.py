@@ -22,8 +22,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
-from tenfold.chaos.selftest.sim.bugs.patch import patched
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis

@@ -9,7 +9,7 @@ workload.py    `WORKLOAD`: the workload and its checker
 rounds.py      `ROUNDS`: fault scenarios that run repeatedly, by the names that `chaos run` accepts
 experiment.py  the workload's command under `chaos run`: the help text, `DEFAULTS` and `HIDDEN_OPTIONS`
 
-The simulator's own workloads and planted bugs are found in the same way, in `sim/services`.
+The simulator's own workloads are found in the same way, in `sim/services`.
 """
 
 from __future__ import annotations

@@ -7,9 +7,9 @@ import pytest
 
 from docs.generate.guarantees import HEADINGS_BY_WORKLOAD
 from tenfold.chaos.cli import app
-from tenfold.chaos.selftest import planted_node
+from tenfold.chaos.selftest.bugs import planted_node
+from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
-from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.verdict import guarantees_of, probes_by_workload
 from tenfold.chaos.selftest.workloads.probes.runner import is_outage
 from tenfold.client.cli.output import run_app

@@ -12,7 +12,6 @@ The simulator is imported inside the functions so that `tenfold --help` starts q
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterator, Sequence
 from itertools import count
@@ -26,7 +25,7 @@ from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import invalid
 
 if TYPE_CHECKING:
-    from tenfold.chaos.selftest.sim.bugs.patch import Bug
+    from tenfold.chaos.selftest.bugs.patch import Bug
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.run import SeedResult
 
@@ -39,7 +38,7 @@ OTHERS_EVERY = 4
 """If a bug names a fault profile, one in this many seeds still comes from the other profiles."""
 REASON_CHARACTERS_MAX = 200
 LOCATION_CHARACTERS_MAX = 100
-PATCH_PATH = re.compile(r"chaos/selftest/sim/(bugs/|services/\S+/bugs\.py)")
+PATCH_PATH = "chaos/selftest/bugs/"
 """Matches the files that contain planted bugs."""
 
 
@@ -115,7 +114,7 @@ def _print_findings(output: Output, findings: Sequence[Finding]) -> None:
 
 def select_bugs(only: str) -> list[Bug]:
     """Return the bugs named in `only`, or all if it is empty, in catalogue order. Raises InvalidArgument."""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+    from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 
     names = [name for name in only.split(",") if name]
     if unknown := [name for name in names if name not in CATALOGUE]:
@@ -224,7 +223,7 @@ def check_patch(bug: Bug, reasons: Sequence[str]) -> None:
     for reason in reasons:
         last_line = reason.rstrip().rpartition("\n")[2]
         is_interface_error = last_line.startswith(("TypeError", "AttributeError", "NameError", "ImportError"))
-        is_in_patch = PATCH_PATH.search(reason) is not None
+        is_in_patch = PATCH_PATH in reason
         assert not (is_interface_error and is_in_patch), f"the patch of {bug.name} does not fit the code: {reason}"
 
 

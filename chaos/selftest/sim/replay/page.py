@@ -7,7 +7,7 @@ from typing import Literal
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_time, omission, section, shorten
 from tenfold.chaos.base.report.page import Heading, Page
-from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.replay.lessons import LESSONS, lesson_command
 from tenfold.chaos.selftest.sim.replay.recorder import Recorder

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from tenfold.chaos.base.report.markup import format_duration, format_time, shorten
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, patched
+from tenfold.chaos.selftest.bugs.patch import Patch, patched
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.oracles.monitor import SHARD_IN_TEXT, Oracles
 from tenfold.chaos.selftest.sim.replay.elections import Campaigns

@@ -1,5 +1,4 @@
 """What the simulator adds for each service, in a folder that is named like the service's workload.
 
 simulation.py  `SIMULATED_WORKLOAD`: a workload that runs only in the simulator
-bugs.py        `BUGS`: deliberate defects in the service, which its workload must detect
 """

@@ -12,9 +12,9 @@ import io
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
+from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import Recorder
-from tenfold.chaos.selftest.sim.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, workload_class_for

@@ -1,7 +1,7 @@
 """Helpers that run short seeds."""
 
-from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
-from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import Options, Run, run_seed
 

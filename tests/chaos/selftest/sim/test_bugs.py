@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.sim.bugs.catalogue import ALL_BUGS, CATALOGUE
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, inject_bug, patched
+from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS, CATALOGUE
+from tenfold.chaos.selftest.bugs.patch import Patch, inject_bug, patched
 from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
 from tenfold.chaos.selftest.sim.faults.profiles import PROFILES, profile_for_seed
 from tenfold.cluster.raft import core

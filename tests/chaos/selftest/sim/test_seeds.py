@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tenfold.chaos.selftest.sim.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.sim.commands.bugs import check_patch
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PROFILES, profile_for_seed
@@ -330,7 +330,7 @@ def test_a_lock_holder_that_trusts_an_unconfirmed_lease_is_found():
     find_bug("holders-believe-unheard", 12.0, (23, 25, *range(1, 35)), because="its holder relied on it")
 
 
-@pytest.mark.parametrize("path", ["chaos/selftest/sim/bugs/log.py", "chaos/selftest/sim/services/stream/kafka/bugs.py"])
+@pytest.mark.parametrize("path", ["chaos/selftest/bugs/log.py", "chaos/selftest/bugs/services/kafka.py"])
 def test_a_patch_that_no_longer_fits_does_not_count_as_a_finding(path):
     trace = f'n1: Traceback\n  File "tenfold/{path}", line 1, in patch\nAttributeError: renamed'
     with pytest.raises(AssertionError, match="does not fit the code"):

@@ -11,7 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch
+from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import SimFolder

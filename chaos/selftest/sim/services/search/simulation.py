@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch
+from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload

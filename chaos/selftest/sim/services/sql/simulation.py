@@ -15,8 +15,8 @@ from functools import partial
 from types import MappingProxyType
 from typing import Any, Generic, NamedTuple
 
+from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.bank import AccountState, check_bank
-from tenfold.chaos.selftest.sim.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.services.sql.model import POLL_S, ModelServer, Result, Storage

@@ -23,8 +23,8 @@ from typing import Any, cast
 
 from kio.schema.errors import ErrorCode
 
+from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, SEND
-from tenfold.chaos.selftest.sim.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.cluster.ports import ReadView, View
 from tenfold.cluster.raft import quiescence
 from tenfold.cluster.raft.state import State

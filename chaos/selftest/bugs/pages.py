@@ -6,7 +6,7 @@ entry, and the pages count as pending until that entry is applied.
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.database.pages import PageStore
 from tenfold.node.replication.executor import LeaderExecutor
 

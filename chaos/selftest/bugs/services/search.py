@@ -11,7 +11,7 @@ the leader, so a refresh must wait until the earlier leases have expired.
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.search.leases import Leases
 from tenfold.node.engines.search.search_service import SearchService
 from tenfold.node.engines.search.store import Store

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Sequence
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.txn.coordinator import Coordinator
 from tenfold.client.txn.requests import QueryOutcome, parse_answer
 from tenfold.node.engines.two_phase_commit.participant import Participant

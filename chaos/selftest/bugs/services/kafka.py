@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.stream.consumer_group import ConsumerGroup, MemberIdentity
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.offsets import OffsetHandlers

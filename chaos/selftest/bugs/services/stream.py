@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 from google.protobuf.message import Message
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.stream import Stream
 from tenfold.cluster.formats.record_batches import HEADER, Record, read_header
 from tenfold.cluster.ports import View

@@ -20,8 +20,8 @@ import asyncio
 from collections.abc import Iterator
 from functools import partial
 
-from tenfold.chaos.selftest.sim.bugs import patch
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs
+from tenfold.chaos.selftest.bugs import patch
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs
 from tenfold.client.lock.calls import LockCalls
 from tenfold.client.lock.lease import Lease, ShardLease
 from tenfold.cluster.errors import Code, TenfoldError

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.raft import core, election, heartbeat, output, read_index
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, Message, ReadState, Ready

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Set
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.core import retry, session
 from tenfold.client.core.session import RequestGroup, ShardQueue
 from tenfold.cluster.errors import Code, TenfoldError

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob.references import BodyReferences

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Set
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft import core, election, follower, quorum, reconfigure, replication
 from tenfold.cluster.raft import state as raft_state

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.cluster.raft import election, heartbeat, read_index, replication
 from tenfold.cluster.raft.messages import ReadState
 from tenfold.cluster.raft.progress import Progress

@@ -7,7 +7,7 @@ from functools import partial
 
 import msgspec
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.cache.durable.database import Database
 from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace
 from tenfold.node.engines.cache.durable.layout import Writes

@@ -6,7 +6,7 @@ serialized result. In the table `message`, `receives` counts the deliveries and 
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.sim.bugs.patch import collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.database.database import Database
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.node.engines.queue.store import Store

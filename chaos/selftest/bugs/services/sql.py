@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.kv.results import KvValue
 from tenfold.node.engines.postgres import election
 from tenfold.node.engines.postgres.election import Position, Promise, State

@@ -34,7 +34,7 @@ class Bug(NamedTuple):
         description: One line that says what the code does wrong.
         patches: The replacements that inject the bug. The first one holds the decorated function.
         profile: The fault profile that suits the bug, or "" for none. A profile is a mix of related faults, and each
-            seed uses one (see `faults/profiles.py`). The seeds of this profile are preferred.
+            seed uses one (see `sim/faults/profiles.py`). The seeds of this profile are preferred.
         faults: The faults to search with, as a value of `--faults`.
         workload: The workload that exposes the bug.
         simulated: Whether the simulator can expose it. Otherwise only `chaos run --bug` does, on real processes.

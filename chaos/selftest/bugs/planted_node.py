@@ -1,6 +1,6 @@
 """Runs a node with a planted bug, for `chaos run --bug`.
 
-    python -m tenfold.chaos.selftest.planted_node MODULE BUG -m tenfold.node ARGUMENTS
+    python -m tenfold.chaos.selftest.bugs.planted_node MODULE BUG -m tenfold.node ARGUMENTS
 
 The bug is named only on this command line. No file or environment variable of a cluster can ask for it, so a directory
 that is started again runs the correct code. The node must also die with the experiment that started it.
@@ -11,13 +11,13 @@ from __future__ import annotations
 import importlib
 import sys
 
-from tenfold.chaos.selftest.sim.bugs.patch import inject_bug
+from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.cluster.local.node_command import DIE_WITH_PARENT
 
 
 def wrapper_for(bug: str) -> list[str]:
     """Return the interpreter's arguments that make a node run with a bug of the catalogue."""
-    from tenfold.chaos.selftest.sim.bugs.catalogue import MODULES
+    from tenfold.chaos.selftest.bugs.catalogue import MODULES
 
     # A node imports only the bug's own module, because the whole catalogue would slow every restart.
     module = next(module for module in MODULES if bug in {candidate.name for candidate in module.BUGS})

@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.ports import Disk
 from tenfold.cluster.raft import follower
 from tenfold.cluster.raft.messages import Message

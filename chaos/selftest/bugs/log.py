@@ -6,7 +6,7 @@ apply. `state.term_start` is the index of the first entry of the leader's term.
 
 from __future__ import annotations
 
-from tenfold.chaos.selftest.sim.bugs.patch import Patch, collect_bugs, plant
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.raft import core, follower, output, read_index, reconfigure, replication
 from tenfold.cluster.raft.messages import Message, Ready
 from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, State, send

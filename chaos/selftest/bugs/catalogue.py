@@ -1,0 +1,33 @@
+"""The catalogue of all planted bugs, by name.
+
+A planted bug is a deliberate mistake that is patched into the production code, to check that the harness detects it.
+Each module in this package and in `services` lists its bugs in `BUGS`.
+"""
+
+from __future__ import annotations
+
+from importlib import import_module
+from pkgutil import iter_modules
+from types import MappingProxyType
+
+from tenfold.chaos.selftest.bugs import (
+    log,
+    members,
+    pages,
+    reads,
+    services,
+    sessions,
+    storage,
+    time,
+    transactions,
+    votes,
+)
+from tenfold.chaos.selftest.bugs.patch import Bug
+
+_SERVICES = [import_module(f"{services.__name__}.{module.name}") for module in iter_modules(services.__path__)]
+MODULES = (log, votes, reads, sessions, storage, time, members, *_SERVICES, pages, transactions)
+"""The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
+ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
+"""The bugs that `chaos run --bug` accepts."""
+CATALOGUE = MappingProxyType({name: bug for name, bug in ALL_BUGS.items() if bug.simulated})
+"""Those that the simulator must find."""

@@ -1,0 +1,1 @@
+"""The planted bugs of each service, which its workload must detect."""

@@ -1,1 +1,0 @@
-"""The planted bugs of the cache, which runs only on real processes."""
