@@ -114,7 +114,7 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     since_ms: int = 0
     """In the change feed: the shard time of the grant. `ttl_ms` is then what was left of the lease."""
     census: Json = None
-    """A listing of a shard's locks; see `workloads/lock/census.py`."""
+    """A listing of a shard's locks; see `workloads/lock/clients/census.py`."""
     reentrant: bool = False
     lacks_renewals: bool = msgspec.field(default=False, name="kept")
     """Only in histories of version 0.1: a client renews the lease, and the renewals are not recorded."""

@@ -33,14 +33,14 @@ from tenfold.chaos.selftest.checkers.result import (
 from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
-from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
-from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import unfinished_shards
+from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.guarantees import FENCED, GUARANTEE_OF, count_occasions
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS, Invariant, is_unanswered_end
-from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
-from tenfold.chaos.selftest.workloads.lock.picture import draw_locks
-from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles, expiry_section
-from tenfold.chaos.selftest.workloads.lock.story import to_witness
+from tenfold.chaos.selftest.workloads.lock.pictures.page import draw_locks
+from tenfold.chaos.selftest.workloads.lock.pictures.report import DelayQuantiles, expiry_section
+from tenfold.chaos.selftest.workloads.lock.pictures.story import to_witness
 from tenfold.cluster.renamed import standard_fault_name
 
 GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"

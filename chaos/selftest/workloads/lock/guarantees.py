@@ -8,12 +8,12 @@ from itertools import pairwise
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.history import NEVER_NS, Operation
-from tenfold.chaos.selftest.workloads.lock.census_safety import find_successor
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.expiry import find_end_ns
-from tenfold.chaos.selftest.workloads.lock.findings import Findings
+from tenfold.chaos.selftest.workloads.lock.checks.census_safety import find_successor
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.expiry import find_end_ns
+from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings
 from tenfold.chaos.selftest.workloads.lock.holds import SAME_SHARD_MODES, Invariant
-from tenfold.chaos.selftest.workloads.lock.report import DelayQuantiles
+from tenfold.chaos.selftest.workloads.lock.pictures.report import DelayQuantiles
 
 EXCLUSIVE = Guarantee(
     "exclusive",

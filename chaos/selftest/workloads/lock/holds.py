@@ -26,7 +26,7 @@ SEMAPHORE = "semaphore"
 LOST = "lost"
 """A holder learned that its lock is lost, or left it to expire. The shard may keep the lock for a while."""
 LAPSE = "lapse"
-"""The client told a drill that its lock is lost. Unlike LOST, this excuses nothing."""
+"""The client told a probe that its lock is lost. Unlike LOST, this excuses nothing."""
 RESEND = "resend"
 """The client sent a pending acquire again, which renews its lease."""
 GIVE_UP_OPERATIONS = ("release", "end", LOST)

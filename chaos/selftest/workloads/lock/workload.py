@@ -1,7 +1,7 @@
 """The lock workload: no lock has more holders than it allows, and every hold ends in time.
 
 The simulator runs the clients directly. Against a real cluster they run in holder processes, which are killed, paused
-and partitioned like the nodes. `clients.py` describes the clients. Each repeats a turn, in which it acquires locks,
+and partitioned like the nodes. `clients/` contains the clients. Each repeats a turn, in which it acquires locks,
 writes under them and gives them up. A lane is a sequence of locks that a group of clients competes for, one at a time.
 """
 
@@ -13,10 +13,10 @@ from types import MappingProxyType
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.checker import check_history
-from tenfold.chaos.selftest.workloads.lock.clients import Options
+from tenfold.chaos.selftest.workloads.lock.clients.holders import HolderProcesses
+from tenfold.chaos.selftest.workloads.lock.clients.observer import Observer
+from tenfold.chaos.selftest.workloads.lock.clients.turns import Options
 from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEES, NOT_CHECKED
-from tenfold.chaos.selftest.workloads.lock.holders import HolderProcesses
-from tenfold.chaos.selftest.workloads.lock.observer import Observer
 
 SIMULATED_CLIENTS_MAX = 3
 """Kept low, because every lease that waits or holds opens an event stream."""

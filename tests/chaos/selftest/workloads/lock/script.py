@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from tenfold.chaos.selftest.history import FEED, NEMESIS, WATCH, LockFacts, Recorder, make_header, parse_history
-from tenfold.chaos.selftest.workloads.lock.census import Census, Claim
-from tenfold.chaos.selftest.workloads.lock.findings import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings, check_invariants
+from tenfold.chaos.selftest.workloads.lock.clients.census import Census, Claim
 
 NAME = "seat"
 CONSTANTS = {"A": 10, "B": 20, "C": 30, "yes": True}

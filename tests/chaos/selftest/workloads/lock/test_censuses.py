@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.chaos.selftest.workloads.lock.census_liveness import unfinished_shards
+from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import unfinished_shards
 from tests.chaos.selftest.workloads.lock.script import Script
 
 HELD = "100 take A 5; 200 census A/5/900;"

@@ -13,8 +13,8 @@ from tenfold.chaos.cli import app
 from tenfold.chaos.selftest.checkers.result import Result
 from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.workloads.lock.checker import check_history
-from tenfold.chaos.selftest.workloads.lock.killed_holders import OrphanedLock
-from tenfold.chaos.selftest.workloads.lock.report import expiry_section
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import OrphanedLock
+from tenfold.chaos.selftest.workloads.lock.pictures.report import expiry_section
 from tenfold.client.cli.output import run_app
 from tests.chaos.selftest.workloads.lock.script import Script
 

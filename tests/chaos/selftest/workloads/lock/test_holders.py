@@ -20,7 +20,7 @@ from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.chaos.selftest.workloads.generic.interface import ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.workers import PARTITION_DIRECTIONS, Worker
-from tenfold.chaos.selftest.workloads.lock.holders import HolderProcesses, connect_when_reachable, set_partition
+from tenfold.chaos.selftest.workloads.lock.clients.holders import HolderProcesses, connect_when_reachable, set_partition
 from tenfold.client.client import Client
 from tenfold.node.faults.network import Network
 from tenfold.node.faults.table import FaultTable
@@ -130,8 +130,8 @@ async def test_a_holder_that_reaches_no_node_is_reported(
     holders: HolderProcesses, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("tenfold.chaos.selftest.workloads.generic.workers.READY_TIMEOUT_S", 0.01)
-    monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.holders.HOLDER_COUNT", 0)
-    monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.observer.Observer.open", AsyncMock())
+    monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.clients.holders.HOLDER_COUNT", 0)
+    monkeypatch.setattr("tenfold.chaos.selftest.workloads.lock.clients.observer.Observer.open", AsyncMock())
     with pytest.raises(RecoveryError, match="one could not reach any node"):
         await holders.open()
     await holders.close()

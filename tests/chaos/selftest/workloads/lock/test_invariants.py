@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tenfold.chaos.selftest.workloads.lock.recording import describe_deadlock, history_lease_id
+from tenfold.chaos.selftest.workloads.lock.clients.recording import describe_deadlock, history_lease_id
 from tenfold.cluster.errors import Code, TenfoldError
 from tests.chaos.selftest.workloads.lock.script import Script
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.chaos.selftest.workloads.lock.pacing import next_share
+from tenfold.chaos.selftest.workloads.lock.clients.pacing import next_share
 
 
 def rates_on_host(other_percent, percent_per_turn, turns_per_s=60):

@@ -3,7 +3,7 @@
 from tenfold.chaos.base.report.markup import render
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.selftest.history import parse_history
-from tenfold.chaos.selftest.workloads.lock.picture import draw_locks
+from tenfold.chaos.selftest.workloads.lock.pictures.page import draw_locks
 from tests.chaos.selftest.workloads.lock.script import Script
 
 

@@ -11,9 +11,9 @@ from tenfold.chaos.selftest.history import History, parse_history
 from tenfold.chaos.selftest.sim.run import Options as RunOptions
 from tenfold.chaos.selftest.sim.run import Run
 from tenfold.chaos.selftest.workloads.lock import workload
-from tenfold.chaos.selftest.workloads.lock.clients import Acquisition, Options, Turn
-from tenfold.chaos.selftest.workloads.lock.findings import check_invariants
-from tenfold.chaos.selftest.workloads.lock.names import LANES_PER_SHARD, Lane
+from tenfold.chaos.selftest.workloads.lock.checks.findings import check_invariants
+from tenfold.chaos.selftest.workloads.lock.clients.names import LANES_PER_SHARD, Lane
+from tenfold.chaos.selftest.workloads.lock.clients.turns import Acquisition, Options, Turn
 from tenfold.cluster.ring.ring import shard_of
 
 

@@ -20,9 +20,9 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import FEED_DELAY_MS_MAX, ShardOutages, lag_intervals
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.holds import RESEND, HolderChange, Invariant
-from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.client.lock.lease import USABLE_TTL_FRACTION_MIN
 
 GRANT_DELAY_MS_MAX = 1500.0

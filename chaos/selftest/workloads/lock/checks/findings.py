@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.history import History
-from tenfold.chaos.selftest.workloads.lock import invariants
-from tenfold.chaos.selftest.workloads.lock.census_liveness import check_liveness
-from tenfold.chaos.selftest.workloads.lock.census_safety import check_censuses
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.expiry import (
+from tenfold.chaos.selftest.workloads.lock.checks import invariants
+from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import check_liveness
+from tenfold.chaos.selftest.workloads.lock.checks.census_safety import check_censuses
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.expiry import (
     Expiry,
     check_handovers,
     check_not_early,
@@ -17,11 +17,11 @@ from tenfold.chaos.selftest.workloads.lock.expiry import (
     expiry_delays_ms,
     find_expiries,
 )
-from tenfold.chaos.selftest.workloads.lock.holder_checks import check_holders
+from tenfold.chaos.selftest.workloads.lock.checks.holder_checks import check_holders
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import OrphanedLock, check_killed_holders
+from tenfold.chaos.selftest.workloads.lock.checks.notifications import check_notifications
+from tenfold.chaos.selftest.workloads.lock.checks.restarts import check_renewing_holders
 from tenfold.chaos.selftest.workloads.lock.holds import Violation
-from tenfold.chaos.selftest.workloads.lock.killed_holders import OrphanedLock, check_killed_holders
-from tenfold.chaos.selftest.workloads.lock.notifications import check_notifications
-from tenfold.chaos.selftest.workloads.lock.restarts import check_renewing_holders
 
 DEFAULT_DRIFT_PERCENT = 10
 """How much faster than real time a shard's time may run, unless the history's header says otherwise."""

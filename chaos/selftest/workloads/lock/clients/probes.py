@@ -1,8 +1,8 @@
-"""Drills: short scripts that bring about the occasion of each guarantee on purpose.
+"""Probes: short scripts that bring about the occasion of each guarantee on purpose.
 
-The random turns of `clients.py` reach these situations only by luck, and less often on a busy host. Each drill has
-locks of its own, and is repeated throughout the run. A drill judges nothing: its actors record what they do, like any
-turn. If a fault makes an acquire fail, the drill releases its locks and starts again.
+The random turns of `turns.py` reach these situations only by luck, and less often on a busy host. Each probe has
+locks of its own, and is repeated throughout the run. A probe judges nothing: its actors record what they do, like any
+turn. If a fault makes an acquire fail, the probe releases its locks and starts again.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from contextlib import suppress
 
 from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot
-from tenfold.chaos.selftest.workloads.lock.clients import SEMAPHORE_CAPACITY, LockClients, Turn
+from tenfold.chaos.selftest.workloads.lock.clients.names import Resource
+from tenfold.chaos.selftest.workloads.lock.clients.recording import RecordingLockCalls
+from tenfold.chaos.selftest.workloads.lock.clients.turns import SEMAPHORE_CAPACITY, LockClients, Turn
 from tenfold.chaos.selftest.workloads.lock.holds import LAPSE, LONG_TTL_MS
-from tenfold.chaos.selftest.workloads.lock.names import Resource
-from tenfold.chaos.selftest.workloads.lock.recording import RecordingLockCalls
 from tenfold.client.lock.arguments import DEFAULT_LOCK_OPTIONS, LockOptions
 from tenfold.client.lock.held import Held
 from tenfold.client.lock.session import LockSession
@@ -111,7 +111,7 @@ class Actor(Turn):
         await (self._session.end() if self._session is not None else self._release_all())
 
 
-class Drill:
+class LockProbe:
     """One performance of a script. `lock` and `neighbour` are in one shard, and `remote` is in the next."""
 
     def __init__(
@@ -261,6 +261,13 @@ class Drill:
                 await asyncio.sleep(STEP_S)
 
 
-Script = Callable[[Drill], Awaitable[None]]
-RESIDENT_SCRIPTS = (Drill.keep, Drill.delay, Drill.stale)
-TOURING_SCRIPTS = (Drill.takeover, Drill.readers, Drill.permits, Drill.deadlock, Drill.revoke, Drill.cancel)
+Script = Callable[[LockProbe], Awaitable[None]]
+RESIDENT_SCRIPTS = (LockProbe.keep, LockProbe.delay, LockProbe.stale)
+TOURING_SCRIPTS = (
+    LockProbe.takeover,
+    LockProbe.readers,
+    LockProbe.permits,
+    LockProbe.deadlock,
+    LockProbe.revoke,
+    LockProbe.cancel,
+)

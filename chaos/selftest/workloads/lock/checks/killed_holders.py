@@ -24,7 +24,7 @@ import msgspec
 from tenfold.chaos.selftest.checkers.leaders import ShardOutages, clip_intervals, covered_ms, lag_intervals
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.holds import Hold, Invariant, Renewal
 
 FREED_WITHIN_MS = 500.0

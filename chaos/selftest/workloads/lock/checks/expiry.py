@@ -12,9 +12,9 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.leaders import ShardOutages, lag_intervals
 from tenfold.chaos.selftest.history import NEVER_NS, History, LockFacts
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import FREED_WITHIN_MS
 from tenfold.chaos.selftest.workloads.lock.holds import EXCLUSIVE, Hold, Invariant
-from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS
 
 EARLY_TOLERANCE = 0.01
 """The fraction of a TTL that is allowed for rounding, and for the clocks of different hosts."""

@@ -35,14 +35,14 @@ from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.workloads.generic.clients import PROCESSES_PER_WORKER, BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import Register
-from tenfold.chaos.selftest.workloads.lock.holds import CONFIRM, HOLDER, LONG_TTL_MS, REMOTE, TOO_SLOW
-from tenfold.chaos.selftest.workloads.lock.names import LANES_PER_SHARD, Lane, Resource
-from tenfold.chaos.selftest.workloads.lock.recording import (
+from tenfold.chaos.selftest.workloads.lock.clients.names import LANES_PER_SHARD, Lane, Resource
+from tenfold.chaos.selftest.workloads.lock.clients.recording import (
     RecordCompletion,
     RecordingLockCalls,
     describe_deadlock,
     history_lease_id,
 )
+from tenfold.chaos.selftest.workloads.lock.holds import CONFIRM, HOLDER, LONG_TTL_MS, REMOTE, TOO_SLOW
 from tenfold.client.kv.results import Put
 from tenfold.client.lock.arguments import LockOptions
 from tenfold.client.lock.held import Held

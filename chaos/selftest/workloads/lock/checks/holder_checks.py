@@ -1,14 +1,14 @@
 """Checks the client's part of the guarantees: it renews in time, and stops relying on a lock that it may have lost.
 
-The drills share a client with the censuses. A census therefore proves that their holders could reach the shard too.
+The probes share a client with the censuses. A census therefore proves that their holders could reach the shard too.
 """
 
 from __future__ import annotations
 
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.workloads.lock.census_liveness import PATIENT_CENSUSES_MAX
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
-from tenfold.chaos.selftest.workloads.lock.expiry import last_renewal_ns
+from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import PATIENT_CENSUSES_MAX
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.expiry import last_renewal_ns
 from tenfold.chaos.selftest.workloads.lock.holds import LAPSE, RESEND, Hold, Invariant
 
 RENEWAL_WINDOW = (0.4, 0.8)

@@ -14,7 +14,7 @@ import msgspec
 from tenfold.chaos.base.report.plots import COLOURS, NO_PLOT, finish, pyplot
 from tenfold.chaos.base.statistics import quantiles
 from tenfold.chaos.selftest.checkers.result import markdown_table
-from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS, OrphanedLock
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import FREED_WITHIN_MS, OrphanedLock
 
 PLOT_FILE = "expiry.svg"
 LISTED_LOCKS_MAX = 20

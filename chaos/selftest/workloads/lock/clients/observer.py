@@ -1,4 +1,4 @@
-"""The part of the lock workload that is never killed: it records the feeds and the censuses, and runs the drills."""
+"""The part of the lock workload that is never killed: it records the feeds and the censuses, and runs the probes."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ from collections.abc import Iterable
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import read_final_values
-from tenfold.chaos.selftest.workloads.lock.census import CensusTaker
-from tenfold.chaos.selftest.workloads.lock.clients import LockClients, Options
-from tenfold.chaos.selftest.workloads.lock.drills import RESIDENT_SCRIPTS, TOURING_SCRIPTS, Drill, Script
-from tenfold.chaos.selftest.workloads.lock.names import Resource, drill_resources, lock_prefix
-from tenfold.chaos.selftest.workloads.lock.recording import FeedRecorder
+from tenfold.chaos.selftest.workloads.lock.clients.census import CensusTaker
+from tenfold.chaos.selftest.workloads.lock.clients.names import Resource, lock_prefix, probe_resources
+from tenfold.chaos.selftest.workloads.lock.clients.probes import RESIDENT_SCRIPTS, TOURING_SCRIPTS, LockProbe, Script
+from tenfold.chaos.selftest.workloads.lock.clients.recording import FeedRecorder
+from tenfold.chaos.selftest.workloads.lock.clients.turns import LockClients, Options
 from tenfold.client.core.tasks import cancel_and_wait
 
 RESIDENT_SHARDS_MAX = 6
-DRILL_PAUSE_S = 0.5
+PROBE_PAUSE_S = 0.5
 
 
 class Observer(LockClients):
-    """Adds the recordings, the drills and the final reads to the random turns. They all use the first client."""
+    """Adds the recordings, the probes and the final reads to the random turns. They all use the first client."""
 
     reads_back_unhealed = True
 
@@ -32,7 +32,7 @@ class Observer(LockClients):
         self._census = CensusTaker(self._slot.client._context, self.recorder, lock_prefix(context.seed))
         self._census_tasks: list[asyncio.Task[None]] = []
         self._background_tasks: list[asyncio.Task[None]] = []
-        self._drilled: dict[Resource, None] = {}  # an ordered set
+        self._probed: dict[Resource, None] = {}  # an ordered set
 
     async def open(self) -> None:
         await super().open()
@@ -41,28 +41,28 @@ class Observer(LockClients):
         self._census_tasks = [self._slot.start(self._census.run(shard), "census") for shard in self._shards]
 
     async def run(self) -> None:
-        await self.run_clients([super().run(), self.run_drills()])
+        await self.run_clients([super().run(), self.run_probes()])
 
-    async def run_drills(self) -> None:
-        """Repeat all drills side by side until the workload stops."""
-        drills = [self._repeat(script, self._shards) for script in TOURING_SCRIPTS]
+    async def run_probes(self) -> None:
+        """Repeat all probes side by side until the workload stops."""
+        probes = [self._repeat(script, self._shards) for script in TOURING_SCRIPTS]
         for shard in self._shards[:RESIDENT_SHARDS_MAX]:
-            drills += [self._repeat(script, [shard]) for script in RESIDENT_SCRIPTS]
-        await run_together(self._slot.start(drill, "drill") for drill in drills)
+            probes += [self._repeat(script, [shard]) for script in RESIDENT_SCRIPTS]
+        await run_together(self._slot.start(probe, "probe") for probe in probes)
 
     async def _repeat(self, script: Script, shards: Iterable[int]) -> None:
         intensity = self._context.processes.intensity if self._context.processes is not None else 1.0
         for shard in itertools.cycle(shards):
-            resources = drill_resources(self._context.seed, script.__name__, shard, self._context.shards)
-            self._drilled[resources[0]] = None
-            await Drill(self, self._slot, self._calls_by_slot[0], resources).perform(script)
-            if await self.wait_for_stop(DRILL_PAUSE_S / intensity):
+            resources = probe_resources(self._context.seed, script.__name__, shard, self._context.shards)
+            self._probed[resources[0]] = None
+            await LockProbe(self, self._slot, self._calls_by_slot[0], resources).perform(script)
+            if await self.wait_for_stop(PROBE_PAUSE_S / intensity):
                 return
 
     async def read_back(self) -> None:
         """Read both registers of every lock that has been used, and wait until all locks are free."""
         await cancel_and_wait(self._census_tasks)
-        resources = [*(resource for lane in self.lanes for resource in lane.resources), *self._drilled]
+        resources = [*(resource for lane in self.lanes for resource in lane.resources), *self._probed]
         registers = [register for resource in resources for register in resource.registers]
         slot = self._slot
         await read_final_values(self, slot.client.kv, slot.start, registers, self.options.deadline_s)

@@ -78,11 +78,11 @@ def lock_prefix(seed: int) -> str:
     return f"{{chaos/{seed}/"
 
 
-def drill_resources(seed: int, drill: str, shard: int, shard_count: int) -> list[Resource]:
-    """Return a drill's two resources in `shard` and its one in the next. Each has its far register one shard on."""
+def probe_resources(seed: int, probe: str, shard: int, shard_count: int) -> list[Resource]:
+    """Return a probe's two resources in `shard` and its one in the next. Each has its far register one shard on."""
     resources = []
     for letter, home in zip("abc", (shard, shard, shard % shard_count + 1), strict=True):
-        tag = next(keys_in_shard(home, shard_count, f"chaos/{seed}/{drill}-{shard}{letter}"))
+        tag = next(keys_in_shard(home, shard_count, f"chaos/{seed}/{probe}-{shard}{letter}"))
         far_shard = home % shard_count + 1
         far = Register(next(keys_in_shard(far_shard, shard_count, f"{tag}/far")), far_shard)
         resources.append(Resource(f"{{{tag}}}/lock", home, "exclusive", Register(f"{{{tag}}}/near", home), far))

@@ -25,10 +25,10 @@ from tenfold.chaos.selftest.workloads.generic import clients
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
-from tenfold.chaos.selftest.workloads.lock.clients import LockClients, Options
+from tenfold.chaos.selftest.workloads.lock.clients.observer import Observer
+from tenfold.chaos.selftest.workloads.lock.clients.pacing import keep_fitting_to_host
+from tenfold.chaos.selftest.workloads.lock.clients.turns import LockClients, Options
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS
-from tenfold.chaos.selftest.workloads.lock.observer import Observer
-from tenfold.chaos.selftest.workloads.lock.pacing import keep_fitting_to_host
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, Unreachable
 from tenfold.cluster.faults.kinds import Kind
@@ -64,7 +64,7 @@ class HolderProcesses(Observer, WorkerPool):
     """Starts the holder processes and injects their faults.
 
     It runs no turns itself. It records each shard's leader and change feed, which reports who holds each lock, and it
-    makes the final reads. `Observer` provides the feeds, the drills and those reads, and `WorkerPool` the processes.
+    makes the final reads. `Observer` provides the feeds, the probes and those reads, and `WorkerPool` the processes.
     """
 
     counted_faults = HOLDER_FAULTS
@@ -87,7 +87,7 @@ class HolderProcesses(Observer, WorkerPool):
             await holder.wait_until_ready()
 
     async def run(self) -> None:
-        await self.run_clients([self._run_holders(), self.run_drills()])
+        await self.run_clients([self._run_holders(), self.run_probes()])
 
     async def _run_holders(self) -> None:
         """Inject faults until the workload stops, then wait for the holders to finish their turns."""

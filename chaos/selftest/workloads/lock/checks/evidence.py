@@ -30,7 +30,7 @@ from itertools import chain, pairwise
 
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
-from tenfold.chaos.selftest.workloads.lock.census import Census, Claim, read_censuses
+from tenfold.chaos.selftest.workloads.lock.clients.census import Census, Claim, read_censuses
 from tenfold.chaos.selftest.workloads.lock.holds import (
     CONFIRM,
     EXCLUSIVE,

@@ -11,10 +11,10 @@ from collections.abc import Iterator, Sequence
 
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Event, Operation
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEE_OF
 from tenfold.chaos.selftest.workloads.lock.holds import INVARIANTS, SAME_SHARD_MODES, Hold, Invariant, Violation
-from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 
 FAULT_CLAUSES = {"pause-holder": "was paused", "cut-holder": "was partitioned from the cluster"}
 

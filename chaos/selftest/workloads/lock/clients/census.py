@@ -18,7 +18,7 @@ from contextlib import suppress
 import msgspec
 
 from tenfold.chaos.selftest.history import WATCH, History, HistoryError, LockFacts, Recorder, line_of_event
-from tenfold.chaos.selftest.workloads.lock.recording import history_lease_id
+from tenfold.chaos.selftest.workloads.lock.clients.recording import history_lease_id
 from tenfold.client.core.context import ClientContext
 from tenfold.client.lock.calls import LockCalls
 from tenfold.cluster.errors import TenfoldError

@@ -13,9 +13,9 @@ from functools import cache, partial
 
 from tenfold.chaos.selftest.checkers.leaders import clip_intervals, covered_ms, lag_intervals
 from tenfold.chaos.selftest.history import History, Operation
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.holds import LONG_TTL_MS, TIMEOUTS, Hold, Invariant, Renewal
-from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 from tenfold.client.lock.lease import RENEWAL_TTL_FRACTION
 
 LATE_ERRORS = ("DEADLINE_PASSED", "DEADLINE_EXCEEDED", "UNKNOWN_LEASE")

@@ -9,10 +9,10 @@ from typing import NamedTuple
 from tenfold.chaos.base.report.markup import Html, details, element, format_duration, format_time, omission, section
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
-from tenfold.chaos.selftest.workloads.lock.expiry import Expiry, find_end_ns, find_start_ns, last_renewal_ns
-from tenfold.chaos.selftest.workloads.lock.findings import Findings
+from tenfold.chaos.selftest.workloads.lock.checks.expiry import Expiry, find_end_ns, find_start_ns, last_renewal_ns
+from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.holds import Hold
-from tenfold.chaos.selftest.workloads.lock.killed_holders import holder_process_of
 
 LOCKS_MAX = 150
 HOLDS_MAX = 4000

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from itertools import groupby, pairwise
 
 from tenfold.chaos.selftest.history import LockFacts, Operation
-from tenfold.chaos.selftest.workloads.lock.census import Census, Claim
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.clients.census import Census, Claim
 from tenfold.chaos.selftest.workloads.lock.holds import EXCLUSIVE, RESEND, Invariant
 
 LEFTOVER_RENEWALS_MAX = 3

@@ -13,7 +13,7 @@ from statistics import mean
 
 import psutil
 
-from tenfold.chaos.selftest.workloads.lock.clients import LockClients
+from tenfold.chaos.selftest.workloads.lock.clients.turns import LockClients
 
 BUSY_PERCENT_MAX = 70.0
 """The rest is left for the nodes and holders that start again after a kill."""

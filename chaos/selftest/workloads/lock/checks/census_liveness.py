@@ -12,10 +12,10 @@ from itertools import combinations, pairwise
 from statistics import median
 
 from tenfold.chaos.selftest.history import Operation
-from tenfold.chaos.selftest.workloads.lock.census import FINAL_CENSUSES_MAX, Census, Claim
-from tenfold.chaos.selftest.workloads.lock.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
+from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import FREED_WITHIN_MS
+from tenfold.chaos.selftest.workloads.lock.clients.census import FINAL_CENSUSES_MAX, Census, Claim
 from tenfold.chaos.selftest.workloads.lock.holds import EXCLUSIVE, Invariant
-from tenfold.chaos.selftest.workloads.lock.killed_holders import FREED_WITHIN_MS
 
 OVERDUE_CENSUSES_MAX = 3
 """A leader proposes a pulse at its first tick after a deadline, so the second census should already find it applied."""
