@@ -1,7 +1,7 @@
 """The catalogue of all planted bugs, by name.
 
 A planted bug is a deliberate mistake that is patched into the production code, to check that the harness detects it.
-Each module in this package and in `services` lists its bugs in `BUGS`.
+Each module in this package and in `services` lists its bugs in `BUGS`. So may a `bugs.py` in the folder of a workload.
 """
 
 from __future__ import annotations
@@ -23,9 +23,22 @@ from tenfold.chaos.selftest.bugs import (
     votes,
 )
 from tenfold.chaos.selftest.bugs.patch import Bug
+from tenfold.chaos.selftest.workloads.registry import load_modules
 
 _SERVICES = [import_module(f"{services.__name__}.{module.name}") for module in iter_modules(services.__path__)]
-MODULES = (log, votes, reads, sessions, storage, time, members, *_SERVICES, pages, transactions)
+MODULES = (
+    log,
+    votes,
+    reads,
+    sessions,
+    storage,
+    time,
+    members,
+    *_SERVICES,
+    *load_modules("bugs").values(),
+    pages,
+    transactions,
+)
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
 ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})
 """The bugs that `chaos run --bug` accepts."""

@@ -1,1 +1,4 @@
-"""Workloads, one folder per service. `registry` finds them, and `generic` has the parts that they share."""
+"""Workloads, one folder per service. `registry` finds them, and `generic` has the parts that they share.
+
+A register is a key that clients put, get and compare-and-set.
+"""
