@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 import typer
 
 from tenfold.bench.report import DEFAULT_OUT, publish
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.cli import Minutes, check_minutes, parse_seeds
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.client.cli.command import command
@@ -124,6 +125,6 @@ def bench(
         **summarize(runs),
         "seeds": [_seed_document(run) for run in runs],
     }
-    failed = [run.result for run in runs if run.result.verdict != "ok"]
+    failed = [run.result for run in runs if run.result.verdict != Verdict.OK]
     failure = f"seed {failed[0].seed} ended with {failed[0].verdict}" if failed else ""
     publish(output, out, "sim", document, _render_runs(runs), failure)

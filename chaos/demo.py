@@ -16,7 +16,8 @@ from typing import Literal
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.chaos.base.run_directory import create_run_directory
-from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import HTML_REPORT, Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import temporary_cluster

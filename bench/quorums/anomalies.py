@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Iterable, Sequence
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers import register_model as model
-from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
+from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, find_linearization
 from tenfold.chaos.selftest.checkers.register_model import KeyFinding
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Operation

@@ -13,7 +13,7 @@ from tenfold.bench.replication.tables import Table
 from tenfold.bench.report import Document
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, section, table
 from tenfold.chaos.base.report.page import Heading, Page
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.register_model import KeyFinding, timeline
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.client.cli.output import render_table

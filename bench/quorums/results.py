@@ -11,7 +11,7 @@ from tenfold.bench.quorums.scenarios import MINORITY_CLIENTS, SCENARIOS, Experim
 from tenfold.bench.quorums.settings import Quorums, Settings
 from tenfold.bench.quorums.staleness import Staleness, measure_staleness
 from tenfold.bench.quorums.stores import LeaderlessStore, RaftStore
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Operation
 

@@ -35,9 +35,9 @@ from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
 from tenfold.chaos.selftest.faults.chunks import ChunkDamage, ChunkInspector

@@ -17,11 +17,11 @@ import msgspec
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
+from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.outages import find_outages
 from tenfold.chaos.selftest.checkers.result import (
@@ -43,7 +43,6 @@ from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
 ALL_GUARANTEES = "all"
-_WORST_FIRST = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OK)
 
 _INTENDED_FAILURES = frozenset(
     {ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", "LOCK_HELD", "DEADLOCK", "TRANSACTION_CONFLICT"}
@@ -83,7 +82,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
     undecided += unexplained_errors(history)
     undecided += _unmet_requirements(check, history.header.options.get("require", ()))
-    verdict = _worst([check.result.verdict, verdict_for(violations, undecided)])
+    verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
     return replace(
         check,
         result=msgspec.structs.replace(check.result, verdict=verdict),
@@ -135,10 +134,6 @@ def _unmet_requirements(check: CheckResult, required: Collection[str]) -> list[s
         for row in check.guarantees
         if row.result in unproven and (row.name in required or ALL_GUARANTEES in required)
     ]
-
-
-def _worst(verdicts: Iterable[Verdict]) -> Verdict:
-    return min(verdicts, key=_WORST_FIRST.index)
 
 
 def _rolling_restart_problems(history: History, result: Result) -> _Problems:
@@ -249,7 +244,7 @@ def _combine_results(results_by_name: dict[str, Result]) -> CombinedResult:
     results = list(results_by_name.values())
     linearizable = [result.linearizable for result in results if result.linearizable is not None]
     return CombinedResult(
-        verdict=_worst(result.verdict for result in results),
+        verdict=worst_verdict(result.verdict for result in results),
         operations=sum(result.operations for result in results),
         acknowledged=sum(result.acknowledged for result in results),
         unknown=sum(result.unknown for result in results),

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from docs.generate.markdown import paragraph, table
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.programs.chaos_test import impact, load_generator, measurement
-from tenfold.chaos.programs.chaos_test.outcome import Verdict
 from tenfold.client.cli.output import Exit
 
 VERDICTS = (

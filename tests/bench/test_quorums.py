@@ -12,7 +12,7 @@ from tenfold.bench.quorums.scenarios import SCENARIOS, Experiment
 from tenfold.bench.quorums.settings import Quorums, Settings
 from tenfold.bench.quorums.staleness import Staleness, measure_staleness
 from tenfold.bench.quorums.stores import LeaderlessStore, RaftStore
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import Operation
 from tenfold.client.cli.output import run_app
 

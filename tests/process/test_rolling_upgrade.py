@@ -12,7 +12,7 @@ import pytest
 
 from tenfold import LocalCluster
 from tenfold.chaos.base.run_directory import RUNS, create_run_directory
-from tenfold.chaos.selftest.checkers.result import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text

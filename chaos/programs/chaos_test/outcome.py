@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from enum import StrEnum
 from functools import cached_property
 
 from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage, find_longest_outage
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.impact import Impact, Observations, find_impact
@@ -27,14 +27,6 @@ from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.telemetry.samples import Sample
 
 NO_CHECK = "there is no check of its data"
-
-
-class Verdict(StrEnum):
-    """The verdict of a run, with the same values as in `tenfold chaos run`."""
-
-    OK = "ok"
-    VIOLATION = "violation"
-    UNKNOWN = "unknown"
 
 
 @dataclass(frozen=True)

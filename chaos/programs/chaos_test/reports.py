@@ -17,9 +17,10 @@ from pathlib import Path
 from typing import Literal
 
 from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.programs.chaos_test.impact import POSTGRES, Impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
-from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.page import write_user_test_report
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
 from tenfold.chaos.programs.chaos_test.request_log import ACKNOWLEDGED_FILE

@@ -16,8 +16,9 @@ from shlex import quote
 
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.running_cluster import PROCESS_FAULTS, require_injectable
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.programs.chaos_test.minimize import find_minimal_failure, split_into_parts
-from tenfold.chaos.programs.chaos_test.outcome import Outcome, Verdict
+from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import borrowed_cluster, temporary_cluster

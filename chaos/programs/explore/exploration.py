@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.excuses.allowed import depends_on_order, varies_without_faults
 from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
@@ -48,13 +49,6 @@ RESULT_REMARKS = (
     (Result.SKIPPED, "{:,} would only repeat a finding"),
 )
 """How `reason` mentions the number of plans with each of these results."""
-
-
-class Verdict(StrEnum):
-    OK = "ok"
-    UNKNOWN = "unknown"
-    DIFFERS = "differs"
-    VIOLATION = "violation"
 
 
 class StopReason(StrEnum):

@@ -11,20 +11,13 @@ each key separately. The search is iterative and has a step limit. Beyond it the
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
-from enum import StrEnum
 from itertools import pairwise
 from typing import NamedTuple
 
+from tenfold.chaos.base.verdicts import Verdict
+
 STEPS_MAX = 3_000_000
 """The number of candidate operations that the search tries for one object before it gives up."""
-
-
-class Verdict(StrEnum):
-    """The outcome of a check."""
-
-    OK = "ok"
-    VIOLATION = "violation"
-    UNKNOWN = "unknown"
 
 
 class Interval(NamedTuple):

@@ -16,10 +16,10 @@ from functools import cache
 from itertools import chain
 from pathlib import Path
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers import register_model as model
 from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import (

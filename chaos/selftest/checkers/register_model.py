@@ -26,7 +26,8 @@ from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, Verdict, find_linearization
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, find_linearization
 from tenfold.chaos.selftest.history import Operation
 from tenfold.cluster.errors import Code
 

@@ -29,7 +29,7 @@ from tenfold.chaos.base.report.markup import (
 )
 from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
 from tenfold.chaos.base.statistics import percentile
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_reported_faults

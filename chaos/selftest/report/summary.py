@@ -14,7 +14,7 @@ import msgspec
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.page import HTML_REPORT
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.selftest.history import Event, History

@@ -17,6 +17,7 @@ from typing import Any
 
 import msgspec
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, Fault, abbreviate_kinds
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
@@ -31,7 +32,7 @@ JsonObject = dict[str, Any]
 class ExpectedOutcome(msgspec.Struct, frozen=True):
     """The outcome when the case was written. The same verdict with another hash means that the code has changed."""
 
-    verdict: str
+    verdict: Verdict
     reason: str = ""
     trace_hash: str = ""
     """A hash of everything that happened in the run. An exact replay has the same hash."""

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
@@ -142,7 +143,7 @@ def run(
         _run_with_page(next(iter(to_run)), page, run_report)
     output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.summary())
     not_run = run_report.faults_not_run()
-    if not_run and run_report.worst_verdict() == "unknown":  # A failure ends a run before its later faults.
+    if not_run and run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
         note(
             f"error: requested faults never ran: {', '.join(map(standard_fault_name, not_run))}; "
             "raise --minutes or run more --seeds"

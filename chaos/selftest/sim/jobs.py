@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.run import SeedResult
 
@@ -102,7 +103,14 @@ async def _feed_worker(queue: _OrderedQueue) -> None:
 def _crash_result(case: Case, reason: str) -> SeedResult:
     """Return the result of a case whose worker died before it could report anything."""
     return SeedResult(
-        case.options.seed, "crash", trace_hash="", operations=0, faults=0, virtual_s=0.0, wall_s=0.0, reasons=[reason]
+        case.options.seed,
+        Verdict.CRASH,
+        trace_hash="",
+        operations=0,
+        faults=0,
+        virtual_s=0.0,
+        wall_s=0.0,
+        reasons=[reason],
     )
 
 

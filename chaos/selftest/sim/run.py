@@ -22,8 +22,8 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import patched
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
@@ -83,14 +83,13 @@ WORKLOADS: Mapping[str, type[SimulatedWorkload] | type[CombinedWorkload]] = Mapp
 class SeedResult(msgspec.Struct):
     """The outcome of a run.
 
-    `verdict` is "ok", "violation", "unknown" if the checkers could not decide, "never-converged", or "crash" if the
-    simulation or a checker raised an exception. The field `unknown` counts the operations whose outcome is unknown, and
-    `applied` the log entries applied by all replicas together. `tail` holds the last lines of the transcript if the run
-    failed. `faults` counts the injected faults, and `fault_kinds` lists their kinds.
+    `unknown` counts the operations whose outcome is unknown, and `applied` the log entries applied by all replicas
+    together. `tail` holds the last lines of the transcript if the run failed. `faults` counts the injected faults, and
+    `fault_kinds` lists their kinds.
     """
 
     seed: int
-    verdict: str
+    verdict: Verdict
     trace_hash: str
     operations: int
     faults: int
@@ -107,7 +106,7 @@ class SeedResult(msgspec.Struct):
 class _Assessment(NamedTuple):
     """A verdict as in `SeedResult`, its reasons, and the number of operations whose outcome is unknown."""
 
-    verdict: str
+    verdict: Verdict
     reasons: list[str]
     unknown_operations: int = 0
 
@@ -168,7 +167,7 @@ class Run:
         try:
             final = self._check_history(simulation.verdict)
         except Exception as error:
-            final = _Assessment("crash", ["".join(traceback.format_exception(error))])
+            final = _Assessment(Verdict.CRASH, ["".join(traceback.format_exception(error))])
         return SeedResult(
             seed=self.options.seed,
             verdict=final.verdict,
@@ -181,48 +180,48 @@ class Run:
             applied=self.cluster.oracles.applied_count,
             elections=self.cluster.oracles.election_count,
             reasons=simulation.reasons + final.reasons,
-            tail=list(self.transcript.tail) if final.verdict != Verdict.OK.value else [],
+            tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
 
     def _simulate(self) -> _Assessment:
         """Run the event loop to the end, and return the verdict so far with its reasons."""
-        verdict: str = Verdict.OK.value
+        verdict: Verdict = Verdict.OK
         reasons: list[str] = []
         restore_logging = self.transcript.capture_logs()
         try:
             with patched(self.workload.patches):
                 run(self.loop, self._main())
         except ViolationFound:
-            verdict = Verdict.VIOLATION.value
+            verdict = Verdict.VIOLATION
         except NeverConverged as error:
-            verdict = "never-converged"
+            verdict = Verdict.NEVER_CONVERGED
             reasons.append(str(error))
         except Exception as error:
-            verdict = "crash"
+            verdict = Verdict.CRASH
             reasons.append("".join(traceback.format_exception(error)))
         finally:
             restore_logging()
         violations = self.cluster.oracles.violations
         if violations or self.loop.problems:
-            verdict = Verdict.VIOLATION.value
+            verdict = Verdict.VIOLATION
         return _Assessment(verdict, [*violations, *reasons, *self.loop.problems])
 
-    def _check_history(self, verdict: str) -> _Assessment:
+    def _check_history(self, verdict: Verdict) -> _Assessment:
         """Check what the clients observed, and add it to the trace hash. Return the final verdict.
 
         `verdict` is the verdict of the simulation. A violation in the history outweighs it. Any other verdict of the
         history counts only if the simulation passed.
         """
-        history_verdict, unknown, reasons = self.workload.check_history(complete=verdict == Verdict.OK.value)
+        history_verdict, unknown, reasons = self.workload.check_history(complete=verdict == Verdict.OK)
         self.transcript.record_bytes(self.workload.file.getvalue())
         # The age that a stale read reports is reliable only if no fault has delayed a message.
         no_delays = NON_DELAYING_KINDS.issuperset(fault.kind for fault in self.schedule)
         stale_reads = self.workload.check_stale() if no_delays else []
         if history_verdict is Verdict.VIOLATION or stale_reads:
-            return _Assessment(Verdict.VIOLATION.value, reasons + stale_reads, unknown)
-        if verdict == Verdict.OK.value:
-            return _Assessment(history_verdict.value, reasons, unknown)
+            return _Assessment(Verdict.VIOLATION, reasons + stale_reads, unknown)
+        if verdict == Verdict.OK:
+            return _Assessment(history_verdict, reasons, unknown)
         # The run ended early, so the history's open questions, such as missing final reads, mean nothing.
         return _Assessment(verdict, [], unknown)
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
 from tenfold.chaos.selftest.sim.oracles.names import oracle_name
@@ -73,7 +74,7 @@ class Shrinker:
         """Return the smallest failing case found, with its expected outcome. Raises NothingToShrink."""
         self._result = self._simulate(self._case)
         self.tries += 1
-        if self._result.verdict == "ok":
+        if self._result.verdict == Verdict.OK:
             raise NothingToShrink
         self._report_progress(
             f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {len(self._faults)} faults"

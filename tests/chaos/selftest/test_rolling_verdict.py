@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import parse_history
 from tenfold.chaos.selftest.verdict import check_history
 from tests.chaos.selftest.workloads.lock.script import Script

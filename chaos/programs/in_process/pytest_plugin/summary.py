@@ -29,6 +29,8 @@ from .messages import ONLY_FIXTURE_SENDS, CaseResult, CaseStatus
 
 
 class Verdict(str, Enum):
+    """Repeats a part of `base/verdicts.py`, which the user's interpreter cannot import."""
+
     OK = "ok"
     VIOLATION = "violation"
     UNKNOWN = "unknown"

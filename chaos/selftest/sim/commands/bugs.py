@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Annotated
 import msgspec
 import typer
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.oracles.names import oracle_name
 from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import invalid
@@ -31,7 +32,7 @@ if TYPE_CHECKING:
 
 DURATION_S = 12.0
 """For how many simulated seconds each run injects faults."""
-FAILING_VERDICTS = frozenset({"violation", "never-converged"})
+FAILING_VERDICTS = frozenset({Verdict.VIOLATION, Verdict.NEVER_CONVERGED})
 SECONDS_MAX = 3600.0
 JOBS_MAX = 64
 OTHERS_EVERY = 4
@@ -138,7 +139,7 @@ class Baseline:
         if key not in self._passes:
             # Use a worker, because with several jobs this thread is already running an event loop.
             clean = run_in_worker(_case_for(seed, bug, with_bug=False))
-            self._passes[key] = clean.verdict == "ok"
+            self._passes[key] = clean.verdict == Verdict.OK
             if not self._passes[key]:
                 note(f"seed {seed} also fails without the injected bug")
         return self._passes[key]

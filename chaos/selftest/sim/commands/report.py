@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
@@ -38,13 +39,12 @@ SEED_FIELDS = (
 """The fields of each `SeedResult` that `--json` prints."""
 
 EXIT_CODES = {
-    "crash": Exit.CRASH,
-    "violation": Exit.FAILED,
-    "never-converged": Exit.NEVER_HEALED,
-    "unknown": Exit.UNKNOWN,
-    "ok": Exit.OK,
+    Verdict.CRASH: Exit.CRASH,
+    Verdict.VIOLATION: Exit.FAILED,
+    Verdict.NEVER_CONVERGED: Exit.NEVER_HEALED,
+    Verdict.UNKNOWN: Exit.UNKNOWN,
+    Verdict.OK: Exit.OK,
 }
-"""The exit code of each verdict, worst first."""
 
 
 class RunReport:
@@ -66,14 +66,14 @@ class RunReport:
         """Record one result and print it to stderr, with a remark if the case expected another outcome."""
         self.results.append(msgspec.structs.replace(result, tail=[]))  # A tail is large and is printed only once.
         self._print_progress(result)
-        if result.verdict != "ok":
+        if result.verdict != Verdict.OK:
             self._print_failure(case, result)
         if case.expected is not None:
             _print_deviation(case.expected, result)
 
     def _print_progress(self, result: SeedResult) -> None:
         """Print one line for the seed. In quiet mode, a passing seed prints only the summary, and only if it is due."""
-        if not self._quiet or result.verdict != "ok":
+        if not self._quiet or result.verdict != Verdict.OK:
             note(
                 f"seed {result.seed}: {result.verdict}, {result.operations} operations, {result.faults} faults, "
                 f"{result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
@@ -114,12 +114,12 @@ class RunReport:
         requested = (name for name in dict.fromkeys(self._requested_faults) if name != "none")
         return [name for name in requested if injected.isdisjoint(expand_groups([name]))]
 
-    def worst_verdict(self) -> str:
+    def worst_verdict(self) -> Verdict:
         """Return the worst verdict of all seeds. A requested fault that never ran counts as "unknown"."""
         verdicts = {result.verdict for result in self.results}
         if self.faults_not_run():
-            verdicts.add("unknown")
-        return next(name for name in EXIT_CODES if name in verdicts)
+            verdicts.add(Verdict.UNKNOWN)
+        return worst_verdict(verdicts)
 
     def exit_code(self) -> int:
         """Return the exit code of the worst verdict."""
@@ -136,7 +136,7 @@ class RunReport:
         virtual_s = sum(result.virtual_s for result in results)
         hours = f"{virtual_s / 3600:.1f} virtual hours, " if virtual_s >= 3600 else ""
         return (
-            f"{self.worst_verdict()}: {counts['ok']} of {len(results)} seeds ok{failures}; "
+            f"{self.worst_verdict()}: {counts[Verdict.OK]} of {len(results)} seeds ok{failures}; "
             f"{hours}{operations} operations, {faults} faults; {self._speedup():g} times real time"
         )
 

@@ -7,6 +7,7 @@ from typing import Literal
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_time, omission, section, shorten
 from tenfold.chaos.base.report.page import Heading, Page
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.replay.lessons import LESSONS, lesson_command
@@ -20,13 +21,13 @@ SHRINK_FACTOR = 0.7
 REASONS_MAX = 3
 REASON_CHARACTERS_MAX = 400
 SENTENCES = {
-    "ok": "No invariant was violated, and the cluster recovered.",
-    "violation": "The run broke an invariant.",
-    "unknown": "A checker could not decide.",
-    "never-converged": "The cluster did not recover after the faults ended.",
-    "crash": "The simulation crashed.",
+    Verdict.OK: "No invariant was violated, and the cluster recovered.",
+    Verdict.VIOLATION: "The run broke an invariant.",
+    Verdict.UNKNOWN: "A checker could not decide.",
+    Verdict.NEVER_CONVERGED: "The cluster did not recover after the faults ended.",
+    Verdict.CRASH: "The simulation crashed.",
 }
-TONES: dict[str, Literal["good", "warning"]] = {"ok": "good", "unknown": "warning"}
+TONES: dict[str, Literal["good", "warning"]] = {Verdict.OK: "good", Verdict.UNKNOWN: "warning"}
 
 
 def write_page(path: Path, case: Case, result: SeedResult, recorder: Recorder, command: str) -> None:
@@ -42,7 +43,7 @@ def write_page(path: Path, case: Case, result: SeedResult, recorder: Recorder, c
         data = {
             "shards": [_encode_shard(steps, part) for steps, part in zip(shards, shares, strict=True)],
             "openingShard": opening_shard,
-            "opensAtEnd": result.verdict != "ok",
+            "opensAtEnd": result.verdict != Verdict.OK,
         }
         page = Page(result.virtual_s, bands=())
         sections = [
@@ -100,7 +101,7 @@ def _render_lesson(bug: str, result: SeedResult) -> Html | None:
     if not bug:
         return None
     introduction = f"The planted bug {bug}: {CATALOGUE[bug].description}."
-    is_found = result.verdict not in ("ok", "unknown")
+    is_found = result.verdict not in (Verdict.OK, Verdict.UNKNOWN)
     missed = None if is_found else element("p", "This run did not expose the bug. Try another seed.")
     lesson = LESSONS.get(bug)
     if lesson is None:
@@ -117,7 +118,7 @@ def _render_lesson(bug: str, result: SeedResult) -> Html | None:
 
 def _render_player(widget: Html, result: SeedResult, shards: list[ShardSteps]) -> Html:
     introduction = "Press Play, move the slider, or use the arrow keys. Each shard is a Raft group of its own."
-    if result.verdict != "ok" and all(steps.violation is None for steps in shards):
+    if result.verdict != Verdict.OK and all(steps.violation is None for steps in shards):
         introduction += " This verdict belongs to no single step of Raft, so the page opens at the end of the run."
     return section("Step through the run", introduction, widget)
 

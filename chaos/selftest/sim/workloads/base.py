@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sim.cluster import SimCluster

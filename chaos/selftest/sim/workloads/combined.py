@@ -12,8 +12,8 @@ import io
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
+from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
@@ -46,7 +46,6 @@ def _merge_ranges(classes: Iterable[type[SimulatedWorkload]]) -> LimitRanges:
 
 WORKLOAD_CLASSES: Mapping[str, type[SimulatedWorkload]] = MappingProxyType(_discover_workloads())
 """The workloads by name. In a combined run, the first one starts the clients that all share."""
-VERDICTS_WORST_FIRST = (Verdict.VIOLATION, Verdict.UNKNOWN, Verdict.OK)
 
 
 class CombinedWorkload:
@@ -120,4 +119,4 @@ class CombinedWorkload:
             verdicts.append(verdict)
             total_unknown += unknown
             all_reasons += reasons
-        return min(verdicts, key=VERDICTS_WORST_FIRST.index), total_unknown, all_reasons
+        return worst_verdict(verdicts), total_unknown, all_reasons

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tenfold.chaos.selftest.checkers.linearizability import Interval, Verdict, find_linearization
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.linearizability import Interval, find_linearization
 from tenfold.chaos.selftest.checkers.register_model import (
     UncheckableHistory,
     check_durability,

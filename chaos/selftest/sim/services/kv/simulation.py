@@ -17,7 +17,7 @@ import random
 from functools import partial
 from itertools import cycle
 
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.knobs import NO_RANGES
 from tenfold.chaos.selftest.sim.services.kv.stores import ClientStore, RawStore

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, check_bank, find_long_waits
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import History, Operation, Recorder, make_header, read_history
 from tenfold.chaos.selftest.workloads.generic.bank import CONTENDED_TRANSFERS_PER_CLIENT, BankWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext

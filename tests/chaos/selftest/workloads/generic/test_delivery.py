@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.delivery import DRAIN_ABANDONED, check_delivery
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, Recorder, make_header
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees

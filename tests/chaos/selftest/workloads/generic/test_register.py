@@ -8,8 +8,8 @@ import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest import experiment, waiting
-from tenfold.chaos.selftest.checkers.linearizability import Verdict
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.faults.injector import FaultInjector
