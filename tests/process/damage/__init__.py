@@ -1,0 +1,1 @@
+"""The damage sweep: every kind of file, with every damage, on real processes."""
