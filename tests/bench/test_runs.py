@@ -86,6 +86,13 @@ def test_a_report_of_the_release_0_6_0_is_compared_with_a_new_run(run, diff):
     assert any("A is from 0.6.0 or earlier" in warning for warning in result["warnings"])
 
 
+@pytest.mark.long
+def test_a_kept_run_of_the_release_0_7_0_is_compared_with_a_new_run(run, diff):
+    released = Path(__file__).parents[1] / "process" / "of_b832dca5" / "benchmark"
+    result = diff(released, run(model=lambda case: 90_000)["folder"], "--json")
+    assert clear_medians(result)["put, replicas 3"] == "higher" and not result["only_a"]
+
+
 @pytest.mark.parametrize(("rounds", "false_alarms_max"), [(2, 12), (3, 2)])
 def test_noise_alone_rarely_counts_as_a_difference(keep, rounds, false_alarms_max):
     rng = random.Random(1)

@@ -34,7 +34,9 @@ UNSERVED_PROTOBUF = ("tenfold.v1.RaftListener", "tenfold.v1.LocateRequest", "ten
 """Only the nodes of 0.4.0 call this service, and they do without it. test_rolling_upgrade.py shows that."""
 
 
-@pytest.fixture(scope="module", params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1", "18d9bf43", "9a5c75f0"])
+@pytest.fixture(
+    scope="module", params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1", "18d9bf43", "9a5c75f0", "b832dca5"]
+)
 def release(request):
     return json.loads((Path(surface.__file__).parent / f"of_{request.param}/surface.json").read_text())
 

@@ -22,7 +22,7 @@ from tests.process.hosts.network import why_unavailable
 pytestmark = pytest.mark.alone
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
-RELEASES = ("9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
+RELEASES = ("b832dca5", "9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 
 
@@ -55,7 +55,12 @@ def extended(*values, **options):
 @pytest.mark.parametrize(
     ("commit", "workloads"),
     [
-        pytest.param("9a5c75f0", "kv", id="0.6.0-keys"),
+        pytest.param("b832dca5", "kv", id="0.7.0-keys"),
+        extended("b832dca5", "lock queue stream blob items", id="0.7.0-native"),
+        extended("b832dca5", "s3 sqs sns kinesis kafka elastic edge", id="0.7.0-http-and-kafka"),
+        extended("b832dca5", "jobs postgres mongodb cassandra bank graph", id="0.7.0-databases"),
+        extended("b832dca5", "redis memcached search zookeeper", id="0.7.0-caches-and-zookeeper"),
+        extended("9a5c75f0", "kv", id="0.6.0-keys"),
         extended("9a5c75f0", "lock queue stream blob items", id="0.6.0-native"),
         extended("9a5c75f0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
         extended("9a5c75f0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
