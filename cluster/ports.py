@@ -35,10 +35,13 @@ class StateDamaged(StorageFailed):
 
 
 class File(Protocol):
-    """An append-only file, or one opened for reading."""
+    """An open file."""
 
     def append(self, pieces: list[bytes]) -> int:
         """Append all pieces in one gathered write and return the new size. Raises StorageFailed or DiskFull."""
+
+    def overwrite(self, data: bytes) -> None:
+        """Replace the file's first bytes, which must exist. A failure may tear them, and raises as `append` does."""
 
     async def sync(self) -> None:
         """Make the data durable (fdatasync). Raises StorageFailed."""

@@ -38,6 +38,7 @@ from tenfold.node.storage.recovery import Recovery
 from tenfold.node.storage.replay import RecoveryResult, ShardReplay
 from tenfold.node.storage.segment import DIRECTORY, HEAD_BYTES, Segment, SegmentHeader, checkpoint_frame, create_segment
 from tenfold.node.storage.shard_log import ReplicaPosition, ShardLog, ShardRound
+from tenfold.node.storage.sync_mark import LOG_MARK_PATH, SyncMark
 
 __all__ = ["Log", "RecoveredShard", "ShardRound"]
 
@@ -100,6 +101,7 @@ class Log:
         self._round = recovered.next_round  # the number of the next round
         self._sequence = recovered.next_sequence  # the sequence number of the next record
         self._file: File  # the current segment, which `open` creates
+        self._mark: SyncMark  # the last synced round; `open` creates it too
         self._salt = 0  # the seed of the frame checksums in the current segment
         self._size = 0  # the size of the current segment
         self._roll_at = limits.segment_bytes  # the file size at which the next segment starts
@@ -136,6 +138,7 @@ class Log:
         ]
         await save_damaged_log(disk, identity, quarantined, recovered.segments)
         await log._open_segment(recovered)
+        log._mark = SyncMark(disk, LOG_MARK_PATH, identity, recovered.next_round - 1)
         failpoint("recovery.opened")
         return log, {shard: _to_recovered_shard(replay) for shard, replay in sorted(recovered.shards.items())}
 
@@ -289,6 +292,7 @@ class Log:
         try:
             await self._file.sync()
             self._synced = True
+            self._mark.advance(self._round - 1)
             if self._size >= self._roll_at:
                 await self._roll()
         except StorageFailed as error:
@@ -394,6 +398,7 @@ class Log:
                 self.append([])
             await self.sync()
         self._file.close()
+        self._mark.close()
         self._failure = self._failure or "the log is closed"
 
     def _check_usable(self) -> None:

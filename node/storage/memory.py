@@ -215,6 +215,11 @@ class MemoryFile:
             inode.data += data
         return len(inode.data)
 
+    def overwrite(self, data: bytes) -> None:
+        if self._alive:
+            self._inode.unsynced.append(Write(0, data))
+            self._inode.data[: len(data)] = data
+
     async def sync(self) -> None:
         """Make the writes durable. After a failure, every later call raises StorageFailed."""
         if self._alive:

@@ -11,6 +11,7 @@ recovery discards a torn tail.
 
 from __future__ import annotations
 
+import re
 import struct
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -25,6 +26,7 @@ from tenfold.node.storage.shard_log import ShardLog
 DIRECTORY = "log"
 _SUFFIX = ".log"
 _TEMPORARY = ".tmp"
+_NAME = re.compile(r"(?P<number>[0-9a-f]{16})(?P<suffix>\.log|\.tmp)")
 _HEAD = struct.Struct("<QQQ")  # segment number, first round, first sequence number
 _CHECK = struct.Struct("<I")  # a CRC-32
 HEAD_BYTES = BYTES + _HEAD.size + _CHECK.size  # BYTES is the size of the identity, with which the header starts
@@ -89,13 +91,16 @@ def read_head(file: File, number: int, expected: Identity) -> SegmentHeader:
 
 
 def segment_numbers(disk: Disk) -> list[int]:
-    """Return the numbers of all segments, oldest first, and delete leftover temporary files."""
+    """Return the numbers of all segments, oldest first, and delete leftover temporary files. Ignore other names."""
     numbers = []
     for name in disk.list(DIRECTORY):
-        if name.endswith(_TEMPORARY):
+        match = _NAME.fullmatch(name)
+        if match is None:
+            continue
+        if match["suffix"] == _TEMPORARY:
             disk.remove(f"{DIRECTORY}/{name}")
-        elif name.endswith(_SUFFIX):
-            numbers.append(int(name.removesuffix(_SUFFIX), 16))
+        else:
+            numbers.append(int(match["number"], 16))
     return sorted(numbers)
 
 

@@ -77,6 +77,10 @@ class OneLog:
     def segments(self):
         return [f"log/{name}" for name in self.disk.list("log")]
 
+    @property
+    def segment_bytes(self):
+        return sum(len(self.medium.names[path].data) for path in self.segments)
+
 
 @dataclass
 class ShardModel:
@@ -223,7 +227,7 @@ class PowerCut(BaseException):
 class DyingDisk:
     """A disk that loses power just before or just after its n-th durable step, counting those of its files."""
 
-    STEPS = ("create", "rename", "remove", "sync_directory", "append", "sync", "truncate")
+    STEPS = ("create", "rename", "remove", "sync_directory", "append", "overwrite", "sync", "truncate")
 
     def __init__(self, disk, steps, *, after):
         self.left = steps

@@ -98,7 +98,7 @@ def test_quarantine_lasts_until_the_replica_is_replaced():
 
 def test_drop_is_atomic_across_power_loss():
     seen = set()
-    for steps in range(1, 8):
+    for steps in range(1, 12):
         for seed in range(10):
             harness = OneLog()
             harness.append(added(1))

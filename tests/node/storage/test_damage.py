@@ -10,13 +10,17 @@ from tenfold.node.storage.log import ShardRound
 from tenfold.node.storage.memory import CrashableDisk
 from tenfold.node.storage.record import FRAME_BYTES, RECORD_BYTES, FrameKind
 from tenfold.node.storage.segment import HEAD_BYTES
+from tenfold.node.storage.sync_mark import LOG_MARK_PATH
 from tests.node.storage.storage_world import after_round, begun, difference, drive, next_round, open_log, places_of
 
 ROUNDS = 24
 
 
 class Written:
-    """A log of `ROUNDS` rounds in several segments, with its model before and after the last round and its layout."""
+    """A log of `ROUNDS` rounds in several segments, with its model before and after the last round and its layout.
+
+    The sync mark is one round behind, as if the last sync had been interrupted.
+    """
 
     def __init__(self):
         self.medium = CrashableDisk()
@@ -34,8 +38,10 @@ class Written:
                 ]
             self.before_last = self.model
             self.model = after_round(self.model, rounds)
+            mark = bytes(self.medium.names[LOG_MARK_PATH].data)
             log.append(rounds)
             drive(log.sync())
+        self.medium.attach().open(LOG_MARK_PATH, writable=True).overwrite(mark)
         self.paths = [f"log/{name}" for name in self.medium.attach().list("log")]
         self.places = [position for path in self.paths for position in places_of(self.medium.attach(), path)]
         number = max(position.number for position in self.places)

@@ -40,7 +40,7 @@ def test_the_bytes_are_counted():
     written = harness.append(added(1))
     assert harness.log.total_bytes - before_total == harness.log.disk_bytes - before_disk == written > 3 * 40
     assert harness.log.append([]) == 0 and harness.log.append([ShardRound(1, 11, [], None, None)]) == 0
-    assert harness.medium.used_bytes() == harness.log.disk_bytes
+    assert harness.segment_bytes == harness.log.disk_bytes
 
 
 def test_a_round_waits_for_the_sync_of_the_one_before():
@@ -68,10 +68,10 @@ def test_a_round_waits_for_the_sync_of_the_one_before():
 def test_round_that_violates_a_raft_invariant_is_rejected(bad, invariant):
     harness = OneLog()
     harness.append(ShardRound(1, 11, added(1).entries, HardState(2, 11, 2), None))
-    size = harness.medium.used_bytes()
+    size = harness.segment_bytes
     with pytest.raises(AssertionError, match=invariant):
         harness.log.append([bad])
-    assert harness.medium.used_bytes() == size
+    assert harness.segment_bytes == size
 
 
 def test_entries_at_or_below_the_given_index_are_discarded_and_the_base_moves():
@@ -93,7 +93,7 @@ def test_segment_is_released_when_its_entries_are_durably_applied():
     for state in ({}, {1: (11, 0), 2: (21, 3)}, {1: (11, last), 2: (21, 2)}):
         assert harness.log.release(state) == 0
     assert harness.log.release({1: (11, last), 2: (21, 3)}) == 4
-    assert len(harness.segments) == 1 and harness.log.disk_bytes == harness.medium.used_bytes()
+    assert len(harness.segments) == 1 and harness.log.disk_bytes == harness.segment_bytes
     recovered = harness.start()
     assert recovered[1].hard_state == HardState(1, 0, last) and not recovered[1].quarantine
     assert recovered[1].base_index + len(recovered[1].entries) == last
