@@ -175,6 +175,19 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """Stored only if it is True, which it is in the temporary one-node cluster of an exploration."""
     power_cuts: PowerCutMode | msgspec.UnsetType = msgspec.UNSET
     """Stored only in the temporary cluster of an experiment with power cuts (see cluster/local/power.py)."""
+    node_limits: list[dict[str, int]] | msgspec.UnsetType = msgspec.UNSET
+    """Fields of `Limits` for n1, n2 and so on, in turn. Stored only in the temporary cluster of `chaos run`."""
+
+    @property
+    def has_traps(self) -> bool:
+        """Whether an experiment can aim faults at the nodes' failpoints (see cluster/local/traps.py)."""
+        return self.power_cuts is not msgspec.UNSET or self.node_limits is not msgspec.UNSET
+
+    def limits_of(self, node: str) -> dict[str, int]:
+        """Return the fields of `Limits` that a node of a local cluster overrides."""
+        if self.node_limits is msgspec.UNSET:
+            return {}
+        return self.node_limits[(int(node.removeprefix("n")) - 1) % len(self.node_limits)]
 
     @property
     def is_disposable(self) -> bool:

@@ -125,6 +125,8 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
 
     def limits(self, limits: Limits) -> Limits:
         """Return `limits` with this file's overrides applied."""
+        if self.doors is not None:
+            limits = replace(limits, **self.doors.limits_of(self.node))
         if self.tls is not None:
             limits = replace(limits, peer_hello_ms=PEER_HELLO_TLS_MS)
         if self.repair_after_s is None:

@@ -35,19 +35,25 @@ NODE_RESTARTED = "node restarted"
 POSTGRES_PRIMARY_LOST = "postgres primary lost"
 POSTGRES_FAILED_OVER = "postgres failed over"
 POSTGRES_PRIMARY_BACK = "postgres primary back"
+REPLICA_QUARANTINED = "replica quarantined"
+SNAPSHOT_INSTALLED = "snapshot installed"
+STATE_RESTORED = "state restored"
+TORN_TAIL_DISCARDED = "torn tail discarded"
 
 SENTENCES = {
     LEADER_ELECTED: "{node} became the leader of shard {shard} in term {term}",
     "election started": "{node} started an election for shard {shard} in term {term}",
     "leader stepped down": "{node} stepped down as the leader of shard {shard}",
     "snapshot sent": "{node} sent a snapshot of shard {shard} to {to}",
-    "snapshot installed": "{node} installed a snapshot of shard {shard} at index {index}",
+    SNAPSHOT_INSTALLED: "{node} installed a snapshot of shard {shard} at index {index}",
     "member": "{member} is now {state} in the shard map (was {was})",
     MEMBER_ADDED: "{member} joined the cluster",
     MEMBER_REMOVED: "{member} was removed from the cluster",
     MOVE_STARTED: "{to} gets a replica of shard {shard} ({reason})",
     "replica dropped": "{node} dropped its replica of shard {shard}",
-    "replica quarantined": "{node} quarantined its replica of shard {shard}: {reason}",
+    STATE_RESTORED: "{node} started from its stored state, and replays only the rest of its log",
+    TORN_TAIL_DISCARDED: "{node} discarded a torn write of {bytes} bytes at the end of its log",
+    REPLICA_QUARANTINED: "{node} quarantined its replica of shard {shard}: {reason}",
     "voters changed": "The voters of shard {shard} are now {voters}",
     "disk full: waiting for free space": "The disk of {node} is full",
     "the disk has free space again": "The disk of {node} has free space again",

@@ -11,12 +11,22 @@ from tenfold.cluster.validation import require_in_range
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.observer import Observer
 from tenfold.node.replication.replica import Replica
+from tenfold.node.services.fingerprint import split_into_pages, wait_for_fingerprint
 from tenfold.node.services.inspection import report_replica
 from tenfold.node.services.node_service import CallContext, NodeService
-from tenfold.proto.gen.explain_pb2 import InspectRequest, Observations, ObserveRequest, ReplicaReport, TimedCall
+from tenfold.proto.gen.explain_pb2 import (
+    FingerprintRequest,
+    InspectRequest,
+    Observations,
+    ObserveRequest,
+    ReplicaReport,
+    StateFingerprint,
+    TimedCall,
+)
 from tenfold.proto.gen.node_pb2 import CallRequest
 
 ENTRIES_MAX = 256
+FINGERPRINT_WAIT_MS_MAX = 60_000
 SEND_EVERY_S = 0.05
 OBSERVE_S_MAX = 60.0
 """An observer is removed after this long, even if its client has stopped reading."""
@@ -65,6 +75,13 @@ class ExplainService:
         """Describe the shard's local replica."""
         require_in_range("indexes", len(request.indexes), 0, ENTRIES_MAX)
         return report_replica(self._replica(request.shard), request, self._clock.monotonic())
+
+    async def fingerprint(self, request: FingerprintRequest, context: object) -> AsyncIterator[StateFingerprint]:
+        """Stream the fingerprint of the shard's local replica at one applied index."""
+        require_in_range("wait_ms", request.wait_ms, 0, FINGERPRINT_WAIT_MS_MAX)
+        fingerprint = await wait_for_fingerprint(self._replica(request.shard), request.index, request.wait_ms / 1000)
+        for page in split_into_pages(fingerprint):
+            yield page
 
     def _replica(self, shard: int) -> Replica:
         replica = self._shards.replicas.get(shard)

@@ -2,6 +2,8 @@
 
 `TENFOLD_FAILPOINT=name` kills the process the first time `failpoint(name)` runs, and `name:n` the n-th time. It uses
 SIGKILL, so nothing is cleaned up. Without the variable, a call costs about 40 ns. The idea follows etcd's gofail.
+
+`tenfold chaos run` aims its kills and power cuts at the same points, with the traps of cluster/local/traps.py.
 """
 
 from __future__ import annotations
@@ -72,12 +74,14 @@ def make_failpoint(setting: str, act: Callable[[], None] = die) -> Callable[[str
     return hit
 
 
-def ignore_failpoint(name: str) -> None:
-    """Do nothing. This is `failpoint` when the variable is not set."""
+actions: list[Callable[[str], None]] = [make_failpoint(os.environ[VARIABLE])] if os.environ.get(VARIABLE) else []
+"""What happens at each failpoint. Actions kill or freeze the whole process, so they belong to no single node."""
 
 
-failpoint: Callable[[str], None] = (
-    make_failpoint(os.environ[VARIABLE]) if os.environ.get(VARIABLE) else ignore_failpoint
-)
+def failpoint(name: str) -> None:
+    for action in actions:
+        action(name)
+
+
 torn_wanted: bool = os.environ.get(VARIABLE, "").startswith("append.torn")
 """Whether appends must write partial data first, so that the failpoint `append.torn` can be reached."""

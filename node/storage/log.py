@@ -87,6 +87,7 @@ class Log:
     def __init__(self, disk: Disk, identity: Identity, limits: Limits, recovered: RecoveryResult) -> None:
         self.total_bytes = 0  # the size of all rounds written since `open`
         self.suspect = recovered.suspect  # why the log is suspect, or "" if it is not
+        self.torn_bytes = 0 if recovered.suspect else recovered.cut_bytes  # the tail that `open` discarded
         self._disk = disk
         self._identity = identity
         self._limits = limits

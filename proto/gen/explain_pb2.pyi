@@ -543,3 +543,69 @@ class ReplicaReport(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReplicaReport: _TypeAlias = ReplicaReport  # noqa: Y015
+
+@_typing.final
+class FingerprintRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    WAIT_MS_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    index: _builtins.int
+    """the applied index at which to take it"""
+    wait_ms: _builtins.int
+    """how long to wait for that index"""
+    def __init__(
+        self,
+        *,
+        shard: _builtins.int = ...,
+        index: _builtins.int = ...,
+        wait_ms: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "shard", b"shard", "wait_ms", b"wait_ms"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___FingerprintRequest: _TypeAlias = FingerprintRequest  # noqa: Y015
+
+@_typing.final
+class StateFingerprint(_message.Message):
+    """A replica's state at one applied index, by which the replicas of a shard are compared."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEYS_FIELD_NUMBER: _builtins.int
+    VALUE_HASHES_FIELD_NUMBER: _builtins.int
+    STATE_BYTES_FIELD_NUMBER: _builtins.int
+    BROKEN_INVARIANT_FIELD_NUMBER: _builtins.int
+    IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    state_bytes: _builtins.int
+    broken_invariant: _builtins.str
+    """empty if the state machines pass their own checks"""
+    is_complete: _builtins.bool
+    """set in the last reply"""
+    @_builtins.property
+    def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """in order; each starts with its service's name and a slash"""
+
+    @_builtins.property
+    def value_hashes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    def __init__(
+        self,
+        *,
+        keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        value_hashes: _abc.Iterable[_builtins.int] | None = ...,
+        state_bytes: _builtins.int = ...,
+        broken_invariant: _builtins.str = ...,
+        is_complete: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broken_invariant", b"broken_invariant", "is_complete", b"is_complete", "keys", b"keys", "state_bytes", b"state_bytes", "value_hashes", b"value_hashes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StateFingerprint: _TypeAlias = StateFingerprint  # noqa: Y015

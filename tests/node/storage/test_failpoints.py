@@ -31,7 +31,7 @@ def test_invalid_setting_is_rejected(setting):
 
 
 def test_environment_variable_kills_the_process():
-    assert failpoints.failpoint is failpoints.ignore_failpoint, "not this one"
+    assert not failpoints.actions, "not this one"
     program = 'from tenfold.node.storage.failpoints import failpoint; failpoint("sync.before"); failpoint("sync.after")'
     environment = {**os.environ, VARIABLE: "sync.after"}
     assert subprocess.run([sys.executable, "-c", program], env=environment, timeout=60).returncode == -signal.SIGKILL
