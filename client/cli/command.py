@@ -44,8 +44,24 @@ from typer.models import OptionInfo
 
 from tenfold.client.cli.client_methods import ClientMethod, describe_method, is_method, set_signature, wrap_method
 from tenfold.client.cli.interrupts import run_interruptible
-from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, connect, default_directory, open_cluster, require_local
-from tenfold.client.cli.output import USAGE_ERROR_CODES, ChosenExitCode, Exit, Output, error_name, fail, run_command
+from tenfold.client.cli.lookup import (
+    DEFAULT_DIRECTORY,
+    connect,
+    default_directory,
+    describe_location,
+    open_cluster,
+    require_local,
+)
+from tenfold.client.cli.output import (
+    USAGE_ERROR_CODES,
+    ChosenExitCode,
+    Exit,
+    Output,
+    error_name,
+    fail,
+    note,
+    run_command,
+)
 from tenfold.client.cli.typer_classes import Command, Group
 from tenfold.client.cli.values import parse_seconds
 from tenfold.cluster import renamed
@@ -64,6 +80,8 @@ Arguments = dict[str, Any]
 """Values by parameter name. Their types differ from command to command."""
 
 DEFAULT_DEADLINE_S = 10.0
+BULK_DELETIONS = ("drop", "purge")
+"""Every service's commands of these names report their cluster, since the user may have meant another one."""
 
 Dir = Annotated[Path, typer.Option("--dir", help="Use the cluster in this directory, and not that of TENFOLD_ADDRESS.")]
 Deadline = Annotated[float, typer.Option("--deadline", help="Give up on an operation after this many seconds.")]
@@ -189,6 +207,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
                 if "client" in declared:
                     client = connect(parsed["directory"], parsed["deadline"])
                     connections["client"] = await stack.enter_async_context(client)
+                if connections and context.info_name in BULK_DELETIONS:
+                    note(f"using the cluster {describe_location(parsed['directory'])}")
                 return await function(**arguments, **connections) or 0
 
     def callback(context: typer.Context, **parsed: Any) -> int:

@@ -74,6 +74,17 @@ def find_remote(directory: Path) -> RemoteTarget | None:
     return target_in_directory(directory)
 
 
+def is_default_cluster(directory: Path) -> bool:
+    """Return whether a command without `--dir` acts on the cluster in this directory."""
+    return not os.environ.get(ADDRESS_VARIABLE) and directory.resolve() == DEFAULT_DIRECTORY.resolve()
+
+
+def describe_location(directory: Path) -> str:
+    """Return where the command's cluster is, to follow the words "the cluster" in a message."""
+    target = find_remote(directory)
+    return f"at {','.join(target.addresses)}" if target and not target.directory else f"in {directory.resolve()}"
+
+
 def require_local(directory: Path, command_path: str) -> None:
     """Fail the command, with advice on what to do instead, unless its cluster is local.
 

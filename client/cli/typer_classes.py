@@ -11,8 +11,10 @@ from collections.abc import Mapping, Sequence
 from copy import copy
 from typing import Any, ClassVar
 
+import typer
 from typer.core import TyperCommand, TyperGroup
 
+from tenfold.client.cli.help_page import format_help_page
 from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
@@ -25,6 +27,9 @@ class Group(TyperGroup):
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_parameters(super().get_params(ctx))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        typer.echo(format_help_page(self, ctx))
 
     def get_help_option_names(self, ctx: Any) -> list[str]:
         return list(HELP_OPTIONS)
@@ -79,6 +84,9 @@ class Command(TyperCommand):
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_parameters(super().get_params(ctx))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        typer.echo(format_help_page(self, ctx))
 
     def get_help_option_names(self, ctx: Any) -> list[str]:
         """Leave -h to the other program if the command passes options on, as `tenfold sql` does to psql."""

@@ -85,7 +85,8 @@ async def backup(
         "chunk_files": summary.chunk_files,
         "postgres": summary.has_postgres,
     }
-    output.result(document, f"Wrote {file} ({format_size(summary.size_bytes)}): {', '.join(parts)}.")
+    size = format_size(summary.size_bytes)
+    output.result(document, f"Wrote {file} ({size}) from the cluster {cluster.location}: {', '.join(parts)}.")
 
 
 @command(app, interrupted="interrupted; stopping the restore")

@@ -162,3 +162,15 @@ def test_every_service_is_empty_and_its_names_are_free_again_also_with_a_node_do
     cluster.reset()
     with Clients(cluster) as clients:
         check_and_fill_all()
+
+
+@pytest.mark.long
+def test_commands_that_delete_or_back_up_data_name_their_cluster(cluster, client, tmp_path):
+    def output(*words):
+        command = [*TENFOLD, *words, "--dir", cluster.layout.root]
+        return subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True)
+
+    client.queue.create("jobs")
+    for line in ("queue purge jobs", "backup file", "reset --yes"):
+        assert f"the cluster in {cluster.layout.root}" in output(*line.split()), line
+    assert f"give them --dir {cluster.layout.root}" in output("env")

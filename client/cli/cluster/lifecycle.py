@@ -18,7 +18,7 @@ import typer
 
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
-from tenfold.client.cli.lookup import find_remote, require_local
+from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.counts import format_count
@@ -46,8 +46,8 @@ app = typer.Typer()
 Replicas = Annotated[
     int | None,
     typer.Option(
-        help="Keep this many replicas of each shard. Fixed at creation. Default: 3, or the number of nodes if "
-        "there are fewer."
+        help="Keep this many replicas of each shard; `tenfold replicas` changes that later. Default: 3, or the number "
+        "of nodes if there are fewer."
     ),
 ]
 Zones = Annotated[
@@ -139,13 +139,13 @@ async def up(
         typer.Option(help=f"Split the data into this many shards. Fixed at creation. Default: {DEFAULT_SHARDS}."),
     ] = None,
     directory: Dir = DEFAULT_DIRECTORY,
+    protocols: Protocols = None,
     zones: Zones = None,
     foreground: Annotated[
         bool, typer.Option("--foreground", help="Stay in the foreground, and stop the nodes when this command exits.")
     ] = False,
     base_port: BasePort = None,
     repair_after: RepairAfter = None,
-    protocols: Protocols = None,
     no_auth: NoAuth = False,
     transport: TransportName = None,
     tls: Tls = None,
@@ -370,7 +370,7 @@ async def down(
     }
     text = f"{format_count(len(stopped), 'node')} stopped"
     if purge:
-        text += ", data deleted"
+        text += f", data deleted in {cluster.layout.root}"
     if other_files:
         text += f"; kept files that do not belong to the cluster: {', '.join(other_files)}"
     output.result(document, text)
@@ -479,6 +479,8 @@ async def env(cluster: ClusterHandle, output: Output) -> None:
         note(line)
     if not variables and not unavailable:
         note("no protocol is enabled; run `tenfold down`, then `tenfold up --protocols LIST`")
+    if cluster.directory and not is_default_cluster(cluster.directory):
+        note(f"tenfold's own commands do not read these variables; give them --dir {quote(str(cluster.directory))}")
     output.result(variables, "\n".join(f"export {name}={quote(value)}" for name, value in variables.items()))
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.command import command
-from tenfold.client.cli.output import Exit, Output, fail
+from tenfold.client.cli.output import Exit, Output, fail, note
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
@@ -41,6 +41,8 @@ async def replicas(
             )
         if count < previous and not yes:
             fail(Exit.USAGE, f"going from {previous} replicas to {count} deletes copies; pass --yes to confirm")
+        if count < previous:
+            note(f"using the cluster {cluster.location}")
         with Progress("replicas") as progress:
             await cluster.set_replicas(count, progress.update_moves)
         shard_map = await cluster.fetch_shard_map()

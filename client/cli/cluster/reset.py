@@ -38,7 +38,7 @@ async def reset(
     await cluster.reset()
     await _report_fallback(cluster)
     directory = str(cluster.directory) if cluster.directory else None  # None if the cluster was found by its address.
-    output.result({"dir": directory, "reset": True}, "all services are empty")
+    output.result({"dir": directory, "reset": True}, f"emptied all services of the cluster {cluster.location}")
 
 
 async def _report_fallback(cluster: ClusterHandle) -> None:

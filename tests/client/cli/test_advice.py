@@ -43,8 +43,8 @@ def test_every_command_is_in_one_section_of_the_help():
 def test_the_help_starts_with_the_five_first_commands(line, run):
     code, text = run(line)
     assert code == 0 and "`tenfold docs faults`" in text
-    assert re.findall(r"^│ ([a-z]+) ", text, re.MULTILINE)[:5] == ["up", "env", "status", "kill", "down"]
-    assert re.findall(r"^╭─ (.+?) ─", text, re.MULTILINE) == ["Options", *overview.SECTIONS]
+    assert re.findall(r"^  ([a-z]+) ", text, re.MULTILINE)[:5] == ["up", "env", "status", "kill", "down"]
+    assert re.findall(r"^(\w.+):$", text, re.MULTILINE) == [*overview.SECTIONS, "Options"]
 
 
 @pytest.mark.parametrize("line", ["help kv get", "kv help get", "kv get -h"])

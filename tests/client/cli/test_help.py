@@ -52,6 +52,17 @@ def test_a_flag_shows_no_type(command, capsys):
     assert "--help" in help_text and "<bool>" not in help_text
 
 
+def test_every_help_page_fits_80_columns_and_shows_each_option_whole(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    for path, command in COMMANDS.items():
+        command.get_help(command.context_class(command, info_name=path))
+        page = capsys.readouterr().out
+        assert max(map(len, page.splitlines())) <= 80, path
+        options = [option for option in command.params if option.param_type_name == "option" and not option.hidden]
+        names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
+        assert names <= set(re.findall(r"[\w-]+", page)) and "│" not in page, path
+
+
 def test_chaos_run_shows_its_presets_and_options(capsys):
     help_text = get_help("tenfold chaos run", capsys)
     assert "rolling" in help_text and "--workload" in help_text and "--load" not in help_text
