@@ -107,7 +107,7 @@ class RaftStore(Store):
 
     async def close(self) -> None:
         await self._cluster.close()
-        self.loop.problems += self._cluster.oracles.violations
+        self.loop.problems += [violation.text for violation in self._cluster.oracles.violations]
 
 
 class LeaderlessStore(Store):

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, Protocol
 
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.knobs import draw_limits
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.oracles.monitor import Oracles
 from tenfold.chaos.selftest.sim.oracles.quorums import voter_sets
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
@@ -200,7 +201,9 @@ class SimCluster:
         stack_trace = "".join(traceback.format_exception(failure)) if failure is not None else ""
         self.transcript.note(host.name, f"ends: {type(failure).__name__}", stack_trace)
         if failure is not None and not self._is_failure_explained(host, failure):
-            self.oracles.report_violation(f"{host.name} exited unexpectedly: {failure!r}\n{stack_trace}")
+            self.oracles.report_violation(
+                FailureKind.NODE_EXITED, f"{host.name} exited unexpectedly: {failure!r}\n{stack_trace}"
+            )
         replace_disk = False
         if isinstance(failure, StorageFailed):
             is_transient = host.failure_expected or host.storage.read_failed
@@ -291,7 +294,9 @@ class SimCluster:
             self._report_exception(task.get_name(), error)
 
     def _report_exception(self, where: str, error: BaseException) -> None:
-        self.oracles.report_violation(f"{where}: {error!r}\n{''.join(traceback.format_exception(error))}")
+        self.oracles.report_violation(
+            FailureKind.INVARIANT, f"{where}: {error!r}\n{''.join(traceback.format_exception(error))}"
+        )
 
     def terminate(self, name: str, how: Termination) -> None:
         """End a node's process now, if it has one.

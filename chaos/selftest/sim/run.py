@@ -30,6 +30,7 @@ from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, Fault, draw_schedule
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
@@ -85,7 +86,7 @@ class SeedResult(msgspec.Struct):
 
     `unknown` counts the operations whose outcome is unknown, and `applied` the log entries applied by all replicas
     together. `tail` holds the last lines of the transcript if the run failed. `faults` counts the injected faults, and
-    `fault_kinds` lists their kinds.
+    `fault_kinds` lists their kinds. `reasons` describes the failures, and `failure_kind` is the kind of the first.
     """
 
     seed: int
@@ -101,14 +102,19 @@ class SeedResult(msgspec.Struct):
     reasons: list[str] = []
     tail: list[str] = []
     fault_kinds: list[str] = []
+    failure_kind: FailureKind | None = None
 
 
 class _Assessment(NamedTuple):
-    """A verdict as in `SeedResult`, its reasons, and the number of operations whose outcome is unknown."""
+    """A verdict as in `SeedResult`, its failures, and the number of operations whose outcome is unknown."""
 
     verdict: Verdict
-    reasons: list[str]
+    failures: list[Failure]
     unknown_operations: int = 0
+
+
+def _crash(error: Exception) -> Failure:
+    return Failure(FailureKind.INVARIANT, "".join(traceback.format_exception(error)))
 
 
 class NeverConverged(Exception):
@@ -167,7 +173,8 @@ class Run:
         try:
             final = self._check_history(simulation.verdict)
         except Exception as error:
-            final = _Assessment(Verdict.CRASH, ["".join(traceback.format_exception(error))])
+            final = _Assessment(Verdict.CRASH, [_crash(error)])
+        failures = simulation.failures + final.failures
         return SeedResult(
             seed=self.options.seed,
             verdict=final.verdict,
@@ -179,15 +186,16 @@ class Run:
             unknown=final.unknown_operations,
             applied=self.cluster.oracles.applied_count,
             elections=self.cluster.oracles.election_count,
-            reasons=simulation.reasons + final.reasons,
+            reasons=[failure.text for failure in failures],
+            failure_kind=deciding_kind(failures),
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
 
     def _simulate(self) -> _Assessment:
-        """Run the event loop to the end, and return the verdict so far with its reasons."""
-        verdict: Verdict = Verdict.OK
-        reasons: list[str] = []
+        """Run the event loop to the end, and return the verdict so far with its failures."""
+        verdict = Verdict.OK
+        failures: list[Failure] = []
         restore_logging = self.transcript.capture_logs()
         try:
             with patched(self.workload.patches):
@@ -196,16 +204,16 @@ class Run:
             verdict = Verdict.VIOLATION
         except NeverConverged as error:
             verdict = Verdict.NEVER_CONVERGED
-            reasons.append(str(error))
+            failures.append(Failure(FailureKind.NO_CONVERGENCE, str(error)))
         except Exception as error:
             verdict = Verdict.CRASH
-            reasons.append("".join(traceback.format_exception(error)))
+            failures.append(_crash(error))
         finally:
             restore_logging()
         violations = self.cluster.oracles.violations
         if violations or self.loop.problems:
             verdict = Verdict.VIOLATION
-        return _Assessment(verdict, [*violations, *reasons, *self.loop.problems])
+        return _Assessment(verdict, [*violations, *failures, *FailureKind.INVARIANT.failures(self.loop.problems)])
 
     def _check_history(self, verdict: Verdict) -> _Assessment:
         """Check what the clients observed, and add it to the trace hash. Return the final verdict.
@@ -213,15 +221,15 @@ class Run:
         `verdict` is the verdict of the simulation. A violation in the history outweighs it. Any other verdict of the
         history counts only if the simulation passed.
         """
-        history_verdict, unknown, reasons = self.workload.check_history(complete=verdict == Verdict.OK)
+        history_verdict, unknown, failures = self.workload.check_history(complete=verdict == Verdict.OK)
         self.transcript.record_bytes(self.workload.file.getvalue())
         # The age that a stale read reports is reliable only if no fault has delayed a message.
         no_delays = NON_DELAYING_KINDS.issuperset(fault.kind for fault in self.schedule)
         stale_reads = self.workload.check_stale() if no_delays else []
         if history_verdict is Verdict.VIOLATION or stale_reads:
-            return _Assessment(Verdict.VIOLATION, reasons + stale_reads, unknown)
+            return _Assessment(Verdict.VIOLATION, failures + stale_reads, unknown)
         if verdict == Verdict.OK:
-            return _Assessment(history_verdict, reasons, unknown)
+            return _Assessment(history_verdict, failures, unknown)
         # The run ended early, so the history's open questions, such as missing final reads, mean nothing.
         return _Assessment(verdict, [], unknown)
 

@@ -1,7 +1,7 @@
 """Shrinks a failing run to a small case that still fails in the same way.
 
-A case holds the seed and the options of a simulated run, including its schedule of faults. An oracle is one of the
-simulator's checks, and two runs fail in the same way if they have the same verdict and the same oracle reports first.
+A case holds the seed and the options of a simulated run, including its schedule of faults. Two runs fail in the same
+way if they have the same verdict, and their first failures are of the same kind.
 
 The faults are reduced by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
 2002). Each fault carries its own random draws, so removing one changes no other. The duration and the number of clients
@@ -18,7 +18,6 @@ import msgspec
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
-from tenfold.chaos.selftest.sim.oracles.names import oracle_name
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 
 MARGIN_S = 0.5
@@ -29,12 +28,6 @@ SHORTENING_FACTOR = 0.6
 CLIENT_COUNTS = (1, 2, 4)
 
 Faults = tuple[Fault, ...]
-
-
-def _failure_signature(result: SeedResult) -> tuple[str, str]:
-    """Return the verdict and the oracle that reported first. Runs that agree on both fail in the same way."""
-    oracle = oracle_name(result.reasons[0]) if result.reasons else ""
-    return result.verdict, oracle
 
 
 class NothingToShrink(Exception):
@@ -103,7 +96,7 @@ class Shrinker:
         case = msgspec.structs.replace(self._case, options=options)
         result = self._simulate(case)
         self._tried.add(key)
-        fails_alike = _failure_signature(result) == _failure_signature(self._result)
+        fails_alike = (result.verdict, result.failure_kind) == (self._result.verdict, self._result.failure_kind)
         if fails_alike:
             self._case = case
             self._result = result

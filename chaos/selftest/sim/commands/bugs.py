@@ -21,7 +21,6 @@ import msgspec
 import typer
 
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.sim.oracles.names import oracle_name
 from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import invalid
 
@@ -188,7 +187,7 @@ def search(bug: Bug, seconds: float, *, jobs: int = 1, baseline: Baseline) -> Fi
         found=True,
         seed=failure.seed,
         seconds=search_s,
-        oracle=oracle_name(reason),
+        oracle=failure.failure_kind or "",
         reason=reason,
     )
 

@@ -20,7 +20,8 @@ from collections.abc import Callable, Iterable
 from itertools import combinations
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation, is_majority, voter_sets
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
+from tenfold.chaos.selftest.sim.oracles.quorums import is_majority, voter_sets
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.types import EntryKind
@@ -66,8 +67,9 @@ class ConfigurationOracle:
         index, configuration = self.latest_change(replica.shard)
         if replica.core.replica in (*configuration.voters, *configuration.outgoing):
             self._report(
+                FailureKind.TOO_FEW_CURRENT_COPIES,
                 f"voter dropped: replica {replica.core.replica} of shard {replica.shard}, "
-                f"which is a voter at index {index} in {configuration}"
+                f"which is a voter at index {index} in {configuration}",
             )
 
     def check_apply(self, node_name: str, replica: Replica, entry: Entry) -> None:
@@ -96,8 +98,9 @@ class ConfigurationOracle:
         is_unconfigured = not actual.voters and change_index == 0
         if actual != expected and not is_unconfigured:
             self._report(
+                FailureKind.MEMBERSHIP_MISMATCH,
                 f"membership mismatch: {node_name} has applied {applied_index} of shard {replica.shard} "
-                f"and uses configuration {actual}, but at index {change_index} it became {expected}"
+                f"and uses configuration {actual}, but at index {change_index} it became {expected}",
             )
 
     def _record_change(self, shard: int, entry: Entry) -> None:
@@ -111,13 +114,17 @@ class ConfigurationOracle:
     def _check_transition(self, shard: int, index: int, old: Configuration, new: Configuration) -> None:
         """Check that the change at `index` has intersecting quorums, keeps enough voters, and promotes none early."""
         if not quorums_intersect(old, new):
-            self._report(f"disjoint majorities: shard {shard} changes at index {index} from {old} to {new}")
+            self._report(
+                FailureKind.DISJOINT_MAJORITIES,
+                f"disjoint majorities: shard {shard} changes at index {index} from {old} to {new}",
+            )
         removed_voters = [voter for voter in old.voters if voter not in new.voters]
         removed_healthy_voters = [voter for voter in removed_voters if self._find_running(shard, voter)]
         if len(new.voters) < min(VOTERS_MIN, len(old.voters)) and removed_healthy_voters:
             self._report(
+                FailureKind.TOO_FEW_VOTERS,
                 f"too few voters: shard {shard} changes at index {index} from {old} "
-                f"to {new}, although {removed_healthy_voters} were healthy"
+                f"to {new}, although {removed_healthy_voters} were healthy",
             )
         promoted_voters = [voter for voter in new.voters if voter not in (*old.voters, *old.outgoing)]
         for voter in promoted_voters:
@@ -132,8 +139,9 @@ class ConfigurationOracle:
         entries_behind = (change_index - 1) - last_index  # The entry of the change itself does not count.
         if entries_behind > replica.core.settings.append_entries_max:
             self._report(
+                FailureKind.TOO_FEW_CURRENT_COPIES,
                 f"promoted too early: replica {voter} of shard {shard} is made a "
-                f"voter at {change_index}, and its log ends at {last_index}"
+                f"voter at {change_index}, and its log ends at {last_index}",
             )
 
 

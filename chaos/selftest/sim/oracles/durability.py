@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
 from tenfold.chaos.selftest.sim.runtime.disk import SimState
 from tenfold.node.app import Node
 from tenfold.node.storage.layout import header_key, read_header
@@ -61,8 +61,9 @@ class DurabilityOracle:
             needed = min(index, replica.core.log.persisted_index)
             if needed > applied:
                 self._report(
+                    FailureKind.LOST_DURABLE_STATE,
                     f"{node.config.node} lost durable state: shard {shard} has {applied} applied and durable, and "
-                    f"its log is released up to {needed}"
+                    f"its log is released up to {needed}",
                 )
 
     def check(self, node: Node) -> None:
@@ -74,8 +75,9 @@ class DurabilityOracle:
             applied = self._durable_applied_index(node, shard, replica_id)
             if index > applied:
                 self._report(
+                    FailureKind.LOST_DURABLE_STATE,
                     f"{node.config.node} lost durable state: shard {shard} has {applied} applied and durable, and "
-                    f"treats index {index} as durable"
+                    f"treats index {index} as durable",
                 )
 
     def _durable_applied_index(self, node: Node, shard: int, replica_id: int) -> int:

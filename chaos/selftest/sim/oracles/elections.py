@@ -18,7 +18,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.sim.oracles.configurations import ConfigurationChange
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation, is_majority, voter_sets
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
+from tenfold.chaos.selftest.sim.oracles.quorums import is_majority, voter_sets
 from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen import peer_pb2
@@ -66,8 +67,9 @@ class ElectionOracle:
         core = replica.core
         if voters := self._voters_without_majority(MessageKind.VOTE_REPLY, replica, core.term):
             self._report(
+                FailureKind.ELECTED_WITHOUT_MAJORITY,
                 f"elected without a majority: {node_name} leads shard {replica.shard} in term "
-                f"{core.term}, but has no majority of {_name_replicas(voters)}"
+                f"{core.term}, but has no majority of {_name_replicas(voters)}",
             )
 
     def check_vote_request(self, node_name: str, replica: Replica, message: peer_pb2.RaftMessage) -> None:
@@ -86,8 +88,9 @@ class ElectionOracle:
             return
         if voters := self._voters_without_majority(MessageKind.PRE_VOTE_REPLY, replica, core.term):
             self._report(
+                FailureKind.DISRUPTIVE_REPLICA,
                 f"disruption by a removed replica: {node_name} is no member of shard {replica.shard} at entry {index}, "
-                f"but raises the term to {core.term} without a pre-vote majority of {_name_replicas(voters)}"
+                f"but raises the term to {core.term} without a pre-vote majority of {_name_replicas(voters)}",
             )
 
     def _voters_without_majority(self, kind: MessageKind, replica: Replica, term: int) -> tuple[int, ...]:

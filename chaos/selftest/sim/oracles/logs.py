@@ -20,7 +20,8 @@ from typing import NamedTuple
 
 import xxhash
 
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation, is_majority, voter_sets
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
+from tenfold.chaos.selftest.sim.oracles.quorums import is_majority, voter_sets
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.log import RaftLog
 from tenfold.cluster.types import Role
@@ -120,8 +121,9 @@ class LogOracle:
                 else:
                     mismatch = f"a previous entry of term {previous_term}, not {first.previous_term}"
                 self._report(
+                    FailureKind.LOG_MISMATCH,
                     f"logs do not match: in shard {shard}, {node_name} has entry {index} of term {entry.term} "
-                    f"with {mismatch}"
+                    f"with {mismatch}",
                 )
             previous_term = entry.term
         self._checked_up_to[log] = _LogPosition(previous_term, index)
@@ -151,8 +153,9 @@ class LogOracle:
         if index > leader.core.log.last_index or terms_differ:
             leaders_entry = "none" if leader_term is None else f"one of term {leader_term}"
             self._report(
+                FailureKind.LOG_MISMATCH,
                 f"logs do not match: in term {term} of shard {message.shard}, {node_name} acknowledges entry {index} "
-                f"of term {follower_term}, but the leader has {leaders_entry} there"
+                f"of term {follower_term}, but the leader has {leaders_entry} there",
             )
 
     # -- safe commit ---------------------------------------------------------------------------------------------------
@@ -175,9 +178,10 @@ class LogOracle:
             rival = self._find_electable_rival(shard, index, term, durable=durable)
             if rival is not None:
                 self._report(
+                    FailureKind.UNSAFE_COMMIT,
                     f"unsafe commit: {node_name} leads shard {shard} in term {core.term} "
                     f"and has committed entry {index} of term {term}, but "
-                    f"replica {rival}, which lacks it {location}, can still be elected"
+                    f"replica {rival}, which lacks it {location}, can still be elected",
                 )
                 return
 

@@ -25,6 +25,7 @@ from google.protobuf.message import Message
 from tenfold.chaos.selftest.sim.oracles.configurations import ConfigurationOracle
 from tenfold.chaos.selftest.sim.oracles.durability import DurabilityOracle
 from tenfold.chaos.selftest.sim.oracles.elections import ElectionOracle
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.oracles.logs import LogOracle
 from tenfold.chaos.selftest.sim.oracles.promises import PromiseOracle
 from tenfold.chaos.selftest.sim.oracles.reads import ReadOracle
@@ -57,10 +58,10 @@ class _AppliedEntry(NamedTuple):
 
 
 class Oracles:
-    """The oracles of one run. `violations` holds a description of each violated invariant."""
+    """The oracles of one run. `violations` holds each violated invariant."""
 
     def __init__(self) -> None:
-        self.violations: list[str] = []
+        self.violations: list[Failure] = []
         self.nodes: dict[str, Node] = {}
         self.logs = LogOracle(self.report_violation)
         self.promises = PromiseOracle(self.report_violation)
@@ -81,10 +82,10 @@ class Oracles:
         self.applied_count = 0
         self.election_count = 0
 
-    def report_violation(self, text: str) -> None:
+    def report_violation(self, kind: FailureKind, text: str) -> None:
         """Record a violation. Only the first `VIOLATIONS_MAX` are kept."""
         if len(self.violations) < VIOLATIONS_MAX:
-            self.violations.append(self.with_node_names(text))
+            self.violations.append(Failure(kind, self.with_node_names(text)))
 
     def with_node_names(self, text: str) -> str:
         """Return the text of a violation with the name of its node in place of each replica's id."""
@@ -179,7 +180,8 @@ class Oracles:
         first_leader = self._leaders.setdefault((shard, term), replica_id)
         if first_leader != replica_id:
             self.report_violation(
-                f"two leaders: replica {first_leader} and replica {replica_id} both lead shard {shard} in term {term}"
+                FailureKind.TWO_LEADERS,
+                f"two leaders: replica {first_leader} and replica {replica_id} both lead shard {shard} in term {term}",
             )
         elif (shard, term, node_name) not in self._checked_leaders:
             self._checked_leaders.add((shard, term, node_name))
@@ -204,8 +206,9 @@ class Oracles:
         if applied_term < term and not is_compacted and leader_term != applied_term:
             entry = "no entry" if leader_term is None else f"an entry of term {leader_term}"
             self.report_violation(
+                FailureKind.INCOMPLETE_LEADER,
                 f"incomplete leader: {node_name} leads shard {shard} in term {term} with {entry} at index {highest}, "
-                f"where one of term {applied_term} was applied; its log ends at {log.last_index}"
+                f"where one of term {applied_term} was applied; its log ends at {log.last_index}",
             )
 
     def _check_apply(self, node_name: str, replica: Replica, entry: Entry) -> None:
@@ -215,18 +218,21 @@ class Oracles:
         core = replica.core
         if entry.index > core.commit_index:
             self.report_violation(
-                f"{node_name} applies entry {entry.index} of shard {shard}, committed is {core.commit_index}"
+                FailureKind.WRONG_ENTRY_APPLIED,
+                f"{node_name} applies entry {entry.index} of shard {shard}, committed is {core.commit_index}",
             )
         if entry.index != core.applied_index + 1:
             self.report_violation(
-                f"{node_name} applies entry {entry.index} of shard {shard} after {core.applied_index}"
+                FailureKind.WRONG_ENTRY_APPLIED,
+                f"{node_name} applies entry {entry.index} of shard {shard} after {core.applied_index}",
             )
         fingerprint = _AppliedEntry(entry.term, xxhash.xxh3_64_intdigest(entry.payload, seed=entry.kind))
         expected = self._applied.setdefault((shard, entry.index), fingerprint)
         if fingerprint != expected:
             self.report_violation(
+                FailureKind.WRONG_ENTRY_APPLIED,
                 f"{node_name} applies entry {entry.index} of shard {shard} from term {entry.term}, "
-                f"but another entry, from term {expected.term}, was applied there before"
+                f"but another entry, from term {expected.term}, was applied there before",
             )
         if entry.index > self._highest_applied.get(shard, 0):
             self._highest_applied[shard] = entry.index
@@ -244,7 +250,8 @@ class Oracles:
             if node_name not in self.damaged_hosts:
                 for shard, reason in node.shards.quarantined.items():
                     self.report_violation(
-                        f"{node_name} has quarantined shard {shard} although nothing was damaged: {reason}"
+                        FailureKind.FALSE_QUARANTINE,
+                        f"{node_name} has quarantined shard {shard} although nothing was damaged: {reason}",
                     )
             for replica in list(node.shards.replicas.values()):
                 if replica not in self._watched:
@@ -255,7 +262,10 @@ class Oracles:
         """Check a replica's commit index, acknowledgements and log. With `thorough`, check its state too."""
         core = replica.core
         if core.commit_index < self._commit_indexes.get(replica, 0):
-            self.report_violation(f"{node_name}: commit of shard {replica.shard} goes back to {core.commit_index}")
+            self.report_violation(
+                FailureKind.COMMIT_INDEX_DECREASED,
+                f"{node_name}: commit of shard {replica.shard} goes back to {core.commit_index}",
+            )
         self._commit_indexes[replica] = core.commit_index
         self.promises.check_acknowledged(replica)
         self.logs.check_new_entries(node_name, replica)
@@ -266,7 +276,7 @@ class Oracles:
             if not replica.installing:
                 replica.applier.check_invariants()
         except AssertionError as error:
-            self.report_violation(f"{node_name}: shard {replica.shard}: {error}")
+            self.report_violation(FailureKind.INVARIANT, f"{node_name}: shard {replica.shard}: {error}")
         state_is_current = not replica.installing and core.applied_index == replica.state.applied_index
         if state_is_current:
             self._check_digest(node_name, replica)
@@ -278,7 +288,8 @@ class Oracles:
         first_digest, first_node = self._digests.setdefault((replica.shard, index), (digest, node_name))
         if digest != first_digest:
             self.report_violation(
-                f"{node_name} and {first_node} differ: shard {replica.shard} at applied index {index}"
+                FailureKind.STATE_MISMATCH,
+                f"{node_name} and {first_node} differ: shard {replica.shard} at applied index {index}",
             )
         while len(self._digests) > DIGESTS_MAX:
             oldest = next(iter(self._digests))

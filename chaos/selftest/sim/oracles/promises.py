@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
 from tenfold.cluster.raft.messages import MessageKind
 from tenfold.node.app import Node
 from tenfold.node.replication.replica import Replica
@@ -68,8 +68,9 @@ class PromiseOracle:
         first_candidate = self._votes.setdefault((shard, voter, term), candidate)
         if first_candidate != candidate:
             self._report(
+                FailureKind.TWO_VOTES,
                 f"two votes: in term {term} of shard {shard}, {node.config.node} "
-                f"voted for replica {first_candidate} and then for replica {candidate}"
+                f"voted for replica {first_candidate} and then for replica {candidate}",
             )
 
     def _record_acknowledgement(self, node: Node, message: peer_pb2.RaftMessage) -> None:
@@ -87,8 +88,9 @@ class PromiseOracle:
         term, index = self._acks.get((replica.shard, core.replica), NOTHING_ACKNOWLEDGED)
         if core.term == term and index > core.log.persisted_index and not replica.installing:
             self._report(
+                FailureKind.BROKEN_ACKNOWLEDGEMENT,
                 f"broken acknowledgement: in term {term} of shard {replica.shard}, replica {core.replica} acknowledged "
-                f"entry {index}, but its log is on disk only up to entry {core.log.persisted_index}"
+                f"entry {index}, but its log is on disk only up to entry {core.log.persisted_index}",
             )
 
     # -- across a crash ------------------------------------------------------------------------------------------------
@@ -127,13 +129,21 @@ class PromiseOracle:
         log = core.log
         prefix = f"{node.config.node} lost durable state: shard {replica.shard}"
         if core.term < before.term:
-            self._report(f"{prefix} is in term {core.term}, was in {before.term}")
+            self._report(FailureKind.LOST_DURABLE_STATE, f"{prefix} is in term {core.term}, was in {before.term}")
         if log.base_index <= before.last_index and log.term_at(before.last_index) != before.last_term:
-            self._report(f"{prefix} has {log!r}, had {before.last_index} of term {before.last_term}")
+            self._report(
+                FailureKind.LOST_DURABLE_STATE,
+                f"{prefix} has {log!r}, had {before.last_index} of term {before.last_term}",
+            )
         # If the replica sent no vote in this term, the default makes the comparison pass.
         granted_to = self._votes.get((replica.shard, core.replica, core.term), core.vote)
         if core.vote != granted_to:
             vote = f"a vote for replica {core.vote}" if core.vote else "no vote"
-            self._report(f"{prefix} has {vote} in term {core.term}, but had granted its vote to replica {granted_to}")
+            self._report(
+                FailureKind.LOST_DURABLE_STATE,
+                f"{prefix} has {vote} in term {core.term}, but had granted its vote to replica {granted_to}",
+            )
         if core.applied_index < before.applied:
-            self._report(f"{prefix} has applied {core.applied_index}, had {before.applied}")
+            self._report(
+                FailureKind.LOST_DURABLE_STATE, f"{prefix} has applied {core.applied_index}, had {before.applied}"
+            )

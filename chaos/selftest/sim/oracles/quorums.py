@@ -1,4 +1,4 @@
-"""Types and quorum arithmetic that the oracles, the invariant checks of the simulator, share.
+"""The quorum arithmetic that the oracles, the invariant checks of the simulator, share.
 
 The quorum rules are written out here instead of being imported from the Raft core, so that a bug in the core cannot
 hide from the oracles.
@@ -6,12 +6,9 @@ hide from the oracles.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence, Set
+from collections.abc import Sequence, Set
 
 from tenfold.cluster.raft.configuration import Configuration
-
-ReportViolation = Callable[[str], None]
-"""Records the description of a violated invariant."""
 
 
 def voter_sets(configuration: Configuration) -> list[tuple[int, ...]]:

@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.sim.oracles.quorums import ReportViolation
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind, ReportViolation
 from tenfold.cluster.raft import read_index
 from tenfold.cluster.types import Role
 from tenfold.node.app import Node
@@ -78,8 +78,9 @@ class ReadOracle:
             has_succeeded = read.outcome is not None and not read.outcome.code  # `code` is an error code, or 0.
             if has_succeeded and not has_lease:
                 self._report(
+                    FailureKind.OUTDATED_READ,
                     f"expired leader lease: {node_name} uses it to answer a read of shard "
-                    f"{replica.shard} in term {replica.core.term}"
+                    f"{replica.shard} in term {replica.core.term}",
                 )
 
         def checked_answer(read: Read) -> None:
@@ -105,14 +106,16 @@ class ReadOracle:
         core = replica.core
         if core.applied_index < required.applied:
             self._report(
+                FailureKind.OUTDATED_READ,
                 f"outdated read: {node_name} answers a read of shard {replica.shard} in "
                 f"term {core.term} with {core.applied_index} "
-                f"applied, but {required.applied} was already applied or committed when the read arrived"
+                f"applied, but {required.applied} was already applied or committed when the read arrived",
             )
         if core.term == required.term and core.role is Role.LEADER and core.commit_index < core.term_start:
             self._report(
+                FailureKind.OUTDATED_READ,
                 f"an early read: {node_name} answers a read of shard {replica.shard} before "
-                f"any entry of term {core.term} is committed"
+                f"any entry of term {core.term} is committed",
             )
 
     def check_no_older_lease(self, node_name: str, shard: int, term: int, nodes: Iterable[tuple[str, Node]]) -> None:
@@ -124,8 +127,9 @@ class ReadOracle:
             is_former_leader = replica.core.role is Role.LEADER and replica.core.term < term
             if is_former_leader and _holds_lease(node, replica):
                 self._report(
+                    FailureKind.TWO_LEASES,
                     f"two leases: {node_name} leads shard {shard} in term {term}, "
-                    f"and {other} still holds the lease of term {replica.core.term}"
+                    f"and {other} still holds the lease of term {replica.core.term}",
                 )
 
 

@@ -15,6 +15,7 @@ from typing import Any
 from tenfold.chaos.base.report.markup import format_duration, format_time, shorten
 from tenfold.chaos.selftest.bugs.patch import Patch, patched
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.oracles.monitor import SHARD_IN_TEXT, Oracles
 from tenfold.chaos.selftest.sim.replay.elections import Campaigns
 from tenfold.chaos.selftest.sim.replay.narration import (
@@ -318,7 +319,7 @@ class Recorder:
         for steps in self.shards.values():
             self._add(steps, StepKind.FAULT, "", text, is_landmark=True)
 
-    def _on_violation(self, oracles: Oracles, text: str) -> None:
+    def _on_violation(self, oracles: Oracles, kind: FailureKind, text: str) -> None:
         """Add a step to the shard that the violation names, or else to every shard."""
         summary = oracles.with_node_names(text).partition("\n")[0]
         named = SHARD_IN_TEXT.search(summary)

@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
 from tenfold.node.engines.database import leader
@@ -41,6 +42,18 @@ SHORT_DECISION_RETENTION_MS = 10_000
 HISTORY_GROWTH_FACTOR = 1.5
 """An unfinished history is checked again once it has grown by this factor."""
 CLIENT_DEADLINE_S = 8.0
+
+KIND_BY_WORKLOAD = MappingProxyType(
+    {
+        "bank": FailureKind.WRONG_BALANCE,
+        "sql": FailureKind.WRONG_BALANCE,
+        "lock": FailureKind.BROKEN_LOCK,
+        "kafka": FailureKind.NOT_EXACTLY_ONCE,
+        "queue": FailureKind.WRONG_DELIVERY,
+        "stream": FailureKind.WRONG_DELIVERY,
+    }
+)
+"""The workloads whose violations are all of one kind. For any other, the kind follows from the checker's result."""
 
 
 class SimulatedWorkload:
@@ -132,32 +145,44 @@ class SimulatedWorkload:
         self.recorder.flush()
         return parse_history(self.file.getvalue().split(b"\n"))
 
-    def violations(self) -> list[str]:
+    def violations(self) -> list[Failure]:
         """Return the violations that the workload has noticed while running. Subclasses may override this."""
         return []
 
-    def check_stale(self) -> list[str]:
+    def check_stale(self) -> list[Failure]:
         """Return the stale reads that were older than they claimed. Subclasses may override this."""
         return []
 
-    def check_partial_history(self) -> list[str]:
+    def check_partial_history(self) -> list[Failure]:
         """Return the violations in the history so far, or [] if it has not grown enough since the last check."""
         if self.operations < self._operations_checked * HISTORY_GROWTH_FACTOR:
             return []
         self._operations_checked = self.operations
-        return self._prefix_with_name(self._run_checker().violations)
+        return self._violations_in(self._run_checker())
 
-    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
-        """Return the verdict, the number of operations with an unknown outcome, and the reasons.
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[Failure]]:
+        """Return the verdict, the number of operations with an unknown outcome, and the failures.
 
         `complete` says whether the run reached its final reads. It is for subclasses whose checks need those.
         """
         check = self._run_checker()
-        return check.result.verdict, check.result.unknown, self._prefix_with_name([*check.violations, *check.undecided])
+        undecided = FailureKind.UNDECIDED.failures(self._prefix_with_name(check.undecided))
+        return check.result.verdict, check.result.unknown, self._violations_in(check) + undecided
 
     def _run_checker(self) -> CheckResult:
         # A checker takes the path of the history's file. This history is in memory, so the path is only a label.
         return self.adapter.check(self.history(), Path(f"seed-{self._seed}"))
+
+    def _violations_in(self, check: CheckResult) -> list[Failure]:
+        if self.name in KIND_BY_WORKLOAD:
+            kind = KIND_BY_WORKLOAD[self.name]
+        elif check.result.acknowledged_lost:
+            kind = FailureKind.LOST_WRITE
+        elif check.result.linearizable is False:
+            kind = FailureKind.NOT_LINEARIZABLE
+        else:
+            kind = FailureKind.INVARIANT
+        return kind.failures(self._prefix_with_name(check.violations))
 
     def _prefix_with_name(self, reasons: Sequence[str]) -> list[str]:
         return [f"{self.name}, {reason}" for reason in reasons]

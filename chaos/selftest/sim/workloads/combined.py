@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
+from tenfold.chaos.selftest.sim.oracles.failures import Failure
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, workload_class_for
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.registry import load_modules
@@ -100,23 +101,23 @@ class CombinedWorkload:
 
     # -- checks --------------------------------------------------------------------------------------------------------
 
-    def violations(self) -> list[str]:
+    def violations(self) -> list[Failure]:
         return [violation for workload in self._workloads for violation in workload.violations()]
 
-    def check_stale(self) -> list[str]:
+    def check_stale(self) -> list[Failure]:
         return [violation for workload in self._workloads for violation in workload.check_stale()]
 
-    def check_partial_history(self) -> list[str]:
+    def check_partial_history(self) -> list[Failure]:
         return [violation for workload in self._workloads for violation in workload.check_partial_history()]
 
-    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
-        """Return the worst verdict, the total of unknown outcomes, and all reasons."""
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[Failure]]:
+        """Return the worst verdict, the total of unknown outcomes, and all failures."""
         verdicts: list[Verdict] = []
         total_unknown = 0
-        all_reasons: list[str] = []
+        all_failures: list[Failure] = []
         for workload in self._workloads:
-            verdict, unknown, reasons = workload.check_history(complete=complete)
+            verdict, unknown, failures = workload.check_history(complete=complete)
             verdicts.append(verdict)
             total_unknown += unknown
-            all_reasons += reasons
-        return worst_verdict(verdicts), total_unknown, all_reasons
+            all_failures += failures
+        return worst_verdict(verdicts), total_unknown, all_failures

@@ -90,7 +90,7 @@ class SideChecks:
     ) -> None:
         self._levels = levels
         self._on_violation = on_violation
-        self.violations: list[str] = []
+        self.violations: list[tuple[Guarantee, str]] = []
         self.stale_reads: list[StaleRead] = []
         self.operations = 0
         self.checks: dict[str, Check] = {  # by task name
@@ -111,7 +111,7 @@ class SideChecks:
         self._pairs: dict[int, tuple[str, str]] = {}  # the current pair of each shard
 
     def _report(self, guarantee: Guarantee, text: str) -> None:
-        self.violations.append(text)
+        self.violations.append((guarantee, text))
         self._on_violation(guarantee, text)
 
     async def _wait_for_turn(self, mean_pause_s: float) -> bool:

@@ -10,6 +10,7 @@ from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS, CATALOGUE
 from tenfold.chaos.selftest.bugs.patch import Patch, inject_bug, patched
 from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
 from tenfold.chaos.selftest.sim.faults.profiles import PROFILES, profile_for_seed
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.cluster.raft import core
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.node.replication.state_machine.sessions import Sessions
@@ -25,6 +26,21 @@ def test_the_table_names_every_bug_and_no_other():
     documented = {name: (description, profile) for name, description, _, profile in rows[1:]}
     assert documented == {bug.name: (bug.description, bug.profile) for bug in CATALOGUE.values()}
     assert {profile for _, profile in documented.values()} <= {"", *(profile.name for profile in PROFILES)}
+    assert {oracle for _, _, oracle, _ in rows[1:]} <= set(FailureKind)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "kind"),
+    [
+        ("said-before-synced", FailureKind.BROKEN_ACKNOWLEDGEMENT),
+        ("ttl-ends-early", FailureKind.WRONG_EXPIRY),
+        ("releases-anothers", FailureKind.BROKEN_LOCK),
+        ("blobs-ignore-conditions", FailureKind.NOT_LINEARIZABLE),
+    ],
+)
+def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
+    assert find_bug(bug, 12.0, range(1, 33)).failure_kind is kind
 
 
 def test_a_search_tries_every_seed_once_and_prefers_the_bugs_profile():

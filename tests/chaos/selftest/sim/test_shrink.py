@@ -8,6 +8,7 @@ import pytest
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome
 from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 from tenfold.cluster.errors import TenfoldError
@@ -15,8 +16,10 @@ from tenfold.cluster.errors import TenfoldError
 FAULTS_MAX = 5
 
 
-def result_with(verdict, virtual_s=60.0, reason="why"):
-    return SeedResult(1, verdict, "", 0, 0, virtual_s, 0.1, reasons=[reason] if verdict != "ok" else [])
+def result_with(verdict, virtual_s=60.0, reason="why", kind=FailureKind.TWO_VOTES):
+    return SeedResult(
+        1, verdict, "", 0, 0, virtual_s, 0.1, reasons=[reason] if verdict != "ok" else [], failure_kind=kind
+    )
 
 
 def kills(count):
@@ -81,10 +84,10 @@ def test_a_format_1_case_file_can_be_read(tmp_path):
 
 @pytest.mark.parametrize(
     "other",
-    [result_with("never-converged"), result_with("violation", reason="key k/1: no order explains it")],
+    [result_with("never-converged"), result_with("violation", reason="two votes", kind=FailureKind.NOT_LINEARIZABLE)],
     ids=lambda r: r.verdict,
 )
-def test_another_verdict_or_oracle_is_not_the_same_failure(other):
+def test_another_verdict_or_kind_is_not_the_same_failure_even_in_the_same_words(other):
     def run(case):
         return result_with("violation", reason="two votes") if len(case.options.schedule or ()) == 4 else other
 

@@ -16,15 +16,18 @@ import asyncio
 import random
 from functools import partial
 from itertools import cycle
+from types import MappingProxyType
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.knobs import NO_RANGES
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.services.kv.stores import ClientStore, RawStore
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, Store
+from tenfold.chaos.selftest.workloads.kv.probes import APPLIED_ONCE, ATOMIC, DURABLE, EXPIRES
 from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks, check_stale_reads
 from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
 from tenfold.chaos.selftest.workloads.kv.workload import WORKLOAD
@@ -39,6 +42,16 @@ DEADLINE_CHOICES_S = (1.5, 3.0, 8.0)
 QUIET_TOGGLE_RANGE_S = (0.5, 4.0)  # the length of a busy period, and of a quiet one
 CATCH_UP_TIMEOUT_S = 30.0  # how long the watcher may take to receive the last writes
 POLL_INTERVAL_S = 0.1
+
+SIDE_CHECK_KINDS = MappingProxyType(
+    {
+        DURABLE: FailureKind.WRONG_COUNTER,
+        APPLIED_ONCE: FailureKind.WRONG_COUNTER,
+        EXPIRES: FailureKind.WRONG_EXPIRY,
+        ATOMIC: FailureKind.PARTIAL_WRITE,
+    }
+)
+"""The kind of failure for each guarantee that a side check may find broken."""
 
 
 def _create_callers(
@@ -161,31 +174,36 @@ class KvWorkload(SimulatedWorkload):
 
     # -- Checks --------------------------------------------------------------------------------------------------------
 
-    def violations(self) -> list[str]:
+    def violations(self) -> list[Failure]:
         """Return the violations that were found during the run, without reading the history."""
         clients = self.kv_clients
         if clients is None:
             return []
-        return [*clients.watcher.violations, *clients.side_checks.violations, *clients.raw_violations]
+        return [
+            *FailureKind.WRONG_WATCH.failures(clients.watcher.violations),
+            *(Failure(SIDE_CHECK_KINDS[guarantee], text) for guarantee, text in clients.side_checks.violations),
+            *FailureKind.TWO_ANSWERS.failures(clients.raw_violations),
+        ]
 
-    def check_stale(self) -> list[str]:
+    def check_stale(self) -> list[Failure]:
         """Check the age that stale reads reported. This is valid only if no fault delays messages."""
         if self.kv_clients is None:
             return []
-        return check_stale_reads(self.kv_clients.side_checks.stale_reads, self.history().operations)
+        stale_reads = self.kv_clients.side_checks.stale_reads
+        return FailureKind.WRONG_STALENESS.failures(check_stale_reads(stale_reads, self.history().operations))
 
-    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[str]]:
-        """Return the verdict, the number of unknown outcomes, and the reasons for the verdict.
+    def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[Failure]]:
+        """Return the verdict, the number of unknown outcomes, and the failures.
 
         `complete` says whether the run has ended. Only then are the watcher's events compared with the history.
         """
-        verdict, unknown, reasons = super().check_history(complete=complete)
+        verdict, unknown, failures = super().check_history(complete=complete)
         violations = self.violations()
         if complete and self.kv_clients is not None:
-            violations += self.kv_clients.watcher.check(self.history().operations)
+            violations += FailureKind.WRONG_WATCH.failures(self.kv_clients.watcher.check(self.history().operations))
         if violations:
             verdict = Verdict.VIOLATION
-        return verdict, unknown, violations + reasons
+        return verdict, unknown, violations + failures
 
 
 SIMULATED_WORKLOAD = KvWorkload

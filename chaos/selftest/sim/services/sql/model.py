@@ -27,6 +27,7 @@ from typing import NamedTuple, TypeVar
 from tenfold.chaos.selftest.checkers.bank import AccountState, apply_transfers
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.postgres.election import Position
 from tenfold.node.engines.postgres.errors import SYSTEM_ERROR, ServerError
@@ -344,7 +345,9 @@ class ModelServer:
         earlier_log = self._storage.acknowledged
         self._storage.acknowledged = max(earlier_log, log, key=len)
         if any(earlier != record for earlier, record in zip(earlier_log, log, strict=False)):
-            self._cluster.oracles.report_violation(f"two logs are acknowledged: {self.node} has another one")
+            self._cluster.oracles.report_violation(
+                FailureKind.WRONG_ENTRY_APPLIED, f"two logs are acknowledged: {self.node} has another one"
+            )
 
     def _standby_lengths(self) -> dict[str, int]:
         """Return the log length of each standby that has reported recently."""
@@ -390,7 +393,8 @@ class ModelServer:
         has_same_last_record = primary_prefix[-1:] == self.log[-1:]  # Slices also work for an empty log.
         if primary._is_primary and not has_same_last_record:
             self._cluster.oracles.report_violation(
-                f"diverged standby: the log of {self.node} is not a prefix of the log of {primary.node}"
+                FailureKind.DIVERGED_STANDBY,
+                f"diverged standby: the log of {self.node} is not a prefix of the log of {primary.node}",
             )
         return True
 
