@@ -24,6 +24,9 @@ from tenfold.proto.gen.items_pb2 import ItemOp
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
+IMPOSSIBLE_VERSION = 2**64 - 1
+"""No item has this version, so a check for it always fails."""
+
 
 class ItemAddress(NamedTuple):
     """Identifies an item by its table, its encoded partition key and its encoded sort key."""
@@ -54,8 +57,8 @@ class Transaction:
             await t.send("receipts", "5 from ann to bob")
 
     Writes are buffered, and committed with two-phase commit when the block ends. If the block raises an exception,
-    nothing is written. Transactions are strictly serializable. If an item that was read with `get` changes before the
-    commit, the commit raises VersionMismatch; run the block again.
+    nothing is written. Transactions are strictly serializable. Unless every result of `get` is still true at the
+    commit, including that an item is absent, the commit raises VersionMismatch; run the block again.
 
     Readers of items and queues see all of a transaction or none of it. Keys are not isolated in this way. During the
     commit, `client.kv` may see some new values and some old ones, and the transaction may overwrite a concurrent write
@@ -72,7 +75,7 @@ class Transaction:
         # Hashing gives every token the same length.
         self._token = sha256(b"transaction\0" + as_bytes(token, "token")).digest() if token else b""
         self._writes: list[BufferedOp] = []
-        self._version_checks: dict[ItemAddress, BufferedOp] = {}  # of the items that were read; the first read counts
+        self._version_checks: dict[ItemAddress, BufferedOp] = {}  # of the items that were read
         self._written_items: set[ItemAddress] = set()
         self._ended = False
 
@@ -134,10 +137,23 @@ class Transaction:
             if item_op.kind == CHECK:
                 if address in self._written_items:
                     raise invalid("transaction", f"{target}: read an item before you change it")
-                self._version_checks.setdefault(address, buffered)
+                self._add_version_check(address, buffered)
                 return
             self._written_items.add(address)
         self._writes.append(buffered)
+
+    def _add_version_check(self, address: ItemAddress, check: BufferedOp) -> None:
+        """Make the commit depend on a read.
+
+        The transaction takes effect at its commit, so every read must be true then. Two different reads of one item
+        cannot both be. Checking only one would miss that, because an item returns to version 0 when it is deleted.
+        The refusal is left to the shard, which knows whether the idempotency token has committed before.
+        """
+        first_check = self._version_checks.setdefault(address, check)
+        if first_check.op != check.op:
+            failing = ItemOp.FromString(check.op.body)
+            failing.version = IMPOSSIBLE_VERSION
+            first_check.op.body = failing.SerializeToString()
 
     async def __aenter__(self) -> Self:
         return self

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import pytest
 
@@ -306,3 +306,30 @@ async def test_condition_sees_earlier_writes_of_its_transaction(client, accounts
             await transaction.table("accounts").put({"id": name, "balance": 1})
             await transaction.table("accounts").update(name, change="ADD balance :one", when="balance = :one", one=1)
     assert [item["balance"] async for item in accounts.scan()] == [2] * 4
+
+
+@pytest.mark.parametrize("writes", [False, True])
+@pytest.mark.parametrize(
+    ("steps", "commits"),
+    [
+        ("?w +w ?w -w", False),
+        ("?w +w ?w -w ?w", False),
+        ("+w ?w -w ?w +w", False),
+        ("?w +wxyz ?xyz -wxyz", False),
+        ("?w +wxyz ?xyz -w", True),  # All of its reads are true at the commit.
+        ("+x ?w +w -x ?x +x -w", False),  # The two were never absent together.
+        ("?wxyz +wxyz -wxyz ?wxyz", True),
+    ],
+)
+async def test_a_transaction_commits_only_if_all_its_reads_are_true_at_once(client, accounts, steps, commits, writes):
+    """The transaction reads (?) items, while someone else puts (+) and deletes (-) them."""
+    with nullcontext() if commits else pytest.raises(VersionMismatch, match="has changed since it was read"):
+        async with client.transaction() as transaction:
+            inside = transaction.table("accounts")
+            actions = {"?": inside.get, "+": lambda name: accounts.put({"id": name}), "-": accounts.delete}
+            for action, *names in steps.split():
+                for name in names:
+                    await actions[action](name)
+            if writes:
+                await inside.put({"id": "result"})
+    assert bool(await accounts.get("result")) == (commits and writes)
