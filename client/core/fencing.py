@@ -1,22 +1,26 @@
-"""Convert the `if_fence` argument of a write into fencing tokens.
+"""Convert the `if_fence` argument into fencing tokens, and present them to shards for a read.
 
 A fencing token is a number that increases each time a lock is acquired. A fence is a lock's name together with such a
-token. A shard rejects a write that carries a fence once the lock has passed to another holder. The client never batches
-such a write with others, so that the rejection affects no other caller.
+token. A shard rejects a command that carries a fence once it knows of a later holder. The client never batches such a
+command with others, so that the rejection affects no other caller.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Protocol
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple, Protocol
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text
+from tenfold.client.core.context import ClientContext
+from tenfold.client.core.request import RequestKind, raise_if_error
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.validation import require_in_range, require_visible
 from tenfold.proto.gen.entry_pb2 import Fence
+from tenfold.proto.gen.lock_pb2 import LockCommand, LockEndLease
 
 TOKEN_MAX = 2**64 - 1
+_LOCK_COMMAND = RequestKind("lock")
 
 
 class TokenHolder(Protocol):
@@ -58,3 +62,34 @@ def _build_fence(name: str, token: int, limits: Limits) -> Fence:
     """Validate a lock's name and fencing token, and return them as a protobuf message."""
     require_in_range("if_fence", as_int(token, "if_fence"), 1, TOKEN_MAX, " as a token")
     return Fence(name=check_lock_name(name, limits, "if_fence"), token=token)
+
+
+class ReadFence(NamedTuple):
+    """The fences of a read, which must be presented to each shard before and after its linearizable query.
+
+    The first time commits the tokens, so no former holder can write after the query. The second time shows that no
+    later holder came before the query. The read is thus as good as one command that checks and reads, but its values
+    stay out of the session table, which has little room for results.
+    """
+
+    context: ClientContext
+    fences: tuple[Fence, ...]
+
+    async def present(self, shards: Iterable[int], deadline: float) -> None:
+        """Commit the tokens in these shards. Raises StaleToken if a shard knows of a later holder."""
+        # Only commands carry fences. Ending a lease that nobody has is a command without an effect or a key, which
+        # nodes of every release apply in the same way.
+        unused_lease = self.context.identity.randrange(1, TOKEN_MAX)
+        body = LockCommand(end_lease=LockEndLease(lease=unused_lease)).SerializeToString()
+        requests = [self.context.send(shard, _LOCK_COMMAND, body, len(body), deadline, self.fences) for shard in shards]
+        for request in requests:
+            raise_if_error(await request.future)
+
+
+def parse_read_fence(context: ClientContext, if_fence: Fenced | None, consistency: str) -> ReadFence | None:
+    """Return the fence of a read, or None if it has none. Raises InvalidArgument unless the read is linearizable."""
+    if if_fence is None:
+        return None
+    if consistency != "linearizable":
+        raise invalid("consistency", f"{consistency!r}, must be 'linearizable' in a read with `if_fence`")
+    return ReadFence(context, parse_fences(if_fence, context.limits))

@@ -27,6 +27,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from tenfold.client.core.fence_errors import explain_fence_error
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.retry import FailureHistory, deadline_error, error_from_reply, final_error, should_retry
 from tenfold.client.core.router import Router
@@ -278,13 +279,10 @@ class ShardQueue:
         waiting.extendleft(request for request in reversed(requests) if not request.finished)
 
     def _fail_group(self, group: RequestGroup, error: TenfoldError) -> None:
-        """Finish all requests of a group with `error`. If it was to open a session, fail all waiting commands.
-
-        A STALE_TOKEN error also gets the rejected fencing tokens, in `details["presented"]`.
-        """
+        """Finish all requests of a group with `error`. If it was to open a session, fail all waiting commands."""
         group.close()
-        if error.code is Code.STALE_TOKEN and (fences := group.requests[0].fences):
-            error.details["presented"] = {fence.name: fence.token for fence in fences}
+        if group.requests and (fences := group.requests[0].fences):
+            error = explain_fence_error(error, fences)
         for request in group.requests:
             self._finish(request, error)
         if not group.requests:

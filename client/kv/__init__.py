@@ -5,7 +5,7 @@ shard are sent together, as one command or query. A request's *payload* is its p
 is its part of the reply, or an error.
 
 A *plain put* is a put without a condition or a TTL. A *fence* is a lock name and a fencing token, which a shard checks
-before it applies a write.
+before it applies a write or answers a read.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from collections.abc import Iterable, Sequence
 
 from tenfold.client.core.arguments import as_bytes, as_sequence, resolve_ttl_ms
 from tenfold.client.core.context import ClientContext
-from tenfold.client.core.fencing import Fenced, parse_fences
+from tenfold.client.core.fencing import Fenced, parse_fences, parse_read_fence
 from tenfold.client.core.request import Request, RequestKind, fences_size, raise_if_error
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.kv.operations import OP_BYTES, OperationBuilder, ShardBatch, check_version, decode_result
@@ -104,11 +104,14 @@ class Kv:
     `deadline_s` overrides the client's deadline for one call, in seconds. After UnknownOutcome or one of its
     subclasses, a write may or may not have been applied, but it is never applied twice.
 
-    Writes accept `if_fence`: a held lock, or a pair of lock name and fencing token. If the token is outdated, the write
-    raises StaleToken and changes nothing. In the lock's own shard, the token must belong to a current holder. Any other
-    shard knows only the highest token that it has seen for that lock, and rejects lower ones. It therefore accepts a
-    former holder's write until a later holder has written to it. It also rejects a current holder of a shared lock or
-    semaphore once a newer holder has written to it. Fenced writes are not batched with other writes.
+    Reads and writes accept `if_fence`: a held lock, or a pair of lock name and fencing token. If the token is outdated,
+    the call raises StaleToken and changes nothing. In the lock's own shard, the token must belong to a current holder.
+    Any other shard knows only the highest token that it has seen for that lock, and rejects lower ones, even those of
+    current holders of a shared lock or semaphore. It accepts a former holder's write until a later holder has used its
+    token there, so fence the reads on which a write depends as well.
+
+    A fenced read commits its token in every shard that it reads, and must be linearizable. It costs two commits more
+    than a plain read. Fenced writes are not batched with other writes.
     """
 
     def __init__(self, context: ClientContext) -> None:
@@ -146,9 +149,21 @@ class Kv:
         return (await self._write(op, if_fence, deadline_s)).version
 
     async def get(
-        self, key: Key, *, consistency: Consistency = "linearizable", deadline_s: float | None = None
+        self,
+        key: Key,
+        *,
+        consistency: Consistency = "linearizable",
+        if_fence: Fenced | None = None,
+        deadline_s: float | None = None,
     ) -> KvValue | None:
-        """Return the value and version of `key`, or None if it does not exist."""
+        """Return the value and version of `key`, or None if it does not exist.
+
+        With `if_fence`, no former holder of that lock can make a fenced write to the key after this read. The call
+        raises StaleToken if the token is outdated.
+        """
+        if if_fence is not None:
+            keys = [self._builder.check_key(key)]
+            return (await self.get_many(keys, consistency=consistency, if_fence=if_fence, deadline_s=deadline_s))[0]
         request = self._send_read([self._builder.check_key(key)], consistency, self._context.deadline(deadline_s))
         (item,), stale_ms = raise_if_error(await request.future)
         return KvValue(item.value, item.version, stale_ms) if item.version else None  # A missing key has version 0.
@@ -221,7 +236,12 @@ class Kv:
     # -- Many keys -----------------------------------------------------------------------------------------------------
 
     async def get_many(
-        self, keys: Iterable[Key], *, consistency: Consistency = "linearizable", deadline_s: float | None = None
+        self,
+        keys: Iterable[Key],
+        *,
+        consistency: Consistency = "linearizable",
+        if_fence: Fenced | None = None,
+        deadline_s: float | None = None,
     ) -> list[KvValue | None]:
         """Return one result per key, in order, with None for each missing key.
 
@@ -230,8 +250,21 @@ class Kv:
         encoded_keys = [
             self._builder.check_key(key, f"keys[{position}]") for position, key in enumerate(as_sequence(keys, "keys"))
         ]
-        chunks = self._chunk_by_shard(encoded_keys)
         deadline = self._context.deadline(deadline_s)
+        fence = parse_read_fence(self._context, if_fence, consistency)
+        if fence is None:
+            return await self._read_keys(encoded_keys, consistency, deadline)
+        shards = sorted(set(map(self._router.shard_of, encoded_keys)))
+        await fence.present(shards, deadline)
+        values = await self._read_keys(encoded_keys, consistency, deadline)
+        await fence.present(shards, deadline)
+        return values
+
+    async def _read_keys(
+        self, encoded_keys: list[bytes], consistency: Consistency, deadline: float
+    ) -> list[KvValue | None]:
+        """Read keys of any shards, in as many requests as their number and their values need."""
+        chunks = self._chunk_by_shard(encoded_keys)
 
         def send(positions: list[int]) -> tuple[list[int], Request]:
             """Queue a read of the keys at these positions, and return the positions with the request."""
@@ -318,6 +351,7 @@ class Kv:
         keys_only: bool = False,
         cursor: str | None = None,
         consistency: Consistency = "linearizable",
+        if_fence: Fenced | None = None,
         deadline_s: float | None = None,
     ) -> Scan:
         """Return the keys that start with `prefix`, or those with `start <= key < end`, in key order.
@@ -335,7 +369,8 @@ class Kv:
         values.
         """
         query = ScanQuery.of(prefix, start, end, reverse=reverse, keys_only=keys_only)
-        return Scan(self._context, query, limit, cursor, parse_consistency(consistency), deadline_s)
+        fence = parse_read_fence(self._context, if_fence, consistency)
+        return Scan(self._context, query, limit, cursor, parse_consistency(consistency), deadline_s, fence)
 
     async def count(
         self,
@@ -344,6 +379,7 @@ class Kv:
         start: Key = b"",
         end: Key = b"",
         consistency: Consistency = "linearizable",
+        if_fence: Fenced | None = None,
         deadline_s: float | None = None,
     ) -> int:
         """Count the keys that start with `prefix`, or those with `start <= key < end`.
@@ -352,7 +388,11 @@ class Kv:
         """
         query = ScanQuery.of(prefix, start, end)
         level = parse_consistency(consistency)
-        pagers = [ShardPager(self._context, shard, query, level, deadline_s) for shard in query.shards(self._router)]
+        fence = parse_read_fence(self._context, if_fence, consistency)
+        pagers = [
+            ShardPager(self._context, shard, query, level, deadline_s, fence=fence)
+            for shard in query.shards(self._router)
+        ]
         return await fill_buffers(pagers)  # These pagers have no page size, so they only count.
 
     def watch(self, key: Key | None = None, *, prefix: Key | None = None, token: str | None = None) -> Watch:

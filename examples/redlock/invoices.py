@@ -35,10 +35,10 @@ servers = tuple(
 )
 
 
-def read_invoices() -> dict[int, list[str]]:
+def read_invoices(fence: tuple[str, int] | None = None) -> dict[int, list[str]]:
     """Return the issuers of each invoice number."""
     issuers = defaultdict(list)
-    for entry in client.kv.scan(prefix=ISSUED):
+    for entry in client.kv.scan(prefix=ISSUED, if_fence=fence):
         number, issuer = entry.value.decode().split()
         issuers[int(number)].append(issuer)
     return issuers
@@ -46,7 +46,7 @@ def read_invoices() -> dict[int, list[str]]:
 
 def issue_invoice(issuer: str, fence: tuple[str, int] | None = None) -> None:
     """Read the last number, and write the next. Only the lock keeps another issuer from doing so in between."""
-    number = max(read_invoices(), default=0) + 1
+    number = max(read_invoices(fence), default=0) + 1
     time.sleep(RENDERING_S)
     client.kv.put(f"{ISSUED}{uuid.uuid4()}", f"{number} {issuer}", if_fence=fence)
 

@@ -24,6 +24,8 @@ FEATURE_FIRST_SEQUENCE = "first sequence of a producer"
 """Feature flag: the node applies `starts_at_zero` of an append to a stream."""
 FEATURE_EARLY_EXPIRY = "early expiry of leases"
 """Feature flag: the node applies the field `expired` of a request that ends a lock's lease."""
+FEATURE_FENCED_READS = "fenced reads"
+"""Feature flag: the node's typed gRPC API knows the field `if_fence` of reads."""
 FEATURE_GRAPHS = "graphs"
 """Feature flag: the node has the graph store."""
 FEATURE_GRAPH_FORMAT_2 = "graph format 2"
@@ -84,6 +86,7 @@ FEATURES = (
     FEATURE_TRACKING,
     FEATURE_SNS_EVENTS,
     FEATURE_USER_TYPES,
+    FEATURE_FENCED_READS,
     FEATURE_GRAPHS,
     FEATURE_GRAPH_FORMAT_2,
     FEATURE_MONGODB,

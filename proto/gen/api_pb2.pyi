@@ -33,6 +33,10 @@ class _ConsistencyEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_Consisten
     """linearizable as long as clock drift stays within the configured bound"""
     STALE: _Consistency.ValueType  # 2
     """answered by any replica"""
+    FENCED: _Consistency.ValueType  # 3
+    """Linearizable, for a read with `if_fence`. Nodes up to release 0.7.0 do not know that field of a read, and this level
+    makes them refuse the request. It is required while the cluster has such a node.
+    """
 
 class Consistency(_Consistency, metaclass=_ConsistencyEnumTypeWrapper): ...
 
@@ -41,11 +45,17 @@ LEASE: Consistency.ValueType  # 1
 """linearizable as long as clock drift stays within the configured bound"""
 STALE: Consistency.ValueType  # 2
 """answered by any replica"""
+FENCED: Consistency.ValueType  # 3
+"""Linearizable, for a read with `if_fence`. Nodes up to release 0.7.0 do not know that field of a read, and this level
+makes them refuse the request. It is required while the cluster has such a node.
+"""
 Global___Consistency: _TypeAlias = Consistency  # noqa: Y015
 
 @_typing.final
 class Fence(_message.Message):
-    """Makes a write fail once the lock has passed to another holder."""
+    """Makes a request fail if its key's shard knows of a later holder of the lock. The lock's own shard always does. Any
+    other shard learns of a holder from its first fenced request there, so fence the reads on which a write depends too.
+    """
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -128,17 +138,23 @@ class GetRequest(_message.Message):
 
     KEY_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    IF_FENCE_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     consistency: Global___Consistency.ValueType
+    @_builtins.property
+    def if_fence(self) -> Global___Fence:
+        """commits the token before reading; set `consistency` to FENCED"""
+
     def __init__(
         self,
         *,
         key: _builtins.str = ...,
         consistency: Global___Consistency.ValueType = ...,
+        if_fence: Global___Fence | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["if_fence", b"if_fence"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "key", b"key"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "if_fence", b"if_fence", "key", b"key"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -281,6 +297,7 @@ class ScanRequest(_message.Message):
     PAGE_TOKEN_FIELD_NUMBER: _builtins.int
     KEYS_ONLY_FIELD_NUMBER: _builtins.int
     CONSISTENCY_FIELD_NUMBER: _builtins.int
+    IF_FENCE_FIELD_NUMBER: _builtins.int
     prefix: _builtins.str
     page_size: _builtins.int
     """at most 1,000; 0: 100. A page of large values has fewer entries."""
@@ -288,6 +305,10 @@ class ScanRequest(_message.Message):
     """the `next_page_token` of the previous page"""
     keys_only: _builtins.bool
     consistency: Global___Consistency.ValueType
+    @_builtins.property
+    def if_fence(self) -> Global___Fence:
+        """as in GetRequest, for every shard that can have keys with the prefix"""
+
     def __init__(
         self,
         *,
@@ -296,10 +317,11 @@ class ScanRequest(_message.Message):
         page_token: _builtins.str = ...,
         keys_only: _builtins.bool = ...,
         consistency: Global___Consistency.ValueType = ...,
+        if_fence: Global___Fence | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["if_fence", b"if_fence"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "keys_only", b"keys_only", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["consistency", b"consistency", "if_fence", b"if_fence", "keys_only", b"keys_only", "page_size", b"page_size", "page_token", b"page_token", "prefix", b"prefix"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -8,10 +8,10 @@ import pymongo
 import pytest
 import redis
 from neo4j.exceptions import TransientError
-from tests.process.command import wait_until
 
 from tenfold.client.cli.commands.graph.connection import open_driver
 from tenfold.client.sync_cluster import SyncLocalCluster
+from tests.process.command import wait_until
 
 pytestmark = pytest.mark.long
 

@@ -89,6 +89,8 @@ def test_a_write_with_an_old_token_is_refused_after_a_later_holder_has_written(c
     assert 0 < tokens[0] < tokens[1] and run_json(cluster_dir, "lock", "list", "--prefix", "a:b") == {"locks": []}
     for late in (("put", "report", "late"), ("put", "{a:b}", "at home"), ("delete", "report", "--if-version", 1)):
         assert "StaleToken" in run_failing(cluster_dir, "kv", *late, "--if-fence", f"a:b:{tokens[0]}")
+    for late in (("get", "report"), ("scan",), ("count",)):
+        assert "StaleToken" in run_failing(cluster_dir, "kv", *late, "--if-fence", f"a:b:{tokens[0]}")
     assert run_text(cluster_dir, "kv", "get", "report") == "second"
     assert run_text(cluster_dir, "kv", "delete", "report", "--if-fence", f"a:b:{tokens[1]}") == "deleted"
 

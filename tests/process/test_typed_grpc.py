@@ -15,6 +15,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 
 from tenfold.client.sync import SyncClient
 from tenfold.client.sync_cluster import SyncLocalCluster
+from tenfold.cluster.ring.ring import shard_of
 
 REPOSITORY = Path(__file__).parents[2]
 TIMEOUT_S = 60
@@ -156,6 +157,20 @@ def test_a_lock_expires_unless_its_caller_renews_it(nodes):
     assert nodes[2].refusal("Keys.Put", key="guarded", if_fence=stale_fence)[0] == "FAILED_PRECONDITION"
 
 
+@pytest.mark.parametrize(("method", "field"), [("Keys.Get", "key"), ("Keys.Scan", "prefix")])
+def test_a_fenced_read_shuts_out_former_holders(nodes, native, method, field):
+    key = next(key for key in "abcdefgh" if shard_of(key.encode(), 3) != shard_of(method.encode(), 3))
+    read = {field: key, "consistency": "FENCED"}
+    with native.lock.hold(method, ttl=60) as former:
+        stale = {"lock": method, "token": former.token}
+    with native.lock.hold(method, ttl=60) as held:
+        nodes[0](method, **read, if_fence={"lock": method, "token": held.token})
+    status, message = nodes[1].refusal("Keys.Put", key=key, if_fence=stale)
+    assert status == "FAILED_PRECONDITION" and f"a later holder has used token {held.token}" in message
+    assert nodes[2].refusal(method, **{field: key}, if_fence=stale)[0] == "FAILED_PRECONDITION"
+    assert "if_fence: is required" in nodes[2].refusal(method, **read)[1]
+
+
 def test_a_message_is_redelivered_until_it_is_acknowledged(nodes):
     nodes[0]("Queues.CreateQueue", queue="jobs", visibility_ms=600_000)
     sent = nodes[0]("Queues.Send", queue="jobs", body=b"resize")
@@ -224,6 +239,8 @@ def test_a_named_credential_has_only_its_rights_until_it_is_revoked(cluster, nod
             ("Keys.Put", {"key": "other"}),
             ("Keys.Get", {"key": "{postgres}/secret"}),
             ("Keys.Put", {"key": "mine/2", "if_fence": {"lock": "report", "token": 2**60}}),
+            ("Keys.Get", {"key": "mine/2", "if_fence": {"lock": "report", "token": 2**60}}),
+            ("Keys.Scan", {"prefix": "mine/", "if_fence": {"lock": "report", "token": 2**60}}),
             ("Locks.Acquire", {"name": "mine/1"}),
             ("Queues.CreateQueue", {"queue": "mine-1", "max_receives": 1, "dead_letter_queue": "other"}),
             ("Streams.Fetch", {"topic": "mine-1"}),

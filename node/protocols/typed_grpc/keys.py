@@ -1,7 +1,7 @@
 """The gRPC service `Keys` of proto/api.proto, which serves the replicated key-value store.
 
 A write can have conditions. With `if_version`, it fails unless the key has that version. With `if_fence`, which names a
-lock and a fencing token, it fails once the lock has passed to another holder.
+lock and a fencing token, it fails once the key's shard knows of a later holder. Reads take `if_fence` too.
 """
 
 from __future__ import annotations
@@ -13,12 +13,18 @@ from tenfold.client.kv.reads import Consistency
 from tenfold.client.kv.watch import Change
 from tenfold.cluster.errors import invalid
 from tenfold.node.protocols.typed_grpc.conversions import page_size
+from tenfold.node.protocols.typed_grpc.rights import FenceableRequest
 from tenfold.proto.gen import api_pb2 as api
 
 PAGE_BYTES = 2 << 20
 """A page ends once it has this many bytes. With one more value it still fits the 4 MiB that gRPC clients accept."""
 
-CONSISTENCIES: dict[int, Consistency] = {api.LINEARIZABLE: "linearizable", api.LEASE: "lease", api.STALE: "stale"}
+CONSISTENCIES: dict[int, Consistency] = {
+    api.LINEARIZABLE: "linearizable",
+    api.LEASE: "lease",
+    api.STALE: "stale",
+    api.FENCED: "linearizable",
+}
 WATCH_KINDS = {
     Change.PUT: api.WatchResponse.PUT,
     Change.DELETE: api.WatchResponse.DELETE,
@@ -40,7 +46,7 @@ async def put(client: Client, request: api.PutRequest) -> api.PutResponse:
 
 async def get(client: Client, request: api.GetRequest) -> api.GetResponse:
     """Return a key's value and version, or `found=False`. `stale_ms` is the maximum age of a stale read."""
-    stored = await client.kv.get(request.key, consistency=_consistency(request.consistency))
+    stored = await client.kv.get(request.key, consistency=_consistency(request), if_fence=_fence(request))
     if stored is None:
         return api.GetResponse(found=False)
     return api.GetResponse(found=True, value=stored.value, version=stored.version, stale_ms=stored.stale_ms)
@@ -71,7 +77,8 @@ async def scan(client: Client, request: api.ScanRequest) -> api.ScanResponse:
         limit=entries_max + 1,  # The extra key shows whether another page follows.
         keys_only=request.keys_only,
         cursor=request.page_token or None,
-        consistency=_consistency(request.consistency),
+        consistency=_consistency(request),
+        if_fence=_fence(request),
     )
     page = api.ScanResponse()
     page_bytes = 0
@@ -100,15 +107,18 @@ async def watch(client: Client, request: api.WatchRequest) -> AsyncIterator[api.
             yield api.WatchResponse(kind=WATCH_KINDS[event.change], entry=entry, resume_token=event.token)
 
 
-def _fence(request: api.PutRequest | api.DeleteRequest | api.IncrementRequest) -> tuple[str, int] | None:
+def _fence(request: FenceableRequest) -> tuple[str, int] | None:
     """Return the request's fencing condition as the lock's name and the fencing token, or None if it has none."""
     return (request.if_fence.lock, request.if_fence.token) if request.HasField("if_fence") else None
 
 
-def _consistency(level: int) -> Consistency:
+def _consistency(request: api.GetRequest | api.ScanRequest) -> Consistency:
     """Convert the API's consistency level into the client's. Raises InvalidArgument for an unknown level."""
+    level = request.consistency
+    if level == api.FENCED and not request.HasField("if_fence"):
+        raise invalid("if_fence", "is required with the consistency FENCED")
     if level not in CONSISTENCIES:
-        raise invalid("consistency", f"{level}, must be LINEARIZABLE, LEASE or STALE")
+        raise invalid("consistency", f"{level}, must be LINEARIZABLE, LEASE, STALE or FENCED")
     return CONSISTENCIES[level]
 
 

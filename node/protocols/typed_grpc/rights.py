@@ -89,6 +89,8 @@ ACTIONS: Mapping[tuple[str, str], Action] = {
 }
 """The action of each method, by gRPC service and method. A method without one cannot be served."""
 
+FenceableRequest = api.PutRequest | api.DeleteRequest | api.IncrementRequest | api.GetRequest | api.ScanRequest
+
 
 def authorize(credential: Credential, action: Action, request: Message) -> None:
     """Raise PermissionDenied unless the credential has the rights on everything that a request touches."""
@@ -97,8 +99,8 @@ def authorize(credential: Credential, action: Action, request: Message) -> None:
         require_key(credential, action.right, name.encode())
     else:
         credential.require(action.right, action.service, name)
-    if isinstance(request, api.PutRequest | api.DeleteRequest | api.IncrementRequest) and request.HasField("if_fence"):
-        # A write with a higher fencing token would make the writes of the lock's holder fail.
+    if isinstance(request, FenceableRequest) and request.HasField("if_fence"):
+        # A request with a higher fencing token would make the writes of the lock's holder fail.
         credential.require(Right.WRITE, "lock", request.if_fence.lock)
     if isinstance(request, api.CreateQueueRequest) and request.dead_letter_queue:
         credential.require(Right.WRITE, "queue", request.dead_letter_queue)

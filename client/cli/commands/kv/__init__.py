@@ -3,8 +3,8 @@
 Keys and values are bytes. Without --json, the commands write them to standard output unchanged. With --json,
 `bytes_field` makes a field NAME of UTF-8 data, and a field NAME_base64 of any other data.
 
-Two kinds of token occur here. A *fencing token* is the number that comes with each grant of a lock, and a write can be
-made conditional on it. A *resume token* is the position from which a watch can continue.
+Two kinds of token occur here. A *fencing token* is the number that comes with each grant of a lock, and a read or a
+write can be made conditional on it. A *resume token* is the position from which a watch can continue.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ IfFence = Annotated[
         "--if-fence",
         metavar="NAME:TOKEN",
         parser=parse_fence,
-        help="Write only if this fencing token is still valid. If the key is in the lock's shard, the token must be a "
-        "current holder's. In another shard, no write there may have used a higher token of this lock.",
+        help="Fail unless this fencing token is still valid. In the lock's shard, it must be a current holder's. In "
+        "another shard, no read or write there may have used a higher token of this lock.",
     ),
 ]
 
@@ -105,12 +105,14 @@ async def put(
 
 
 @command(app)
-async def get(client: Client, output: Output, key: Key, consistency: Consistency = "linearizable") -> None:
+async def get(
+    client: Client, output: Output, key: Key, consistency: Consistency = "linearizable", if_fence: IfFence = None
+) -> None:
     """Print a key's value.
 
     A newline follows the value. The exit code is 1 if the key does not exist.
     """
-    item = await client.kv.get(key, consistency=consistency)
+    item = await client.kv.get(key, consistency=consistency, if_fence=if_fence)
     if item is None:
         fail(Exit.FAILED, f"no such key: {os.fsdecode(key)}")
     if output.json_wanted:
@@ -187,6 +189,7 @@ async def scan(
         str | None, typer.Option("--cursor", help="Resume from the cursor that an earlier scan printed.")
     ] = None,
     consistency: Consistency = "linearizable",
+    if_fence: IfFence = None,
 ) -> None:
     """List keys and their values in key order.
 
@@ -202,6 +205,7 @@ async def scan(
         keys_only=keys_only,
         cursor=cursor,
         consistency=consistency,
+        if_fence=if_fence,
     )
     if output.json_wanted:
         await write_scan_as_json(items, keys_only=keys_only, with_cursor=True)
@@ -238,10 +242,14 @@ async def write_scan_as_json(items: Scan, *, keys_only: bool = False, with_curso
 
 @command(app)
 async def count(
-    client: Client, output: Output, prefix: Prefix = b"", consistency: Consistency = "linearizable"
+    client: Client,
+    output: Output,
+    prefix: Prefix = b"",
+    consistency: Consistency = "linearizable",
+    if_fence: IfFence = None,
 ) -> None:
     """Count keys."""
-    key_count = await client.kv.count(prefix, consistency=consistency)
+    key_count = await client.kv.count(prefix, consistency=consistency, if_fence=if_fence)
     output.result({"count": key_count}, str(key_count))
 
 
