@@ -1,6 +1,6 @@
 """The sync journal: how much of each of a node's files a simulated power cut (power.py) must keep.
 
-A node keeps one only if its cluster is prepared for power cuts, and begins a new one at every start. It has one JSON
+A node keeps one only if its cluster is prepared for power cuts, and shortens it at every start. It has one JSON
 line for each creation, rename and sync of a file that the node itself writes: the log, blob files and the small
 metadata files. All of those only grow, so a length says what is synced. The journal is never synced itself, because it
 only has to outlive the process.
@@ -56,8 +56,16 @@ class SyncJournal:
         return cls(directory) if (directory / JOURNAL).exists() else None
 
     def begin(self) -> None:
-        """Start an empty journal. The files of earlier runs count as durable from now on."""
-        (self._directory / JOURNAL).write_bytes(b"")
+        """Start the journal of a run. It keeps the files that an earlier run has left with unsynced bytes."""
+        directory = self._directory
+        kept = []
+        if (directory / JOURNAL).exists():
+            durable_sizes = read_durable_sizes(directory, time.monotonic())
+            unsynced = {path.stat().st_ino for path, size in durable_sizes.items() if path.stat().st_size > size}
+            kept = [record for record in _read_records(directory) if record.inode in unsynced]
+        replacement = directory / f"{JOURNAL}.new"
+        replacement.write_bytes(msgspec.json.Encoder().encode_lines(kept))
+        replacement.replace(directory / JOURNAL)
 
     def boot_mark(self) -> str:
         """Return the text that the last power cut has left, or "" if there was none."""
@@ -82,14 +90,17 @@ class SyncJournal:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
+def _read_records(directory: Path) -> list[_Created | _Renamed | _Synced]:
+    *lines, _unfinished = (directory / JOURNAL).read_bytes().split(b"\n")
+    return list(map(msgspec.json.Decoder(_Created | _Renamed | _Synced).decode, lines))
+
+
 def read_durable_sizes(directory: Path, at_s: float) -> dict[Path, int]:
     """Return how many bytes of each journalled file that still exists were durable at the monotonic time `at_s`."""
-    decoder = msgspec.json.Decoder(_Created | _Renamed | _Synced)
     paths: dict[int, list[str]] = {}  # by inode
     sizes: dict[int, int] = {}
-    *lines, _unfinished = (directory / JOURNAL).read_bytes().split(b"\n")
-    for line in lines:
-        match decoder.decode(line):
+    for record in _read_records(directory):
+        match record:
             case _Created(inode, path):  # This also forgets a deleted file that had the same inode.
                 paths[inode] = [path]
                 sizes[inode] = 0

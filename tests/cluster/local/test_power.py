@@ -42,6 +42,17 @@ async def test_a_cut_discards_exactly_the_unsynced_bytes_and_changes_the_boot_ma
     assert disk.journal.boot_mark() != mark
 
 
+async def test_a_restart_of_the_process_makes_no_unsynced_bytes_durable(disk):
+    path = await write_segment(disk)
+    folder = RealFolder(disk.root / "chunks", disk.journal)
+    folder.append("synced later", b"abc")
+    for _ in range(2):
+        SyncJournal(disk.root).begin()
+    folder.sync("synced later")
+    assert discard_unsynced(disk.root, time.monotonic()) == len(b"pending")
+    assert path.read_bytes() == b"head synced "
+
+
 async def test_a_tearing_cut_keeps_a_prefix_of_the_unsynced_bytes_and_sometimes_zeros(disk):
     tails = set()
     for seed in range(12):
