@@ -99,7 +99,7 @@ def _table_names(tree: exp.Expr) -> Iterator[str]:
     for table in tree.find_all(exp.Table, bfs=False):
         is_function = not isinstance(table.this, exp.Identifier)
         is_in_lock = isinstance(table.parent, exp.Lock)  # FOR UPDATE OF repeats a name, or gives an alias.
-        if not is_function and not is_in_lock and not _names_with_query(table, tree):
+        if not is_function and not is_in_lock and not _names_with_query(table):
             yield from _spellings(table)
 
 
@@ -107,16 +107,24 @@ def _spellings(table: exp.Table) -> tuple[str, str]:
     return table.name, ".".join(part.name for part in table.parts)
 
 
-def _names_with_query(table: exp.Table, tree: exp.Expr) -> bool:
-    """Return whether a name refers to a query of a WITH clause. Within that query, it may mean a real table."""
+def _names_with_query(table: exp.Table) -> bool:
+    """Return whether a name refers to a query of a WITH clause that is in scope."""
     if table.db:
         return False
-    enclosing = table.find_ancestor(exp.CTE)
-    for clause in tree.find_all(exp.With):
-        for query in clause.expressions:
-            if query.alias == table.name and (query is not enclosing or clause.recursive):
-                return True
+    inner: exp.Expr = table
+    while (outer := inner.parent) is not None:
+        if any(query.alias == table.name for query in _queries_in_scope(outer, inner)):
+            return True
+        inner = outer
     return False
+
+
+def _queries_in_scope(outer: exp.Expr, inner: exp.Expr) -> list[exp.Expr]:
+    """Return the WITH queries that a node defines for a child. Without RECURSIVE, each sees only the earlier ones."""
+    if isinstance(outer, exp.With):
+        return outer.expressions if outer.recursive else outer.expressions[: inner.index]
+    clauses = (child for child in outer.iter_expressions() if isinstance(child, exp.With) and child is not inner)
+    return [query for clause in clauses for query in clause.expressions]
 
 
 def _assignments(node: exp.Expr) -> list[exp.EQ]:
