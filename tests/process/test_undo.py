@@ -59,3 +59,33 @@ async def test_each_undo_restores_rows_order_and_sequences_and_each_dump_is_curr
                 {"ends": "2001-02-03"},
             ]
             await checkpoint.discard()
+
+
+CATALOG_WRITES = (
+    "select lo_put(4242, 0, 'other')",
+    "select run('alter table notes add column extra int')",
+    "select run('create role visitor')",
+)
+CATALOG_STATE = "select lo_get(4242), notes::text, to_regrole('visitor') from notes"
+
+
+@pytest.mark.long
+async def test_an_undo_takes_back_what_a_select_has_written_to_the_catalogs():
+    cluster = LocalCluster(nodes=1, shards=1)
+    make_disposable(cluster.launcher)
+
+    def execute(statement):
+        with psycopg.connect(cluster.env()["DATABASE_URL"], autocommit=True) as connection:
+            cursor = connection.execute(statement)
+            return cursor.description and cursor.fetchall()
+
+    async with cluster:
+        execute("create table notes as select 1 as n; select lo_from_bytea(4242, 'first')")
+        execute("create function run(text) returns void language plpgsql as 'begin execute $1; end'")
+        saved, checkpoint = execute(CATALOG_STATE), await ClusterCheckpoint.take(cluster)
+        for write in CATALOG_WRITES:
+            execute(write)
+            assert execute(CATALOG_STATE) != saved
+            assert await restore_only_postgres(checkpoint.channel, checkpoint.snapshot, only_rows=True)
+            assert execute(CATALOG_STATE) == saved, write
+        await checkpoint.discard()

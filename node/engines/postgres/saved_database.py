@@ -89,10 +89,10 @@ class SavedDatabase:
 
         TRUNCATE creates new files for the table, for all that refer to it and for their indexes, which is far slower.
         """
-        relations = {"pg_class": self.schema.marks["pg_class"]}  # A function may have created a table.
-        changed = await find_changed(connection, self.marks | self.undone_marks | relations)
-        if "pg_class" in changed or self.undone_bytes > UNDONE_BYTES_MAX:
+        # Even a SELECT may have changed the schema or a large object, through a function.
+        if self.undone_bytes > UNDONE_BYTES_MAX or await find_changed(connection, self.schema.marks):
             return False
+        changed = await find_changed(connection, self.marks | self.undone_marks)
         deletions = [sql.SQL(f"delete from only {table}") for table in changed]
         await connection.execute(sql.SQL(";").join([*deletions, *self.set_sequences]))
         for table in filter(self.rows.get, changed):

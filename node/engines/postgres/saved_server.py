@@ -181,7 +181,7 @@ class SavedServer(SavedState):
         self._context.latest = self
 
     async def restore_rows(self) -> None:
-        """Undo a few writes without reading all catalogs. The databases stay in use, so the next restore reads them."""
+        """Undo a few writes without truncating tables. The databases stay in use, so the next restore reads them."""
         with suppress(ServerError, psycopg.Error):
             if self._context.latest is self and await self._try_undoing_rows():
                 return
@@ -194,6 +194,8 @@ class SavedServer(SavedState):
                 return False
             async with self._sessions.open(name) as connection:
                 await connection.execute(END_BUSY_SESSIONS)
+                if await find_changed(connection, self._shared_marks):
+                    return False
                 if not await self._databases[name].try_undoing_rows(connection):
                     return False
         return True
