@@ -28,6 +28,8 @@ DOUBTS = f"""\
 - With `expect`, no server got a request during one of the faults that you asked for.
 - The login of the `load` failed, or one of its routes never succeeded or never got its expected `status`.
 - With `expect`, a server answered every request with an unexpected 4xx.
+- A route began to get an unexpected 4xx or redirect after a fault, as when a server has lost its sessions. That went on
+  until the end, or beyond the limit for `recovery`.
 - With `load` but without `expect`, a server was not seen to recover."""
 QUESTIONS = (
     ("Is a retried write applied twice?", "`lose-reply`"),

@@ -93,10 +93,14 @@ def _compare_latency(name: str, share: float, limit_s: float, measured: Measurem
 def _compare_recovery(limit_s: float, measured: Measurement) -> Comparison:
     recovery_s = measured.least_recovery_s
     result = _result(is_met=recovery_s <= limit_s)
-    observed = format_duration(recovery_s) if measured.has_recovered else f"at least {format_duration(recovery_s)}"
+    observed = f"at least {format_duration(recovery_s)}"
+    if measured.recovery_s is not None:
+        observed = format_duration(measured.recovery_s)
     comparison = Comparison(measured.server, "recovery", format_seconds(limit_s), result, observed)
     if measured.best_case.least_recovery_s <= limit_s < recovery_s:
         return _blamed_on_host(comparison)
+    if measured.new_refusals and (measured.recovery_s is None or measured.recovery_s > limit_s):
+        return _unless_broken(comparison, measured.describe_new_refusals())
     if not measured.has_recovered:
         return _unless_broken(comparison, "the requests ended before it was seen to recover; lengthen the `duration`")
     return comparison

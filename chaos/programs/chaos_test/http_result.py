@@ -6,12 +6,14 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from math import inf
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.programs.chaos_test.expectations import Comparison, Result, compare
 from tenfold.chaos.programs.chaos_test.load_routes import describe_unproven_routes, has_expected_status
 from tenfold.chaos.programs.chaos_test.measurement import Measurement
+from tenfold.chaos.programs.chaos_test.refusals import find_new_refusals
 from tenfold.chaos.programs.chaos_test.request_log import HttpRecord
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.client.cli.values import JsonObject
@@ -40,7 +42,8 @@ class HttpResult:
         measurements = []
         for server in self.experiment.servers:
             if records := [record for record in self.records if record.server == server]:
-                measurements.append(Measurement(server, records, fault_starts_s))
+                refusals = find_new_refusals(records, min(fault_starts_s, default=inf), self.experiment.load)
+                measurements.append(Measurement(server, records, fault_starts_s, refusals))
         return measurements
 
     @cached_property
@@ -78,6 +81,8 @@ class HttpResult:
         for measured in self.measurements:
             if all(map(self._is_unexpected_refusal, measured.records)):
                 doubts.append(f"{measured.server} refused every request, the first with {measured.records[0].status}")
+            elif measured.new_refusals and not measured.has_recovered:
+                doubts.append(f"{measured.server} was not seen to recover: {measured.describe_new_refusals()}")
             elif not measured.has_recovered and self.experiment.expectations is None:
                 doubts.append(f"{measured.server} was not seen to recover before the load ended")
         return doubts
@@ -115,6 +120,8 @@ class HttpResult:
             if early and self.fault_periods:
                 length = format_duration(sum(outage.end_s - outage.start_s for outage in early))
                 yield f"{length} of the outages of {measured.server} came before the first fault"
+            if measured.new_refusals:
+                yield measured.describe_new_refusals()
             if self.fault_periods and measured.was_falling_behind:
                 yield f"{measured.server} got slower and slower before the first fault; it may be overloaded"
             for route, records in busiest_routes(measured):

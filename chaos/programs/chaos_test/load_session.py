@@ -8,8 +8,11 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from email.utils import mktime_tz, parsedate_tz
+from functools import partial
 from typing import TYPE_CHECKING
 from urllib.parse import quote, quote_plus
 
@@ -59,11 +62,11 @@ class LoadSession:
         return exchange.reply
 
     def _keep(self, template: RequestTemplate, reply: Reply) -> None:
-        """Cookies are kept whatever their attributes say: a `Secure` one must be sent although loopback has no TLS."""
+        """Only a cookie's expiry counts. A `Secure` one must be sent although loopback has no TLS."""
         for header, text in reply.headers:
             if header.lower() == "set-cookie":
                 name, _, content = text.partition(";")[0].partition("=")
-                self._cookies[name.strip()] = content.strip()
+                self._cookies[name.strip()] = "" if _is_deletion(text) else content.strip()
         for variable, path in template.kept.items():
             value = _find_field(reply.body, path) or self._cookies.get(path)
             if not value:
@@ -76,7 +79,8 @@ class LoadSession:
         def numbered(text: str) -> str:
             return text.replace(ROUND_PLACEHOLDER, str(round_number))
 
-        path, _, query = quote(self._expand(numbered(template.target), quote), safe=URL_PUNCTUATION).partition("?")
+        target = self._expand(numbered(template.target), partial(quote, safe=""))
+        path, _, query = quote(target, safe=URL_PUNCTUATION).partition("?")
         headers = {name: self._expand(numbered(text)).strip() for name, text in template.headers.items()}
         for name, text in headers.items():
             if not text.isprintable():
@@ -99,6 +103,18 @@ class LoadSession:
             return reference[0] if value is None else escape(value)
 
         return VARIABLE.sub(value_of, text)
+
+
+def _is_deletion(set_cookie: str) -> bool:
+    """Return whether a cookie has already expired. Max-Age takes precedence (RFC 6265, section 5.3)."""
+    pairs = (attribute.partition("=") for attribute in set_cookie.split(";")[1:])
+    attributes = {name.strip().lower(): value for name, _, value in pairs}
+    with suppress(KeyError, ValueError):
+        return int(attributes["max-age"]) <= 0
+    with suppress(ValueError, OverflowError):
+        expiry = parsedate_tz(attributes.get("expires", ""))
+        return expiry is not None and mktime_tz(expiry) <= time.time()
+    return False
 
 
 def _escape_json(text: str) -> str:

@@ -13,13 +13,14 @@ outage that began before the next fault:
     recovery     |------------------------------|
 
 The server has recovered only if good requests show it. They must continue for a second after the last outage, and
-include each route that suffered in it. This module is pure, and its times are Unix times.
+include each route that suffered in it. A new refusal (`refusals.py`) shows nothing. This module is pure, and its times
+are Unix times.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from functools import cached_property
 from statistics import median
@@ -51,10 +52,17 @@ class Outage:
 class Measurement:
     """The requests of one server. There is at least one."""
 
-    def __init__(self, server: str, records: Sequence[HttpRecord], fault_starts_s: Sequence[float]) -> None:
+    def __init__(
+        self,
+        server: str,
+        records: Sequence[HttpRecord],
+        fault_starts_s: Sequence[float],
+        new_refusals: Set[HttpRecord] = frozenset(),
+    ) -> None:
         self.server = server
         self.records = sorted(records, key=lambda record: record.start_s)
         self.errors = [record for record in self.records if record.error]
+        self.new_refusals = new_refusals
         self._fault_starts_s = sorted(fault_starts_s)
 
     def latency_s(self, share: float) -> float:
@@ -87,6 +95,21 @@ class Measurement:
         if not self.host_stalls:
             return self
         return Measurement(self.server, list(map(excused, self.records)), self._fault_starts_s)
+
+    @cached_property
+    def worst_case(self) -> Measurement:
+        """What follows if the faults are to blame for the `new_refusals`."""
+        if not self.new_refusals:
+            return self
+        records = [row._replace(error="refused") if row in self.new_refusals else row for row in self.records]
+        return Measurement(self.server, records, self._fault_starts_s)
+
+    def describe_new_refusals(self) -> str:
+        """Return a clause about the route that had the last of the `new_refusals`."""
+        last = max(self.new_refusals, key=lambda record: record.start_s)
+        count = sum((record.route, record.status) == (last.route, last.status) for record in self.new_refusals)
+        advice = "" if last.load_position is None else " (if that is intended, list it in the request's `status`)"
+        return f"after the first fault, {last.route} began to get {last.status}, in {count:,} of its requests{advice}"
 
     @cached_property
     def by_route(self) -> dict[str, list[HttpRecord]]:
@@ -154,6 +177,8 @@ class Measurement:
 
     @cached_property
     def has_recovered(self) -> bool:
+        if self.new_refusals:
+            return self.worst_case.has_recovered
         if not self.outages:
             return True
         last = self.outages[-1]
@@ -186,7 +211,7 @@ class Measurement:
     @property
     def recovery_s(self) -> float | None:
         """The longest time to recover, which is 0 without an outage. It is None if the server has not recovered."""
-        return self.least_recovery_s if self.has_recovered else None
+        return self.worst_case.least_recovery_s if self.has_recovered else None
 
     def has_requests_between(self, start_s: float, end_s: float) -> bool:
         return any(record.start_s <= end_s and record.end_s >= start_s for record in self.records)

@@ -277,3 +277,25 @@ def test_every_route_of_a_load_must_succeed_or_get_its_expected_status(status, e
     load = Load(10, (RequestTemplate("GET", "/"), RequestTemplate("POST", "/notes", statuses=expected)), ("web",))
     run = replace(run, http=replace(run.http, experiment=replace(run.experiment, load=load)))
     assert run.verdict == verdict and reason in run.reason
+
+
+@pytest.mark.parametrize(
+    ("status", "refused", "expected", "statuses", "verdict"),
+    [
+        (401, range(55, 200), EXPECTED, (), "unknown"),
+        (302, range(55, 200), None, (), "unknown"),
+        (403, range(55, 200, 2), Expectations(error_percent=5), (), "unknown"),  # one of two replicas
+        (404, range(55, 170), EXPECTED, (), "unknown"),  # for longer than the limit
+        (404, range(55, 80), EXPECTED, (), "ok"),
+        (404, range(0, 200, 3), EXPECTED, (), "ok"),  # as before the fault
+        (409, [190], EXPECTED, (), "ok"),
+        (409, range(55, 200), EXPECTED, (200, 409), "ok"),
+    ],
+)
+def test_refusals_that_begin_with_a_fault_are_no_recovery(status, refused, expected, statuses, verdict):
+    records = requests(failing=(5, 5.5))
+    run = outcome([row._replace(status=status) if at in refused else row for at, row in enumerate(records)], expected)
+    load = Load(10, (RequestTemplate("GET", "/", statuses=statuses),), ("web",))
+    run = replace(run, http=replace(run.http, experiment=replace(run.experiment, load=load)))
+    assert run.verdict == verdict
+    assert (f"GET / began to get {status}" in run.reason) == (verdict == "unknown")

@@ -139,3 +139,19 @@ async def test_a_failed_login_says_why(tmp_path):
         ):
             with pytest.raises(SessionError, match=message):
                 await generator(proxy, 1, 1, get("/"), login=(login,)).session.open()
+
+
+async def test_deleted_cookies_are_not_sent_and_a_variable_stays_one_segment_of_a_path(tmp_path):
+    cookies = (
+        "a=1",
+        'a=""; Max-Age=0',
+        "b=deleted; expires=Thu, 01-Jan-1970 00:00:01 GMT",
+        "c=1; Expires=Thu, 01 Jan 1970 00:00:00 GMT; max-age=60",
+        "d=1; Expires=Fri, 31 Dec 9999 23:59:59 GMT",
+    )
+    login = [RequestTemplate("GET", "/a/b", "", {"x-set-cookie": text}, kept={"NAME": "path"}) for text in cookies]
+    async with recorded(tmp_path) as (_, proxy, _):
+        session = generator(proxy, 1, 1, get("/"), login=tuple(login)).session
+        await session.open()
+        call = session.fill_in(get("/files/$NAME"), 1)
+    assert (call.path, call.headers["cookie"]) == ("/files/%2Fa%2Fb", "c=1; d=1")
