@@ -62,6 +62,8 @@ class Outcome(NamedTuple):
     """Whether a poll or a pop found no work."""
     is_miss: bool = False
     """Whether a read found nothing, or a write changed nothing. False if the reply does not show that."""
+    hidden_writes: Sequence[str] = ()
+    """The tables that it has written, if neither its operation nor its reply shows that."""
 
 
 def printable(text: str, characters_max: int = LINE_CHARACTERS_MAX) -> str:

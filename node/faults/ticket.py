@@ -340,6 +340,7 @@ class Ticket:
             summary=render(outcome.summary),
             is_empty=outcome.is_empty,
             is_miss=outcome.is_miss,
+            hidden_writes=map(printable, outcome.hidden_writes[:NAMES_MAX]),
             duration_ms=(time.perf_counter() - self._started_at) * 1000,
             fault=self._injected,
             holdings=self._holdings,

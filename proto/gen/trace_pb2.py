@@ -25,41 +25,41 @@ _sym_db = _symbol_database.Default()
 from tenfold.proto.gen import fault_pb2 as tenfold_dot_proto_dot_gen_dot_fault__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/trace.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/fault.proto\"\xd6\x03\n\rTracedRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04time\x18\x02 \x01(\x01\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0e\n\x06\x63lient\x18\x04 \x01(\t\x12\x0e\n\x06server\x18\x05 \x01(\t\x12\x0b\n\x03pid\x18\x06 \x01(\r\x12\x10\n\x08protocol\x18\x07 \x01(\t\x12\x11\n\toperation\x18\x08 \x01(\t\x12\x11\n\tresources\x18\t \x03(\t\x12\x0c\n\x04keys\x18\n \x03(\t\x12\x10\n\x08is_write\x18\x0b \x01(\x08\x12\r\n\x05shape\x18\x0c \x01(\t\x12\x0f\n\x07summary\x18\r \x01(\t\x12\x0e\n\x06\x64igest\x18\x0e \x01(\x0c\x12\x0f\n\x07\x63\x61ll_id\x18\x0f \x01(\t\x12\x11\n\tmay_block\x18\x10 \x01(\x08\x12\x17\n\x0fis_housekeeping\x18\x11 \x01(\x08\x12\x16\n\x0ein_transaction\x18\x12 \x01(\x08\x12%\n\x06\x66\x61ults\x18\x13 \x03(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x12\n\nhas_passed\x18\x14 \x01(\x08\x12\x12\n\nis_outline\x18\x15 \x01(\x08\x12\x13\n\x0bmonotonic_s\x18\x16 \x01(\x01\x12/\n\nstatements\x18\x17 \x03(\x0b\x32\x1b.tenfold.v1.TracedStatement\"3\n\x0fTracedStatement\x12\x0c\n\x04text\x18\x01 \x01(\t\x12\x12\n\nparameters\x18\x02 \x03(\t\"\x94\x01\n\x0bTracedReply\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0f\n\x07summary\x18\x03 \x01(\t\x12\x10\n\x08is_empty\x18\x04 \x01(\x08\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x01\x12\r\n\x05\x66\x61ult\x18\x06 \x01(\t\x12\x10\n\x08holdings\x18\x07 \x03(\t\x12\x0f\n\x07is_miss\x18\x08 \x01(\x08\"\xa8\x01\n\nTraceEvent\x12,\n\x07request\x18\x01 \x01(\x0b\x32\x19.tenfold.v1.TracedRequestH\x00\x12(\n\x05reply\x18\x02 \x01(\x0b\x32\x17.tenfold.v1.TracedReplyH\x00\x12\x0f\n\x05ready\x18\x03 \x01(\x08H\x00\x12(\n\x05\x62\x61tch\x18\x04 \x01(\x0b\x32\x17.tenfold.v1.TraceEventsH\x00\x42\x07\n\x05\x65vent\"5\n\x0bTraceEvents\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tenfold.v1.TraceEvent\"\xaa\x01\n\x0cGateDecision\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x64rop\x18\x02 \x01(\x08\x12$\n\x05\x66\x61ult\x18\x03 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x12\n\nhold_reply\x18\x04 \x01(\x08\x12\'\n\x04mode\x18\x05 \x01(\x0e\x32\x14.tenfold.v1.GateModeH\x00\x88\x01\x01\x12\x14\n\x0c\x66reed_client\x18\x06 \x01(\tB\x07\n\x05_mode\"\x12\n\x10LockWaitsRequest\"\"\n\x0eLockWaitsReply\x12\x10\n\x08sessions\x18\x01 \x01(\r\"\x1c\n\rExpireRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x04\"\x1f\n\x0b\x45xpireReply\x12\x10\n\x08holdings\x18\x01 \x03(\t\"F\n\x14WatchRequestsRequest\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\n\n\x02op\x18\x02 \x01(\t\x12\x10\n\x08resource\x18\x03 \x01(\t\"e\n\x0f\x46inishedRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.tenfold.v1.TracedRequest\x12&\n\x05reply\x18\x02 \x01(\x0b\x32\x17.tenfold.v1.TracedReply\"O\n\x10\x46inishedRequests\x12-\n\x08requests\x18\x01 \x03(\x0b\x32\x1b.tenfold.v1.FinishedRequest\x12\x0c\n\x04lost\x18\x02 \x01(\x04*K\n\x08GateMode\x12\x12\n\x0eGATE_MODE_HOLD\x10\x00\x12\x14\n\x10GATE_MODE_RECORD\x10\x01\x12\x15\n\x11GATE_MODE_OUTLINE\x10\x02\x32\x95\x02\n\x05Trace\x12<\n\x04Gate\x12\x18.tenfold.v1.GateDecision\x1a\x16.tenfold.v1.TraceEvent(\x01\x30\x01\x12<\n\x06\x45xpire\x12\x19.tenfold.v1.ExpireRequest\x1a\x17.tenfold.v1.ExpireReply\x12\x45\n\tLockWaits\x12\x1c.tenfold.v1.LockWaitsRequest\x1a\x1a.tenfold.v1.LockWaitsReply\x12I\n\x05Watch\x12 .tenfold.v1.WatchRequestsRequest\x1a\x1c.tenfold.v1.FinishedRequests0\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/trace.proto\x12\ntenfold.v1\x1a\x1dtenfold/proto/gen/fault.proto\"\xd6\x03\n\rTracedRequest\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04time\x18\x02 \x01(\x01\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x0e\n\x06\x63lient\x18\x04 \x01(\t\x12\x0e\n\x06server\x18\x05 \x01(\t\x12\x0b\n\x03pid\x18\x06 \x01(\r\x12\x10\n\x08protocol\x18\x07 \x01(\t\x12\x11\n\toperation\x18\x08 \x01(\t\x12\x11\n\tresources\x18\t \x03(\t\x12\x0c\n\x04keys\x18\n \x03(\t\x12\x10\n\x08is_write\x18\x0b \x01(\x08\x12\r\n\x05shape\x18\x0c \x01(\t\x12\x0f\n\x07summary\x18\r \x01(\t\x12\x0e\n\x06\x64igest\x18\x0e \x01(\x0c\x12\x0f\n\x07\x63\x61ll_id\x18\x0f \x01(\t\x12\x11\n\tmay_block\x18\x10 \x01(\x08\x12\x17\n\x0fis_housekeeping\x18\x11 \x01(\x08\x12\x16\n\x0ein_transaction\x18\x12 \x01(\x08\x12%\n\x06\x66\x61ults\x18\x13 \x03(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x12\n\nhas_passed\x18\x14 \x01(\x08\x12\x12\n\nis_outline\x18\x15 \x01(\x08\x12\x13\n\x0bmonotonic_s\x18\x16 \x01(\x01\x12/\n\nstatements\x18\x17 \x03(\x0b\x32\x1b.tenfold.v1.TracedStatement\"3\n\x0fTracedStatement\x12\x0c\n\x04text\x18\x01 \x01(\t\x12\x12\n\nparameters\x18\x02 \x03(\t\"\xab\x01\n\x0bTracedReply\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0f\n\x07outcome\x18\x02 \x01(\t\x12\x0f\n\x07summary\x18\x03 \x01(\t\x12\x10\n\x08is_empty\x18\x04 \x01(\x08\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x01\x12\r\n\x05\x66\x61ult\x18\x06 \x01(\t\x12\x10\n\x08holdings\x18\x07 \x03(\t\x12\x0f\n\x07is_miss\x18\x08 \x01(\x08\x12\x15\n\rhidden_writes\x18\t \x03(\t\"\xa8\x01\n\nTraceEvent\x12,\n\x07request\x18\x01 \x01(\x0b\x32\x19.tenfold.v1.TracedRequestH\x00\x12(\n\x05reply\x18\x02 \x01(\x0b\x32\x17.tenfold.v1.TracedReplyH\x00\x12\x0f\n\x05ready\x18\x03 \x01(\x08H\x00\x12(\n\x05\x62\x61tch\x18\x04 \x01(\x0b\x32\x17.tenfold.v1.TraceEventsH\x00\x42\x07\n\x05\x65vent\"5\n\x0bTraceEvents\x12&\n\x06\x65vents\x18\x01 \x03(\x0b\x32\x16.tenfold.v1.TraceEvent\"\xaa\x01\n\x0cGateDecision\x12\n\n\x02id\x18\x01 \x01(\x04\x12\x0c\n\x04\x64rop\x18\x02 \x01(\x08\x12$\n\x05\x66\x61ult\x18\x03 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x12\n\nhold_reply\x18\x04 \x01(\x08\x12\'\n\x04mode\x18\x05 \x01(\x0e\x32\x14.tenfold.v1.GateModeH\x00\x88\x01\x01\x12\x14\n\x0c\x66reed_client\x18\x06 \x01(\tB\x07\n\x05_mode\"\x12\n\x10LockWaitsRequest\"\"\n\x0eLockWaitsReply\x12\x10\n\x08sessions\x18\x01 \x01(\r\"\x1c\n\rExpireRequest\x12\x0b\n\x03ids\x18\x01 \x03(\x04\"\x1f\n\x0b\x45xpireReply\x12\x10\n\x08holdings\x18\x01 \x03(\t\"F\n\x14WatchRequestsRequest\x12\x10\n\x08protocol\x18\x01 \x01(\t\x12\n\n\x02op\x18\x02 \x01(\t\x12\x10\n\x08resource\x18\x03 \x01(\t\"e\n\x0f\x46inishedRequest\x12*\n\x07request\x18\x01 \x01(\x0b\x32\x19.tenfold.v1.TracedRequest\x12&\n\x05reply\x18\x02 \x01(\x0b\x32\x17.tenfold.v1.TracedReply\"O\n\x10\x46inishedRequests\x12-\n\x08requests\x18\x01 \x03(\x0b\x32\x1b.tenfold.v1.FinishedRequest\x12\x0c\n\x04lost\x18\x02 \x01(\x04*K\n\x08GateMode\x12\x12\n\x0eGATE_MODE_HOLD\x10\x00\x12\x14\n\x10GATE_MODE_RECORD\x10\x01\x12\x15\n\x11GATE_MODE_OUTLINE\x10\x02\x32\x95\x02\n\x05Trace\x12<\n\x04Gate\x12\x18.tenfold.v1.GateDecision\x1a\x16.tenfold.v1.TraceEvent(\x01\x30\x01\x12<\n\x06\x45xpire\x12\x19.tenfold.v1.ExpireRequest\x1a\x17.tenfold.v1.ExpireReply\x12\x45\n\tLockWaits\x12\x1c.tenfold.v1.LockWaitsRequest\x1a\x1a.tenfold.v1.LockWaitsReply\x12I\n\x05Watch\x12 .tenfold.v1.WatchRequestsRequest\x1a\x1c.tenfold.v1.FinishedRequests0\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'tenfold.proto.gen.trace_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_GATEMODE']._serialized_start=1527
-  _globals['_GATEMODE']._serialized_end=1602
+  _globals['_GATEMODE']._serialized_start=1550
+  _globals['_GATEMODE']._serialized_end=1625
   _globals['_TRACEDREQUEST']._serialized_start=77
   _globals['_TRACEDREQUEST']._serialized_end=547
   _globals['_TRACEDSTATEMENT']._serialized_start=549
   _globals['_TRACEDSTATEMENT']._serialized_end=600
   _globals['_TRACEDREPLY']._serialized_start=603
-  _globals['_TRACEDREPLY']._serialized_end=751
-  _globals['_TRACEEVENT']._serialized_start=754
-  _globals['_TRACEEVENT']._serialized_end=922
-  _globals['_TRACEEVENTS']._serialized_start=924
-  _globals['_TRACEEVENTS']._serialized_end=977
-  _globals['_GATEDECISION']._serialized_start=980
-  _globals['_GATEDECISION']._serialized_end=1150
-  _globals['_LOCKWAITSREQUEST']._serialized_start=1152
-  _globals['_LOCKWAITSREQUEST']._serialized_end=1170
-  _globals['_LOCKWAITSREPLY']._serialized_start=1172
-  _globals['_LOCKWAITSREPLY']._serialized_end=1206
-  _globals['_EXPIREREQUEST']._serialized_start=1208
-  _globals['_EXPIREREQUEST']._serialized_end=1236
-  _globals['_EXPIREREPLY']._serialized_start=1238
-  _globals['_EXPIREREPLY']._serialized_end=1269
-  _globals['_WATCHREQUESTSREQUEST']._serialized_start=1271
-  _globals['_WATCHREQUESTSREQUEST']._serialized_end=1341
-  _globals['_FINISHEDREQUEST']._serialized_start=1343
-  _globals['_FINISHEDREQUEST']._serialized_end=1444
-  _globals['_FINISHEDREQUESTS']._serialized_start=1446
-  _globals['_FINISHEDREQUESTS']._serialized_end=1525
-  _globals['_TRACE']._serialized_start=1605
-  _globals['_TRACE']._serialized_end=1882
+  _globals['_TRACEDREPLY']._serialized_end=774
+  _globals['_TRACEEVENT']._serialized_start=777
+  _globals['_TRACEEVENT']._serialized_end=945
+  _globals['_TRACEEVENTS']._serialized_start=947
+  _globals['_TRACEEVENTS']._serialized_end=1000
+  _globals['_GATEDECISION']._serialized_start=1003
+  _globals['_GATEDECISION']._serialized_end=1173
+  _globals['_LOCKWAITSREQUEST']._serialized_start=1175
+  _globals['_LOCKWAITSREQUEST']._serialized_end=1193
+  _globals['_LOCKWAITSREPLY']._serialized_start=1195
+  _globals['_LOCKWAITSREPLY']._serialized_end=1229
+  _globals['_EXPIREREQUEST']._serialized_start=1231
+  _globals['_EXPIREREQUEST']._serialized_end=1259
+  _globals['_EXPIREREPLY']._serialized_start=1261
+  _globals['_EXPIREREPLY']._serialized_end=1292
+  _globals['_WATCHREQUESTSREQUEST']._serialized_start=1294
+  _globals['_WATCHREQUESTSREQUEST']._serialized_end=1364
+  _globals['_FINISHEDREQUEST']._serialized_start=1366
+  _globals['_FINISHEDREQUEST']._serialized_end=1467
+  _globals['_FINISHEDREQUESTS']._serialized_start=1469
+  _globals['_FINISHEDREQUESTS']._serialized_end=1548
+  _globals['_TRACE']._serialized_start=1628
+  _globals['_TRACE']._serialized_end=1905
 # @@protoc_insertion_point(module_scope)

@@ -200,6 +200,7 @@ class TracedReply(_message.Message):
     FAULT_FIELD_NUMBER: _builtins.int
     HOLDINGS_FIELD_NUMBER: _builtins.int
     IS_MISS_FIELD_NUMBER: _builtins.int
+    HIDDEN_WRITES_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     outcome: _builtins.str
     """"ok", "dropped", or the protocol's error code"""
@@ -216,6 +217,10 @@ class TracedReply(_message.Message):
     def holdings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """what the client now holds until a timeout, such as "a message of queue jobs" """
 
+    @_builtins.property
+    def hidden_writes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """for a gate: the tables written by a function, a trigger or a WITH query"""
+
     def __init__(
         self,
         *,
@@ -227,10 +232,11 @@ class TracedReply(_message.Message):
         fault: _builtins.str = ...,
         holdings: _abc.Iterable[_builtins.str] | None = ...,
         is_miss: _builtins.bool = ...,
+        hidden_writes: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "fault", b"fault", "holdings", b"holdings", "id", b"id", "is_empty", b"is_empty", "is_miss", b"is_miss", "outcome", b"outcome", "summary", b"summary"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["duration_ms", b"duration_ms", "fault", b"fault", "hidden_writes", b"hidden_writes", "holdings", b"holdings", "id", b"id", "is_empty", b"is_empty", "is_miss", b"is_miss", "outcome", b"outcome", "summary", b"summary"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

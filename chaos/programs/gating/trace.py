@@ -101,7 +101,7 @@ class Request:
     is_handover: bool = False
     """Whether a fault here makes a job queue lose a job, whatever the application does."""
     has_unknown_tables: bool = False
-    """Whether it has SQL that could not be parsed, so that its resources may be incomplete."""
+    """Whether it has unparsed SQL or hidden writes, so that its resources may be incomplete."""
     previous: Shape | None = None
     """The shape of the call before it: that of its actor, or of its connection if the actor is concurrent."""
     may_hold_lease: bool = False
@@ -130,6 +130,16 @@ class Request:
         self.is_empty = reply.is_empty
         self.is_miss = reply.is_miss or reply.is_empty
         self.holdings = tuple(reply.holdings)
+        if reply.hidden_writes:
+            self._record_hidden_writes(reply.hidden_writes)
+
+    def _record_hidden_writes(self, tables: Sequence[str]) -> None:
+        """Make it a write, with the written tables first. Its shape stays, since ids and replay files contain that."""
+        named = self.message.resources
+        self.message = copy.deepcopy(self.message)
+        self.message.is_write = True
+        self.message.resources[:] = list(dict.fromkeys((*tables, *named)))
+        self.has_unknown_tables = True
 
     @property
     def status(self) -> Status:

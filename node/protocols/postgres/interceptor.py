@@ -37,6 +37,7 @@ from tenfold.node.protocols.postgres.server_connection import ServerConnection
 from tenfold.node.protocols.postgres.statements import Statement, split_statements
 from tenfold.node.protocols.postgres.trace import Execution
 from tenfold.node.protocols.postgres.transaction_modes import TransactionModes
+from tenfold.node.protocols.postgres.write_probe import ProbeFailed, WriteProbe
 
 MESSAGE_BYTES_MAX = 16 * MIB
 """A longer message is passed on as it arrives, outside the pipeline."""
@@ -92,6 +93,9 @@ class Interceptor:
         """Whether a COMMIT was made to fail, so that the proxy must end the transaction after the next Sync."""
         self._modes = TransactionModes(server.startup_parameters)
         self._trace = trace.SessionTrace()
+        self._probe = WriteProbe(server)
+        self._withholds_for_probe = False
+        """Whether only a probe keeps the running group's replies from the client."""
         self._rewriter: ErrorRewriter | None = None
         self._replies: GroupReplies | None = None
         server.on_lost = self._on_server_lost
@@ -132,6 +136,8 @@ class Interceptor:
     def _on_server_lost(self) -> None:
         if self._task is not None:
             self._task.cancel()
+        if self._withholds_for_probe and self._replies is not None:  # They may say why the session has ended.
+            self._server.pass_on(self._replies.take_withheld())
 
     def _forward(self, data: bytes) -> None:
         """Pass bytes to the server unchanged, and remember the statements that they prepare."""
@@ -221,13 +227,34 @@ class Interceptor:
             if ticket.failure is None:
                 await self._inject_failure(ticket, group, executions)
             await ticket.choose(Kind.STALE_READS)  # This records the hit. The standby's own settings have the effect.
-            replies = await self._exchange(group, withholds=ticket.may_withhold_reply)
+            replies, hidden_writes = await self._exchange_between_probes(ticket, group, executions)
             self._is_gated = False
-            await ticket.after(partial(self._trace.summarize, executions, replies))
+            await ticket.after(partial(self._trace.summarize, executions, replies, hidden_writes))
         if ticket.cut_mode:
             write_half(self._client, ticket.cut_mode, replies.take_withheld())
         elif withheld := replies.take_withheld():
             self._server.pass_on(withheld)
+
+    async def _exchange_between_probes(
+        self, ticket: Ticket, group: list[bytes], executions: list[Execution]
+    ) -> tuple[GroupReplies, list[str]]:
+        """Return a group's replies and its hidden writes. Only a gate that gets the reply needs those."""
+        is_rejected = ticket.failure is not None and ticket.failure.kind in REJECTIONS
+        is_cleaning_up = self._rewriter is not None and self._rewriter.pending_clean_ups > 0
+        is_wanted = ticket.is_gated and not ticket.needs_only_outline and not is_rejected
+        if not is_wanted or is_cleaning_up or not await self._probe.begin(group, executions):
+            return await self._exchange(group, withholds=ticket.may_withhold_reply), []
+        self._withholds_for_probe = not ticket.may_withhold_reply
+        replies = await self._exchange(group, withholds=True)
+        hidden_writes = []
+        try:
+            hidden_writes = await self._probe.find_hidden_writes(executions, replies)
+        except ProbeFailed as failure:
+            if failure.has_aborted_transaction:  # Without the error, the client's COMMIT would roll back silently.
+                replies.take_withheld()
+                replies.feed(failure.reply)
+        self._withholds_for_probe = False
+        return replies, hidden_writes
 
     async def _exchange(self, group: list[bytes], *, withholds: bool) -> GroupReplies:
         """Send a group, and return its replies once they are complete. A failed COMMIT is followed by a rollback."""

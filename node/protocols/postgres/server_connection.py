@@ -65,6 +65,7 @@ class ServerConnection(ForwardingConnection):
         self.is_idle = False
         """Whether the server has said that it is ready since the client last sent anything."""
         self._unseen_reply: bytearray | None = None  # while a query of the proxy's own is running
+        self._unseen_messages: list[bytes] = []
         self._has_unseen_reply_ended = asyncio.Event()
         self._last_request_at = time.monotonic()
         self._proxy = proxy
@@ -115,21 +116,25 @@ class ServerConnection(ForwardingConnection):
             self._proxy.row_security.note_request(data)
         self.transport.write(data)
 
-    async def run_unseen(self, query: bytes) -> None:
-        """Run a Query message of the proxy's own in the idle session, and keep its result from the client."""
+    async def run_unseen(self, query: bytes) -> list[bytes]:
+        """Run a query of the proxy's own in the idle session. Return the reply's messages, which the client misses."""
         self.send(query)
         self._unseen_reply = bytearray()
+        self._unseen_messages = []
         self._has_unseen_reply_ended.clear()
         await self._has_unseen_reply_ended.wait()
+        return self._unseen_messages
 
     def _without_unseen_reply(self, reply: bytearray, data: bytes) -> bytes:
-        """Return what the client must still get: the settings that have changed, and whatever follows the reply."""
+        """Return what the client must still get: changed settings, notifications, and whatever follows the reply."""
         reply += data
         shown = b""
         while (message := messages.take_message(reply)) is not None:
-            if message[:1] == messages.PARAMETER_STATUS:
+            if message[:1] in (messages.PARAMETER_STATUS, messages.NOTIFICATION):
                 shown += message
-            elif message[:1] == messages.READY:
+                continue
+            self._unseen_messages.append(message)
+            if message[:1] == messages.READY:
                 self._unseen_reply = None
                 self.is_idle = True
                 self._has_unseen_reply_ended.set()

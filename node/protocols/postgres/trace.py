@@ -74,14 +74,14 @@ def detail(executions: Sequence[Execution]) -> Details:
         shape=shape,
         arguments=[(execution.text, execution.bound) for execution in executions],
         may_block=WAITS.search(shape) is not None,
-        is_housekeeping=_are_housekeeping(executions),
+        is_housekeeping=are_housekeeping(executions),
         statements=_statements_for_parser(executions),
     )
 
 
 def _statements_for_parser(executions: Sequence[Execution]) -> Iterator[TracedStatement]:
     """Yield each distinct text. A batch has other parameters for each row, so it shows none."""
-    relevant = [execution for execution in executions if not _are_housekeeping([execution])]
+    relevant = [execution for execution in executions if not are_housekeeping([execution])]
     texts = dict.fromkeys(execution.text for execution in relevant)
     if sum(map(len, texts)) > PARSED_CHARACTERS_MAX:
         yield TracedStatement(text=CUT_OFF)
@@ -110,10 +110,10 @@ def _as_parameter(value: bytes | None) -> str:
 
 def outline(executions: Sequence[Execution]) -> Details:
     """Describe only housekeeping, such as a savepoint. Masking the text of other statements is slow."""
-    return detail(executions) if _are_housekeeping(executions) else Details(is_housekeeping=False)
+    return detail(executions) if are_housekeeping(executions) else Details(is_housekeeping=False)
 
 
-def _are_housekeeping(executions: Sequence[Execution]) -> bool:
+def are_housekeeping(executions: Sequence[Execution]) -> bool:
     return all(_is_housekeeping(request) for execution in executions for request in execution.requests)
 
 
@@ -126,10 +126,14 @@ def _summarize(executions: Sequence[Execution], replies: GroupReplies) -> Outcom
     values = messages.parse_values(replies.first_row)[:SHAPE_ELEMENTS_MAX] if shows_values else []
     row = f"({', '.join(map(_as_literal, values))})" if values else ""
     is_poll = any("SKIP LOCKED" in text[-STATEMENT_CHARACTERS_MAX:].upper() for text in texts)
+    is_miss = has_no_rows(replies)
+    summary = render("; ".join(replies.tags[:SHAPE_ELEMENTS_MAX]), row)
+    return Outcome(summary, is_empty=is_poll and is_miss, is_miss=is_miss)
+
+
+def has_no_rows(replies: GroupReplies) -> bool:
     counts = [tag.rpartition(" ")[2] for tag in replies.tags if tag.partition(" ")[0] not in SESSION_VERBS]
-    has_no_rows = set(counts) == {"0"}
-    is_empty = is_poll and has_no_rows
-    return Outcome(render("; ".join(replies.tags[:SHAPE_ELEMENTS_MAX]), row), is_empty=is_empty, is_miss=has_no_rows)
+    return set(counts) == {"0"}
 
 
 class SessionTrace:
@@ -140,8 +144,12 @@ class SessionTrace:
         self._has_only_empty_polls = False
         self._has_written = False
 
-    def summarize(self, executions: Sequence[Execution], replies: GroupReplies) -> Outcome:
+    def summarize(
+        self, executions: Sequence[Execution], replies: GroupReplies, hidden_writes: Sequence[str]
+    ) -> Outcome:
         outcome = _summarize(executions, replies)
+        if hidden_writes:
+            outcome = outcome._replace(is_empty=False, is_miss=False, hidden_writes=hidden_writes)
         requests = [request for execution in executions for request in execution.requests]
         if any(execution.begins_block for execution in executions):
             self._is_traced_from_start = self._has_only_empty_polls = True
@@ -152,6 +160,7 @@ class SessionTrace:
         if statements:
             self._has_only_empty_polls &= outcome.is_empty
             self._has_written |= any(request.is_write for request in statements) and not outcome.is_miss
+            self._has_written |= bool(hidden_writes)
         if not any(execution.has_commit for execution in executions):
             return outcome
         is_known, self._is_traced_from_start = self._is_traced_from_start, False
