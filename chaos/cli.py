@@ -348,8 +348,8 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     import msgspec
 
     from tenfold.chaos.base import running_cluster
+    from tenfold.chaos.nemesis.schedules.random import JOINT_FAULTS
     from tenfold.chaos.selftest import experiment
-    from tenfold.chaos.selftest.faults.schedule import JOINT_FAULTS
     from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 
     if options.bug:

@@ -17,6 +17,7 @@ from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.schedules.random import POWER
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import HTML_REPORT, Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
@@ -25,7 +26,6 @@ from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.chaos.selftest import experiment as chaos_run
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
-from tenfold.chaos.selftest.faults.schedule import POWER
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.client.cli.output import Exit, note

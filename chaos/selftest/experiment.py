@@ -36,16 +36,17 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.blob_files import ChunkDamage, ChunkInspector
+from tenfold.chaos.nemesis.faults import postgres
+from tenfold.chaos.nemesis.faults.clock import ClockFaults
+from tenfold.chaos.nemesis.faults.process import JOINT_ROUNDS
+from tenfold.chaos.nemesis.runner import FaultInjector, PausableWorkers
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, POWER, plan_faults
+from tenfold.chaos.nemesis.schedules.rounds import CLUSTER_ROUNDS, FaultRounds
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
-from tenfold.chaos.selftest.faults.chunks import ChunkDamage, ChunkInspector
-from tenfold.chaos.selftest.faults.clocks import ClockFaults
-from tenfold.chaos.selftest.faults.injector import FaultInjector, PausableWorkers
-from tenfold.chaos.selftest.faults.power import JOINT_ROUNDS
-from tenfold.chaos.selftest.faults.rounds import CLUSTER_ROUNDS, FaultRounds
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, POWER, plan_faults
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
     PROBE,
@@ -80,7 +81,7 @@ ROUNDS: dict[str, type[FaultRounds]] = {
     "damage": ChunkDamage,
     **CLUSTER_ROUNDS,
     **JOINT_ROUNDS,
-    **{name: rounds for module in load_modules("rounds").values() for name, rounds in module.ROUNDS.items()},
+    **postgres.ROUNDS,
 }
 """The faults that run in rounds, by name. A workload can add its own in a module `rounds`."""
 FAULTS = (*FAULTS_BY_KIND, *ROUNDS)

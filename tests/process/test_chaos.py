@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
 from tenfold.chaos.selftest.history import read_history
 from tests.process.command import cluster_pids, run_json, running_cluster, start_command, tenfold, wait_until
 

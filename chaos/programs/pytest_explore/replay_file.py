@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 import yaml
 
+from tenfold.chaos.base.yaml_fields import read_yaml
 from tenfold.chaos.programs.gating.plan import CRASHES, Plan
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case
 from tenfold.chaos.programs.pytest_explore.recording import PROCESS
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, read_planned_fault
-from tenfold.chaos.programs.runtime.yaml_fields import read_yaml
 
 
 class ReplayFile(NamedTuple):

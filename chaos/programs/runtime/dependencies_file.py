@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from dataclasses import asdict
 
+from tenfold.chaos.base.yaml_fields import Value
 from tenfold.chaos.programs.dependencies.dependency import Dependency, Stub
 from tenfold.chaos.programs.runtime.experiment import Experiment, check_variable
-from tenfold.chaos.programs.runtime.yaml_fields import Value
 from tenfold.cluster.faults.targets import PROTOCOL_ALIASES, PROTOCOL_NAMES
 from tenfold.cluster.security.addresses import check_host, is_loopback
 

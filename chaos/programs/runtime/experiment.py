@@ -10,7 +10,6 @@ freeze a process is injected as a `Rule`, which the cluster applies until the ru
 
 from __future__ import annotations
 
-import difflib
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -18,6 +17,7 @@ from enum import StrEnum
 from pathlib import Path
 from types import MappingProxyType
 
+from tenfold.chaos.base.suggestions import describe_unknown
 from tenfold.chaos.programs.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.isolation.options import Isolation
@@ -339,14 +339,6 @@ def is_node_target(target: str) -> bool:
     """Return whether a target is a node's name, such as `n2`, a zone, a role or a `NodeChoice`."""
     is_chosen_later = target in tuple(NodeChoice) or is_role(target)
     return is_chosen_later or target.startswith(ZONE_PREFIX) or NODE_NAME.fullmatch(target) is not None
-
-
-def describe_unknown(word: str, expected: str, choices: Iterable[str]) -> str:
-    """Return a message about a word that is not among `choices`, with the closest choice if there is one."""
-    names = list(choices)
-    closest = difflib.get_close_matches(word.lower(), names, n=1)
-    suggestion = f" (did you mean {closest[0]}?)" if closest else ""
-    return f"{word!r} is not {expected}{suggestion}; choose from {', '.join(names)}"
 
 
 def parse_fault_name(text: str) -> Fault:

@@ -18,6 +18,7 @@ from typing import Any
 
 import yaml
 
+from tenfold.chaos.base.yaml_fields import BOOLEANS, Value, read_yaml
 from tenfold.chaos.programs.isolation.options import Isolation, parse_further_ports
 from tenfold.chaos.programs.runtime.dependencies_file import NAME, dependencies_document, read_dependencies
 from tenfold.chaos.programs.runtime.experiment import (
@@ -44,7 +45,6 @@ from tenfold.chaos.programs.runtime.experiment import (
 )
 from tenfold.chaos.programs.runtime.load_file import expectations_document, load_document, read_load_and_expectations
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, read_exploration
-from tenfold.chaos.programs.runtime.yaml_fields import BOOLEANS, Value, read_yaml
 from tenfold.client.node_roles import PRIMARY
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds

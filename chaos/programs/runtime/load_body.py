@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterator
 from urllib.parse import urlencode
 
+from tenfold.chaos.base.yaml_fields import Value
 from tenfold.chaos.programs.runtime.load import FORM_TYPE, ROUND_PLACEHOLDER
-from tenfold.chaos.programs.runtime.yaml_fields import Value
 
 JSON_LITERAL = re.compile(r"true|false|-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?")
 """Other unquoted values are text, so that the country `no` and the postal code `01234` arrive as they were written."""

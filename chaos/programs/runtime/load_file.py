@@ -6,6 +6,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import replace
 
+from tenfold.chaos.base.yaml_fields import Value
 from tenfold.chaos.programs.runtime.experiment import Experiment, StopCondition, check_duration
 from tenfold.chaos.programs.runtime.load import (
     DEFAULT_REQUEST_TIMEOUT_S,
@@ -17,7 +18,6 @@ from tenfold.chaos.programs.runtime.load import (
     variables_in,
 )
 from tenfold.chaos.programs.runtime.load_body import read_body
-from tenfold.chaos.programs.runtime.yaml_fields import Value
 from tenfold.cluster.faults.durations import format_seconds
 
 RATE_MIN, RATE_MAX = 0.1, 10_000

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Any
 
+from tenfold.chaos.base.yaml_fields import Value
 from tenfold.chaos.programs.gating.plan import (
     CRASHES,
     REQUEST_RACES,
@@ -21,7 +22,6 @@ from tenfold.chaos.programs.gating.plan import (
 )
 from tenfold.chaos.programs.runtime.experiment import Experiment, ExploreRules
 from tenfold.chaos.programs.runtime.selection import parse_selection
-from tenfold.chaos.programs.runtime.yaml_fields import Value
 from tenfold.cluster.faults.kinds import ENDPOINT_KINDS
 from tenfold.cluster.faults.rule import INTEGER_MAX
 from tenfold.cluster.formats.counts import format_count

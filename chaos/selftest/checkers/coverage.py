@@ -16,10 +16,10 @@ from collections.abc import Mapping
 from itertools import takewhile
 from types import MappingProxyType
 
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
 from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, History, Operation
 
 EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(

@@ -11,9 +11,9 @@ from collections.abc import Collection
 from fnmatch import fnmatchcase
 from functools import cached_property
 
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.leaders import DELAYING_FAULTS, lag_intervals
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND
 from tenfold.chaos.selftest.history import NEVER_NS, History
 from tenfold.cluster.renamed import standard_fault_name
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from itertools import chain
 
-from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS, FAULTS_BY_KIND, JOINT_FAULTS, ROLL
+from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS, FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.history import Event
 
 

@@ -33,8 +33,8 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from tenfold.chaos.selftest.faults.periods import find_fault_periods
-from tenfold.chaos.selftest.faults.schedule import DELAY_S, JITTER_SHARE
+from tenfold.chaos.nemesis.schedules.random import DELAY_S, JITTER_SHARE
+from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.history import WATCH, History, LockFacts, Recorder
 from tenfold.cluster.faults.durations import to_seconds
 from tenfold.cluster.local.node_client import NodeClient

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from tenfold.chaos.nemesis.schedules.random import POWER
 from tenfold.chaos.selftest.checkers.register_model import LostWrite
-from tenfold.chaos.selftest.faults.schedule import POWER
 from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.cluster.local.lost_shards import LostShard, name_shards
 from tenfold.cluster.local.sync_journal import WRITEBACK_S

@@ -9,8 +9,8 @@ from collections import Counter
 from collections.abc import Iterable
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS, FAULTS_BY_KIND, KILL_ALL, POWER, ROLL
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
-from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS, FAULTS_BY_KIND, KILL_ALL, POWER, ROLL
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 ADD_KILLS = "add --faults kill, or raise --duration"

@@ -14,8 +14,8 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import counts_as_failed
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 LONG_OUTAGE_MS = 500

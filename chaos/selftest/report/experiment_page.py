@@ -30,9 +30,9 @@ from tenfold.chaos.base.report.markup import (
 from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.history import Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section

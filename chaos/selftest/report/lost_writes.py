@@ -18,7 +18,7 @@ from tenfold.chaos.base.report.markup import (
     table,
 )
 from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
-from tenfold.chaos.selftest.faults.periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.history import Operation
 
 ROWS_MAX = 500

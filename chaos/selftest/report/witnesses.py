@@ -18,8 +18,8 @@ from collections.abc import Mapping, Sequence
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, omission, shorten, table
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Page, Span
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import Witness
-from tenfold.chaos.selftest.faults.periods import FaultPeriod
 from tenfold.chaos.selftest.history import FEED, Operation
 
 OPERATIONS_MAX = 10

@@ -9,7 +9,7 @@ from tenfold.cluster.local import rolling
 from tenfold.cluster.local.health import changing_shards, first_health_problem, voters_by_shard
 from tenfold.cluster.local.rolling import Restarted, RollingRestart
 from tenfold.proto.gen import meta_pb2
-from tests.chaos.selftest.faults.fake_cluster import FakeCluster
+from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.refused import refused
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 import structlog
 
 from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.base.yaml_fields import read_yaml
 from tenfold.chaos.programs.against.ports import identify
 from tenfold.chaos.programs.against.servers import RealServer, parse_servers
 from tenfold.chaos.programs.explore.command.confirmation import (
@@ -37,7 +38,6 @@ from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster
 from tenfold.chaos.programs.runtime.options import NO_FAULTS, Options, build_experiment
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document
 from tenfold.chaos.programs.runtime.terminal import printable
-from tenfold.chaos.programs.runtime.yaml_fields import read_yaml
 from tenfold.client.cli.output import Exit, Output, note
 from tenfold.cluster.errors import invalid
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.nemesis.blob_files import REPAIR_EVENT
+from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
-from tenfold.chaos.selftest.faults.chunks import REPAIR_EVENT
-from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
 from tenfold.chaos.selftest.history import NEVER_NS, History
 
 REPAIRED = Guarantee(

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.register import check_registers
@@ -30,7 +31,6 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.history import Event, History, Operation
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS
 from tenfold.chaos.selftest.workloads.lock.checks.census_liveness import unfinished_shards

@@ -4,9 +4,9 @@ import pytest
 
 from tenfold.bench.report_size import BYTES_TARGET, measure_report
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.outages import find_fault_outages
 from tenfold.chaos.selftest.checkers.register import check_registers
-from tenfold.chaos.selftest.faults.periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.history import History, Operation, make_header
 from tenfold.chaos.selftest.report.operation_series import POINTS_MAX, throughput_and_latency
 from tenfold.chaos.selftest.report.summary import write_report

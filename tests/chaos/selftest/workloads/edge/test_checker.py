@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.faults.periods import LASTING_FAULTS
+from tenfold.chaos.selftest.checkers.fault_periods import LASTING_FAULTS
 from tenfold.chaos.selftest.history import Operation
 from tenfold.chaos.selftest.workloads.edge.checker import check_history
 from tests.chaos.selftest.checkers.fault_stories import SECOND_NS, history_with_faults

@@ -9,16 +9,16 @@ import pytest
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.runner import FaultInjector
+from tenfold.chaos.nemesis.schedules.random import PlannedFault
 from tenfold.chaos.selftest import experiment, waiting
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
-from tenfold.chaos.selftest.faults.injector import FaultInjector
-from tenfold.chaos.selftest.faults.schedule import PlannedFault
 from tenfold.chaos.selftest.history import History, Recorder, make_header, read_history
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.workloads.generic.register import UNKNOWN_WRITES_MAX, RegisterOptions, RegisterWorkload
 from tenfold.cluster.ring.ring import shard_of
-from tests.chaos.selftest.faults.fake_cluster import FakeCluster
+from tests.chaos.nemesis.fake_cluster import FakeCluster
 from tests.chaos.selftest.workloads.generic.fake_stores import (
     AcknowledgesTooEarly,
     Buggy,

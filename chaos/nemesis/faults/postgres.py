@@ -12,7 +12,7 @@ from contextlib import suppress
 import psutil
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
-from tenfold.chaos.selftest.faults.rounds import STEP_TIMEOUT_S, FaultRounds
+from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
 from tenfold.cluster.local.process import descendants, send
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.programs import FOLDER

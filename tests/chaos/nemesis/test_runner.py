@@ -7,11 +7,11 @@ from itertools import permutations
 import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
-from tenfold.chaos.selftest.faults import injector
-from tenfold.chaos.selftest.faults.clocks import ClockFaults
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, PlannedFault, keeps_majorities
+from tenfold.chaos.nemesis import runner as injector
+from tenfold.chaos.nemesis.faults.clock import ClockFaults
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, PlannedFault, keeps_majorities
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
-from tests.chaos.selftest.faults.fake_cluster import FakeCluster
+from tests.chaos.nemesis.fake_cluster import FakeCluster
 
 ALL_FAULTS = [fault for faults in FAULTS_BY_KIND.values() for fault in faults]
 

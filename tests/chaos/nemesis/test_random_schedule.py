@@ -5,7 +5,7 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tenfold.chaos.selftest.faults.schedule import (
+from tenfold.chaos.nemesis.schedules.random import (
     DOWN_S,
     FAULTS_BY_KIND,
     INTERVAL_S,

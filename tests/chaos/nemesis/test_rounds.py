@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
-from tenfold.chaos.selftest.faults import rounds
-from tenfold.chaos.selftest.faults.rounds import RollingRestarts
+from tenfold.chaos.nemesis.schedules import rounds
+from tenfold.chaos.nemesis.schedules.rounds import RollingRestarts
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.rolling import Restarted

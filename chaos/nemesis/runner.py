@@ -37,9 +37,8 @@ from itertools import permutations
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from tenfold.chaos.base.convergence import RecoveryError
-from tenfold.chaos.selftest.faults.clocks import JUMP_S_MAX, ClockFaults
-from tenfold.chaos.selftest.faults.failovers import Failover, FailoverObserver, stage_failover
-from tenfold.chaos.selftest.faults.schedule import (
+from tenfold.chaos.nemesis.faults.clock import JUMP_S_MAX, ClockFaults
+from tenfold.chaos.nemesis.schedules.random import (
     DELAY_S,
     FAULTS_BY_KIND,
     JITTER_SHARE,
@@ -49,7 +48,8 @@ from tenfold.chaos.selftest.faults.schedule import (
     faults_of_same_kind,
     keeps_majorities,
 )
-from tenfold.chaos.selftest.faults.steps import StepRunner
+from tenfold.chaos.nemesis.schedules.staged import Failover, FailoverObserver, stage_failover
+from tenfold.chaos.nemesis.steps import StepRunner
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle

@@ -18,9 +18,9 @@ import time
 from collections.abc import Callable
 
 from tenfold.chaos.base.convergence import wait_until_converged
-from tenfold.chaos.selftest.faults.failovers import FailoverObserver, stage_failover
-from tenfold.chaos.selftest.faults.schedule import ROLL
-from tenfold.chaos.selftest.faults.steps import StepRunner
+from tenfold.chaos.nemesis.schedules.random import ROLL
+from tenfold.chaos.nemesis.schedules.staged import FailoverObserver, stage_failover
+from tenfold.chaos.nemesis.steps import StepRunner
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.health import changing_shards, voters_by_shard

@@ -12,8 +12,8 @@ from itertools import cycle
 from random import Random
 
 from tenfold.chaos.base.convergence import wait_until_converged
-from tenfold.chaos.selftest.faults.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
-from tenfold.chaos.selftest.faults.schedule import KILL_ALL, POWER
+from tenfold.chaos.nemesis.schedules.random import KILL_ALL, POWER
+from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
 from tenfold.cluster.local.power import cut_power, power_cut_mode
 from tenfold.cluster.protocols import PowerCutMode
 

@@ -22,8 +22,8 @@ from os import SEEK_END
 from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
-from tenfold.chaos.selftest.faults.rounds import FaultRounds
-from tenfold.chaos.selftest.faults.schedule import CHUNK_FAULTS
+from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS
+from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
 from tenfold.chaos.selftest.history import PROBE, Recorder
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import yaml
 
-from tenfold.chaos.programs.runtime.experiment import describe_unknown
+from tenfold.chaos.base.suggestions import describe_unknown
 from tenfold.client.cli.loading.errors import BadLine
 from tenfold.client.cli.loading.text_files import read_text_lines
 from tenfold.cluster.errors import Code, TenfoldError, invalid

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from tenfold.chaos.base.report.fault_meanings import explain_fault
-from tenfold.chaos.selftest.faults.schedule import FAULTS_BY_KIND, JOINT_FAULTS
+from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, JOINT_FAULTS
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.renamed import standard_fault_name
 
