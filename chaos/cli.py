@@ -25,6 +25,9 @@ from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 import typer
 
 from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.nemesis.catalog import FAULTS, fault_named, has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.programs import chaos_test_command, replay_command
 from tenfold.chaos.programs.explore.command import command_line as explore
 from tenfold.chaos.selftest.duration import parse_duration
@@ -37,7 +40,7 @@ from tenfold.client.cli.overview import CHOOSING_FAULTS
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.remote.target import target_in_environment
-from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
 
 if TYPE_CHECKING:
@@ -113,6 +116,11 @@ app.add_typer(
     rich_help_panel=YOUR_PROGRAM,
 )
 
+
+def _list_faults(*, in_rounds: bool) -> str:
+    return ", ".join(name for name, fault in FAULTS.items() if bool(fault.rounds) == in_rounds)
+
+
 Duration = Annotated[
     str, typer.Option(help="Inject faults for this long, such as 60s or 5m. A round that has started is finished.")
 ]
@@ -122,13 +130,8 @@ Workloads = Annotated[
 Faults = Annotated[
     str,
     typer.Option(
-        help="Inject these comma-separated faults: kill, pause, partition (network partition), clock (clock "
-        "jumps), disk-full, latency (between nodes), slow-disk, holder (kill only lock holders). "
-        "The following run in rounds after the others: members (add and remove nodes), "
-        "rolling (rolling restart), damage (corrupt object files), "
-        "zone (kill each zone in turn), replicas (change the replication factor), "
-        "kill-all (kill all nodes or a majority at once), power (a power cut, which also loses unsynced data), "
-        "wipe (lose a disk), standby (lagging Postgres standbys)."
+        help=f"Inject these comma-separated faults: {_list_faults(in_rounds=False)}. These run in rounds after the "
+        f"others: {_list_faults(in_rounds=True)}. `tenfold docs reference/faults` describes them."
     ),
 ]
 Seed = Annotated[
@@ -207,18 +210,13 @@ def parse_names(field: str, text: str, choices: Iterable[str]) -> tuple[str, ...
     return names
 
 
-def _parse_faults(text: str, choices: Iterable[str]) -> tuple[str, ...]:
-    """Parse `--faults`, and return the names that histories store. Raises InvalidArgument for one not in `choices`.
-
-    Some faults have two names, and both are accepted: users see the standard name (`partition`), and histories store
-    the old one (`cut`).
-    """
-    standardized = ",".join(standard_fault_name(fault.strip()) for fault in text.split(","))
-    stored_names = {standard_fault_name(name): name for name in choices}
-    for name in standardized.split(","):
-        if name not in stored_names and (advice := describe_other_commands(name, RUN)):
+def _parse_faults(text: str) -> tuple[str, ...]:
+    """Parse `--faults`, which accepts old names too. Return the names that histories store. Raises InvalidArgument."""
+    names = [standard_fault_name(name.strip()) for name in text.split(",")]
+    for name in names:
+        if name not in FAULTS and (advice := describe_other_commands(name, RUN)):
             raise invalid("faults", advice)
-    return tuple(stored_names[name] for name in parse_names("faults", standardized, stored_names))
+    return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
 
 
 def _parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:
@@ -291,7 +289,7 @@ async def run(
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
     check_settings(nodes, replicas, shards, zone_names)
-    kinds = _parse_faults(faults, experiment.FAULTS)
+    kinds = _parse_faults(faults)
     if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
     if "replicas" in kinds and replicas == nodes:
@@ -348,8 +346,7 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     import msgspec
 
     from tenfold.chaos.base import running_cluster
-    from tenfold.chaos.nemesis.schedules.random import JOINT_FAULTS
-    from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.nemesis.real_target import require_injectable
     from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 
     if options.bug:
@@ -360,18 +357,19 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
         if was_passed(context, size_option):
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
     faults = options.faults
-    if not was_passed(context, "faults") and set(JOINT_FAULTS) <= set(faults):
-        note(f"{' and '.join(JOINT_FAULTS)} are left out, because they need a temporary cluster")
-        faults = tuple(fault for fault in faults if fault not in JOINT_FAULTS)
-    if round_faults := [fault for fault in faults if fault in experiment.ROUNDS]:
+    joint_faults = (KillAll.name, PowerCut.name)
+    if not was_passed(context, "faults") and set(joint_faults) <= set(faults):
+        note(f"{' and '.join(joint_faults)} are left out, because they need a temporary cluster")
+        faults = tuple(fault for fault in faults if fault not in joint_faults)
+    if round_faults := [fault for fault in faults if fault_named(fault).rounds]:
         name = standard_fault_name(round_faults[0])
         raise invalid("faults", f"{name} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
-    non_process_faults = tuple(fault for fault in faults if fault not in running_cluster.PROCESS_FAULTS)
+    non_process_faults = tuple(fault for fault in faults if not has_effect(fault, Effect.STOPS))
     has_both_kinds = bool(non_process_faults) and non_process_faults != faults
     if has_both_kinds and not cluster.controls_processes and not was_passed(context, "faults"):
         note(f"no node is killed or paused: {NO_CONTROL_MESSAGE}")
         faults = non_process_faults
-    running_cluster.require_injectable(cluster, faults)
+    require_injectable(cluster, faults)
     await running_cluster.claim_empty_cluster(cluster)
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}

@@ -17,7 +17,7 @@ from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.nemesis.schedules.random import POWER
+from tenfold.chaos.nemesis.faults.outages import PowerCut
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import HTML_REPORT, Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
@@ -37,7 +37,7 @@ DOUBLE_SALE = "was sold twice"
 """What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(
-    nodes=3, shards=4, duration_s=13.0, seed=1, rounds=1, faults=("kill", POWER), workloads=("kv", "lock")
+    nodes=3, shards=4, duration_s=13.0, seed=1, rounds=1, faults=("kill", PowerCut.name), workloads=("kv", "lock")
 )
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
@@ -112,10 +112,10 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 
 def describe_kills(history: History, check: CheckResult) -> dict[str, object]:
     """Return the main figures of the first experiment by their labels."""
-    faults = [event.f for event in history.faults if event.type == "ok" and event.value != POWER]
+    faults = [event.f for event in history.faults if event.type == "ok" and event.value != PowerCut.name]
     return {
         "kills": f"{faults.count('kill')} of nodes, {faults.count('kill-holder')} of lock holders",
-        "power cuts": f"{faults.count(POWER)} of all nodes",
+        "power cuts": f"{faults.count(PowerCut.name)} of all nodes",
         "acknowledged writes": describe_writes(check.result),
         "longest outage": format_duration(check.result.max_unavailable_ms / 1000),
         "verdict": check.result.verdict,

@@ -41,13 +41,14 @@ OPTIONS = (
     Renamed("tenfold stream create, change", "--kept-bytes", "--retention-bytes"),
     Renamed("tenfold cache stats, queue top, stream top", "--looks", "--iterations"),
 )
+SIMULATED_FAULTS = "--faults of tenfold sim"
 FAULTS = (
     Renamed("--faults of tenfold chaos and sim", "cut", "partition"),
     Renamed("--faults of tenfold chaos run", "full", "disk-full"),
     Renamed("--faults of tenfold chaos run", "disk", "wipe"),
-    Renamed("--faults of tenfold sim", "full-disk", "disk-full"),
-    Renamed("--faults of tenfold sim", "slow-link", "latency"),
-    Renamed("--faults of tenfold sim", "client-cut", "client-partition"),
+    Renamed(SIMULATED_FAULTS, "full-disk", "disk-full"),
+    Renamed(SIMULATED_FAULTS, "slow-link", "latency"),
+    Renamed(SIMULATED_FAULTS, "client-cut", "client-partition"),
     Renamed("chaos reports", "cut-in", "partition-in"),
     Renamed("chaos reports", "cut-out", "partition-out"),
     Renamed("chaos reports", "cut-off", "partition-both"),
@@ -84,6 +85,11 @@ ARGUMENTS = (
 def standard_fault_name(name: str) -> str:
     """Return the name to show for a fault: `partition` for `cut`."""
     return next((fault.new for fault in FAULTS if fault.old == name), name)
+
+
+def stored_fault_name(name: str) -> str:
+    """Return the name under which a history of `chaos run` stores a fault: `cut` for `partition`."""
+    return next((fault.old for fault in FAULTS if fault.new == name and fault.where != SIMULATED_FAULTS), name)
 
 
 def old_option_names(names: Container[str]) -> list[str]:

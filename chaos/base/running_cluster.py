@@ -1,7 +1,6 @@
 """Prepare a cluster that is already running, usually on several hosts, for `tenfold chaos run`.
 
-A chaos experiment normally starts a temporary cluster of its own. An existing cluster must first be checked: it has to
-be empty, and the requested faults have to be possible on it.
+A chaos experiment normally starts a temporary cluster of its own. An existing cluster has to be empty.
 """
 
 from __future__ import annotations
@@ -11,14 +10,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.remote.balancer import behind_balancer
-from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 
-PROCESS_FAULTS = ("kill", "pause")
-"""The faults that send signals to a node's process."""
 USED_MARK = "chaos/used"
 """A key that marks the cluster as used, even if the run's workloads store nothing that `_find_data` would find."""
 OWN_KEY_PREFIX = b"{"
@@ -36,13 +32,6 @@ async def with_stable_endpoints(cluster: ClusterHandle) -> AsyncIterator[None]:
         if isinstance(cluster, RemoteCluster):
             await stack.enter_async_context(behind_balancer(cluster))
         yield
-
-
-def require_injectable(cluster: ClusterHandle, faults: Sequence[str]) -> None:
-    """Raise InvalidArgument if a fault must signal the nodes' processes, but `cluster` cannot control them."""
-    for fault in faults:
-        if fault in PROCESS_FAULTS and not cluster.controls_processes:
-            raise invalid("faults", f"cannot inject {fault}: {NO_CONTROL_MESSAGE}")
 
 
 async def claim_empty_cluster(cluster: ClusterHandle) -> None:

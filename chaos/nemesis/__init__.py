@@ -1,1 +1,1 @@
-"""Faults on real processes: their schedule, their injection, and healing the cluster afterwards."""
+"""The faults of nodes and their schedules, for real and simulated clusters. Start reading at `fault.py`."""

@@ -1,36 +1,30 @@
-"""Faults that delete and corrupt the chunk files of a node, and the wait for their repair.
+"""Inspects the chunk files of the object store, and waits for their repair.
 
 The object store (the `blob` service) keeps the data of an object in one or more bodies. It splits a large body into
 chunks, and stores each chunk as a file on several nodes, or as erasure-coded fragments with one file each. The nodes
 that should have a file are its holders. A node repairs a missing or corrupt file once it notices it, either when the
 file is read or in a scrub, its periodic check of all files.
 
-The files of a local cluster are inspected on disk, because a node may be wrong about what it has. A fault is injected
-only while all files are intact, so that the other nodes can always restore them.
+The files of a local cluster are inspected on disk, because a node may be wrong about what it has.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-import shutil
 import time
-from collections.abc import Callable, Iterator
-from contextlib import suppress
+from collections.abc import Iterator
 from functools import partial
-from os import SEEK_END
 from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
-from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS
-from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
-from tenfold.chaos.selftest.history import PROBE, Recorder
+from tenfold.chaos.nemesis.steps import FaultLog
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.state import Object
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, fragment_names, parse_fragment_name
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, fragment_names, parse_fragment_name
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
@@ -39,8 +33,6 @@ from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
 
 REPAIR_EVENT = "blob-repaired"
 """The name of the outcomes of repairs in the history. In a successful one, `version` counts the restored files."""
-CORRUPTED_FILES = 100
-"""How many files of a node get a flipped bit."""
 POLL_S = 1.0
 REPAIR_TIMEOUT_S = 240.0
 FRUITLESS_S_MIN = 50.0
@@ -64,7 +56,7 @@ class _ReadOnlyFolder(RealFolder):
 class ChunkInspector:
     """Inspects the chunk files of a cluster: on disk if it is local, and otherwise through its nodes."""
 
-    def __init__(self, cluster: ClusterHandle, client: Client, recorder: Recorder) -> None:
+    def __init__(self, cluster: ClusterHandle, client: Client, recorder: FaultLog) -> None:
         self._cluster = cluster
         self._recorder = recorder
         self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
@@ -82,7 +74,7 @@ class ChunkInspector:
 
         The outcome is recorded for the guarantee of repairs. Raises RecoveryError if they stall or take too long.
         """
-        record = partial(self._recorder.record, PROBE, f=REPAIR_EVENT)
+        record = partial(self._recorder.record_probe, f=REPAIR_EVENT)
         fruitless_polls = 0
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
@@ -186,7 +178,7 @@ class ChunkInspector:
             async for data in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
                 if 0 <= offset < len(data) and data[offset] != original:
                     problem = f"{node} delivered the corrupted blob file {name} as if it were intact"
-                    self._recorder.record(PROBE, "fail", REPAIR_EVENT, note=problem)
+                    self._recorder.record_probe("fail", REPAIR_EVENT, note=problem)
                     raise RecoveryError(problem)
                 offset -= len(data)
         except CHUNK_STORE_ERRORS:
@@ -203,73 +195,3 @@ def _files_of_body(body: BlobBody) -> Iterator[str]:
             yield from fragment_names(chunk, body.coding)
         else:
             yield chunk
-
-
-class ChunkDamage(FaultRounds):
-    """Alternately deletes a node's chunk folder and corrupts another node's files.
-
-    The base class repeats `run_round`. Its `_steps` runs a step and records it in the history of the run.
-    """
-
-    async def run(self, duration_s: float, rounds: int = 0) -> None:
-        """Wait until every node has enough files to corrupt, for at most half of the time, then run the rounds.
-
-        The rounds get the other half of `duration_s`. If `rounds` is not 0, exactly that many run, however long they
-        take.
-        """
-        async with Client(list(self._cluster.addresses.values())) as client:
-            self._chunks = ChunkInspector(self._cluster, client, self._recorder)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(duration_s / 2):
-                    while min(len(self._file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:
-                        await asyncio.sleep(POLL_S)
-            await super().run(duration_s / 2, rounds)
-
-    def _file_names(self, node: str) -> list[str]:
-        """Return the names of the chunk files on a node's disk."""
-        folder = self._chunks.folder(node)
-        if not folder.exists():
-            return []
-        return sorted(path.name for path in folder.iterdir() if FILE_NAME.fullmatch(path.name))
-
-    async def run_round(self) -> None:
-        """Delete one node's folder, wait for the repair, then corrupt files of another node.
-
-        Raises RecoveryError if a chosen node has no files, or if the files are not repaired in time.
-        """
-        lose_chunks, rot_chunks = CHUNK_FAULTS
-        first_victim, second_victim = self._random.sample(self._cluster.nodes, 2)
-        await self._damage_and_wait(first_victim, lose_chunks, self._remove_folder)
-        await self._damage_and_wait(second_victim, rot_chunks, self._flip_bits)
-
-    async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], None]) -> None:
-        """Once all files are intact, apply `fault` to the node and wait for the repair. Raises RecoveryError.
-
-        The history records the fault as `fault_name`, and the wait for the repair as `make-whole`.
-        """
-        if not self._file_names(node):
-            raise RecoveryError(f"{node} has no blob files to damage; use --workload blob or s3")
-        await self._chunks.wait_until_intact()
-        await self._steps.run(fault_name, node, self._inject(node, fault))
-        await self._steps.run("make-whole", node, self._chunks.wait_until_intact())
-
-    async def _inject(self, node: str, fault: Callable[[str], None]) -> None:
-        """Call `fault` for the node. This wrapper exists because `_steps.run` takes an awaitable."""
-        fault(node)
-
-    def _remove_folder(self, node: str) -> None:
-        """Delete a node's chunk folder. It is renamed first, so that the running node loses all files at once."""
-        folder = self._chunks.folder(node)
-        shutil.rmtree(folder.rename(folder.with_name("lost")))
-
-    def _flip_bits(self, node: str) -> None:
-        """Flip one random bit in each of up to CORRUPTED_FILES files."""
-        names = self._file_names(node)
-        for name in self._random.sample(names, min(CORRUPTED_FILES, len(names))):
-            with suppress(FileNotFoundError), (self._chunks.folder(node) / name).open("r+b") as file:
-                size = file.seek(0, SEEK_END)
-                offset = file.seek(self._random.randrange(size))
-                (byte,) = file.read(1)
-                self._chunks.original_bytes[node, name] = (offset, byte)
-                file.seek(offset)
-                file.write(bytes([byte ^ (1 << self._random.randrange(8))]))

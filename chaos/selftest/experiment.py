@@ -36,13 +36,14 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.nemesis.blob_files import ChunkDamage, ChunkInspector
-from tenfold.chaos.nemesis.faults import postgres
+from tenfold.chaos.nemesis.blob_files import ChunkInspector
+from tenfold.chaos.nemesis.catalog import fault_named, has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
-from tenfold.chaos.nemesis.faults.process import JOINT_ROUNDS
-from tenfold.chaos.nemesis.runner import FaultInjector, PausableWorkers
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, POWER, plan_faults
-from tenfold.chaos.nemesis.schedules.rounds import CLUSTER_ROUNDS, FaultRounds
+from tenfold.chaos.nemesis.faults.outages import PowerCuts
+from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
@@ -76,16 +77,6 @@ from tenfold.cluster.renamed import standard_fault_name
 
 HISTORY = "history.jsonl"
 REPORT = "report.md"
-
-ROUNDS: dict[str, type[FaultRounds]] = {
-    "damage": ChunkDamage,
-    **CLUSTER_ROUNDS,
-    **JOINT_ROUNDS,
-    **postgres.ROUNDS,
-}
-"""The faults that run in rounds, by name. A workload can add its own in a module `rounds`."""
-FAULTS = (*FAULTS_BY_KIND, *ROUNDS)
-"""The names that `--faults` accepts. The faults in `ROUNDS` run after the others, one kind at a time."""
 
 REPAIR_AFTER_S = 3.0
 """With membership changes, how long a node may be away before its replicas are rebuilt elsewhere."""
@@ -124,7 +115,7 @@ class Options(msgspec.Struct, frozen=True):
     seed: int = 0
     """The seed fixes the workloads and the fault schedule. How they interleave depends on the machine."""
     rounds: int = 0
-    """The number of rounds of each fault in `ROUNDS`. 0 runs as many as start within its share of the duration."""
+    """The number of rounds of each fault that has rounds. 0 runs as many as start within its share of the time."""
     fencing: bool = True
     """Whether writes under a lock carry its fencing token."""
     strict_timing: bool = False
@@ -139,6 +130,10 @@ class Options(msgspec.Struct, frozen=True):
     """The planted bug with which the nodes and the clients of this process run."""
     sync: bool = True
     """Whether the nodes sync their logs before they acknowledge a write."""
+
+    def has_effect(self, effects: Effect) -> bool:
+        """Return whether a requested fault of nodes has any of these effects."""
+        return any(has_effect(name, effects) for name in self.faults)
 
 
 class Outcome(NamedTuple):
@@ -175,7 +170,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     )
     try:
         async with AsyncExitStack() as stack:
-            if POWER in options.faults or not options.sync:
+            if options.has_effect(Effect.LOSES_UNSYNCED_DATA) or not options.sync:
                 prepare_for_power_cuts(cluster.launcher, sync=options.sync)
             if options.bug:
                 _plant_bug(options.bug, cluster, stack)
@@ -331,16 +326,11 @@ class _Experiment:
 
         `client` lists the stored objects. Raises RecoveryError, after recording in the history that healing failed.
         """
-        injector = FaultInjector(
-            self._cluster,
-            recorder,
-            clocks=self._clocks,
-            worker_pools=[workload for workload in workloads if isinstance(workload, PausableWorkers)],
-            probes=self._probes,
-        )
-        faults = self._inject_faults(injector, recorder, workloads)
+        worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
+        nemesis = Nemesis(RealTarget(self._cluster, worker_pools), recorder)
+        faults = self._inject_faults(nemesis, recorder, workloads)
         try:
-            await run_under_load(self._cluster, workloads, recorder, injector, faults, self._progress)
+            await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
             repairs = ChunkInspector(self._cluster, client, recorder).wait_until_intact()
             await wait_with_progress("the repair of blob files", repairs, None, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
@@ -350,33 +340,34 @@ class _Experiment:
             recorder.record_fault("fail", INTERRUPTED)
             raise
 
-    async def _inject_faults(
-        self, injector: FaultInjector, recorder: Recorder, workloads: Sequence[BaseWorkload]
-    ) -> None:
+    async def _inject_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
         options = self._options
-        scheduled_kinds = [kind for kind in options.faults if kind in FAULTS_BY_KIND]
-        round_kinds = [kind for kind in options.faults if kind in ROUNDS]
-        has_schedule = bool(scheduled_kinds) or not round_kinds  # Without any fault, an empty schedule takes the time.
-        total_weight = sum(ROUNDS[kind].weight for kind in round_kinds) + (1 if has_schedule else 0)
+        all_rounds = [fault.rounds for fault in map(fault_named, options.faults) if fault.rounds]
+        # Without any fault, an empty schedule takes the time.
+        has_schedule = len(all_rounds) < len(options.faults) or not all_rounds
+        total_weight = sum(rounds.weight for rounds in all_rounds) + (1 if has_schedule else 0)
         phase_s = options.duration_s / total_weight
         if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:
             await asyncio.sleep(WARM_UP_S)
         if has_schedule:
-            await injector.start()
-            await injector.run(plan_faults(options.seed, phase_s, scheduled_kinds), phase_s)
-            await injector.settle()
-            await injector.repeat_missed_failovers()
-        for kind in round_kinds:
+            schedule = RandomSchedule(nemesis, clocks=self._clocks, probes=self._probes)
+            await schedule.start()
+            await schedule.run(plan_faults(options.seed, phase_s, options.faults), phase_s)
+            await schedule.settle()
+            await schedule.repeat_missed_failovers()
+        for create_rounds in all_rounds:
             assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
-            rounds = ROUNDS[kind](self._cluster, recorder, options.seed, self._progress, keep_node_log)
+            rounds = create_rounds(self._cluster, recorder, options.seed, self._progress, keep_node_log)
             rounds.probes = self._probes
-            if kind == POWER:
+            if isinstance(rounds, PowerCuts):
                 await run_together(
                     workload.leave_finished_keys() for workload in workloads if isinstance(workload, RegisterWorkload)
                 )
             await rounds.run(rounds.weight * phase_s, options.rounds)
+        if self._clocks is not None:
+            await self._clocks.reset()
 
 
 async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:
@@ -391,7 +382,7 @@ async def run_under_load(
     cluster: ClusterHandle,
     workloads: Sequence[BaseWorkload],
     recorder: Recorder,
-    injector: FaultInjector,
+    nemesis: Nemesis,
     faults: Coroutine[Any, Any, None],
     progress: Progress,
 ) -> None:
@@ -400,11 +391,11 @@ async def run_under_load(
     Raises RecoveryError if the cluster does not recover. What can still be read is read first, since a lost write is
     often the reason.
 
-    `faults` is the coroutine that injects the faults, and `injector` undoes them, also after an error or a
+    `faults` is the coroutine that injects the faults, and `nemesis` undoes them, also after an error or a
     cancellation. If a workload fails, the faults are stopped and its error is raised.
     """
     try:
-        await _run_until_faults_end(workloads, injector, faults, progress)
+        await _run_until_faults_end(workloads, nemesis, faults, progress)
         progress("healing: all nodes are running; waiting for the replicas to catch up")
         await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
     except RecoveryError as error:
@@ -422,12 +413,12 @@ async def run_under_load(
 
 
 async def _run_until_faults_end(
-    workloads: Sequence[BaseWorkload], injector: FaultInjector, faults: Coroutine[Any, Any, None], progress: Progress
+    workloads: Sequence[BaseWorkload], nemesis: Nemesis, faults: Coroutine[Any, Any, None], progress: Progress
 ) -> None:
     """Run the workloads until `faults` returns or either fails. Then undo the faults and stop the workloads."""
     workload_task = start_task(run_together(workload.run() for workload in workloads), "loads")
     fault_task = start_task(faults, "faults")
-    progress_task = start_task(_report_progress(workloads, injector, progress), "progress")
+    progress_task = start_task(_report_progress(workloads, nemesis, progress), "progress")
     workload_task.add_done_callback(lambda _: fault_task.cancel())  # workloads end early only if they fail
     try:
         await fault_task
@@ -443,7 +434,7 @@ async def _run_until_faults_end(
         # Healing comes first, because a client's last operation may be waiting for a node that is down. The workloads
         # are awaited even if healing fails, so that none of them writes to the history after it is closed.
         try:
-            await wait_with_progress("the nodes' return", injector.heal(), STEP_TIMEOUT_S, progress)
+            await wait_with_progress("the nodes' return", nemesis.heal(), STEP_TIMEOUT_S, progress)
         finally:
             await wait_with_progress("the clients' last operations", workload_task, STEP_TIMEOUT_S, progress)
 
@@ -461,7 +452,7 @@ async def _try_to_read_back(workload: BaseWorkload, timeout_s: float, progress: 
             await _read_back(workload, timeout_s, progress)
 
 
-async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInjector, progress: Progress) -> None:
+async def _report_progress(workloads: Sequence[BaseWorkload], nemesis: Nemesis, progress: Progress) -> None:
     """Report the counts of operations and faults periodically, until cancelled."""
     previous_operations = 0
     while True:
@@ -469,7 +460,7 @@ async def _report_progress(workloads: Sequence[BaseWorkload], injector: FaultInj
         operations = sum(workload.operations for workload in workloads)
         unknown = sum(workload.unknown for workload in workloads)
         rate_per_s = (operations - previous_operations) / PROGRESS_INTERVAL_S
-        injected = sum((workload.injected for workload in workloads), injector.injected)
+        injected = sum((workload.injected for workload in workloads), nemesis.injected)
         kinds = ", ".join(f"{standard_fault_name(fault)} {count}" for fault, count in sorted(injected.items()))
         faults = f"; faults: {injected.total()} ({kinds})" if injected else ""  # Rounds report their own steps.
         progress(f"{operations} operations ({rate_per_s:.0f}/s), {unknown} unknown outcomes{faults}")
@@ -520,12 +511,13 @@ async def inject_kills(cluster: LocalCluster, duration_s: float, seed: int, path
     """
     options = {"duration_s": duration_s, "only": "nemesis"}  # the history has only faults, and no workload
     with Recorder(path, make_header(seed, options, await describe_cluster(cluster))) as recorder:
-        injector = FaultInjector(cluster, recorder, progress)
-        await injector.start()
+        nemesis = Nemesis(RealTarget(cluster), recorder, progress)
+        schedule = RandomSchedule(nemesis)
+        await schedule.start()
         try:
-            await injector.run(plan_faults(seed, duration_s), duration_s)
-            await injector.settle()
+            await schedule.run(plan_faults(seed, duration_s), duration_s)
+            await schedule.settle()
         finally:
-            await injector.heal()
+            await nemesis.heal()
         recorder.record_fault("ok", "healed")
-    return injector.injected["kill"]
+    return nemesis.injected["kill"]

@@ -157,6 +157,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """In the acknowledgement of a batch: the messages that the consumer no longer held, separated by spaces."""
     unanswered_ns: int | None = None
     """In the completion of a connection that broke: when its first unanswered message was sent."""
+    entry: int | None = None
+    """In a step of a fault: the position of the timeline's entry that asked for it, counted from 0."""
 
 
 class Operation(msgspec.Struct, gc=False):
@@ -287,6 +289,9 @@ class Recorder:
         event = self.record(NEMESIS, type, f, **fields)
         self.flush()
         return event
+
+    def record_probe(self, type: EventType, f: str, **fields: Json) -> Event:
+        return self.record(PROBE, type, f, **fields)
 
     def flush(self) -> None:
         self._file.write(self._buffer)

@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
 from tenfold.chaos.selftest.history import read_history
 from tests.process.command import cluster_pids, run_json, running_cluster, start_command, tenfold, wait_until
 
@@ -213,7 +212,7 @@ def test_locks_survive_faults_of_nodes_and_holders(tmp_path):
     held = {row["name"]: row["occasions"] for row in result["guarantees"] if row["result"] == "held"}
     assert held["lock-expires"] == result["expired"] > 0 and held["lock-fenced"] > 0
     assert result["acquisitions"] > 10 and result["faults"] >= 3 and result["fault_kinds"]["kill-holder"] >= 1
-    assert {event.f for event in history.faults} & set(FAULTS_BY_KIND["cut"]), (
+    assert {event.f for event in history.faults} & {"cut-in", "cut-out", "cut-off", "cut-pair"}, (
         "this seed starts with a kill, a pause and a cut"
     )
     assert {event.f for event in history.watch} >= {"leads", "heard"}

@@ -1,9 +1,7 @@
 """Clock faults: a node's clocks run at a skewed rate, or its wall clock jumps while it runs.
 
-Rates stay within what leases tolerate: the rates of two clocks differ by at most the limit `lease_drift_percent`.
-
-A clock is changed by adding a rule through `Faults`, the cluster's fault injection API. Each rule is given the longest
-possible duration, so that it stays in force until it is removed through its handle.
+Under `chaos run --faults clock`, `ClockFaults` keeps the clocks wrong for the whole run. Its rates stay within what
+leases tolerate: the rates of two clocks differ by at most the limit `lease_drift_percent`.
 """
 
 from __future__ import annotations
@@ -11,8 +9,13 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.fault import NodeFault, RuleFault
+from tenfold.chaos.nemesis.target import Target
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import DURATION_MAX_S
 from tenfold.cluster.limits import DEFAULT
 
@@ -20,6 +23,27 @@ JUMP_S_MAX = 3600.0
 """A jump during the run sets a wall clock up to this far from the real time."""
 INITIAL_OFFSET_S_MAX = 600
 """Wall clocks start up to this far from the real time."""
+
+
+JUMP = Step("jump", "The node's clock jumped forwards or backwards.", Effect.SKEWS_CLOCK, noun="clock jump")
+
+
+class Clock(RuleFault):
+    kind = Kind.CLOCK
+    effects = Effect.SKEWS_CLOCK
+
+    @classmethod
+    def forms(cls) -> Sequence[Step]:
+        return (JUMP,)
+
+    @classmethod
+    def draw(cls, target: Target, node: str, form: Step, draw: float) -> NodeFault:
+        return cls(target, [node], Entry(cls.name, amount_s=draw_jump_s(draw) or None))
+
+
+def draw_jump_s(draw: float) -> float:
+    """Turn a number in [0, 1) into an offset of up to `JUMP_S_MAX` in either direction."""
+    return round((2 * draw - 1) * JUMP_S_MAX, 1)
 
 
 class ClockFaults:

@@ -12,11 +12,10 @@ from contextlib import suppress
 import psutil
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
 from tenfold.cluster.local.process import descendants, send
-from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.programs import FOLDER
-from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 
 FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-', 1000000)), pg_sleep(2)"
 """Writes more WAL than the socket buffers hold, so that the commits during the sleep cannot reach a paused standby."""
@@ -24,6 +23,9 @@ FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-
 
 class LaggingStandbyRounds(FaultRounds):
     """Each round pauses a standby, kills the primary, resumes the standby and restarts the old primary."""
+
+    steps = (Step("lag", "A Postgres standby fell behind the primary.", Effect.DELAYS),)
+    evidence = "lag"
 
     async def run_round(self) -> None:
         """Fail over while a standby lags, and wait until the cluster is healthy. Raises RecoveryError."""
@@ -55,6 +57,8 @@ class LaggingStandbyRounds(FaultRounds):
         This only selects the node to kill and checks nothing. If a deposed primary still runs beside the new one, the
         later node in the cluster's order is returned. If two primaries lose commits, the checker reports that.
         """
+        from tenfold.node.engines.postgres.errors import ServerError
+
         primary: str | None = None
         for node in self._cluster.nodes:
             with suppress(ServerError):
@@ -68,9 +72,15 @@ class LaggingStandbyRounds(FaultRounds):
     async def _query(self, node: str, statement: str) -> list[tuple[object, ...]]:
         """Run a statement directly on a node's server, as the superuser, and return its rows. Raises ServerError."""
         # Imported late, because every chaos command loads this module and psycopg is slow to import.
+        from tenfold.node.engines.postgres.programs import FOLDER
+        from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
         from tenfold.node.engines.postgres.superuser import query
 
         return await query(str(self._cluster.layout.node_directory(node) / FOLDER / SERVER_SOCKET), statement)
 
 
-ROUNDS = {"standby": LaggingStandbyRounds}
+class Standby(Fault):
+    """Kill the Postgres primary while a standby lags."""
+
+    name = "standby"
+    rounds = LaggingStandbyRounds

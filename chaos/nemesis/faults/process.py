@@ -1,83 +1,113 @@
-"""The faults that take a majority of the nodes down at once: `kill-all`, and `power`, which also loses unsynced data.
-
-The history has an ordinary `kill` and `restart` for each node, so that every checker knows that the node was down. The
-`value` of those kills names the fault. One event of that name, without a node, follows when all the nodes are dead.
-"""
+"""The faults that end or freeze a node's process."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterator, Sequence
-from itertools import cycle
-from random import Random
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack
 
-from tenfold.chaos.base.convergence import wait_until_converged
-from tenfold.chaos.nemesis.schedules.random import KILL_ALL, POWER
-from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
-from tenfold.cluster.local.power import cut_power, power_cut_mode
-from tenfold.cluster.protocols import PowerCutMode
-
-AFTERMATH_S = 1.0
-"""How long the clients go on after the last recovery, so that they can meet what it has left."""
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.failover import stage_failover
+from tenfold.chaos.nemesis.fault import Fault, NodeFault
+from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S, FaultRounds
+from tenfold.chaos.nemesis.target import Target
 
 
-class MassKills(FaultRounds):
-    """Kills all nodes in one round and a majority in the next, and starts them again."""
+class Kill(NodeFault):
+    """Kill nodes with SIGKILL, and start them again."""
 
-    weight = 0.25
-    fault = KILL_ALL
-    _victim_counts: Iterator[int]
+    name = "kill"
+    meaning = (
+        "The node was killed with SIGKILL. Its connections broke, and requests in flight may or may not have taken "
+        "effect."
+    )
+    effects = Effect.KILLS
+    noun = "kill"
+    undo_step = "restart"
+    is_staged = True
 
-    async def run(self, duration_s: float, rounds: int = 0) -> None:
-        self._victim_counts = cycle(self._sizes())
-        await super().run(duration_s, rounds)
-        await asyncio.sleep(AFTERMATH_S)
+    async def inject(self) -> None:
+        await self.target.kill(self.nodes)
 
-    def _sizes(self) -> list[int]:
-        """Return how many nodes the successive rounds hit."""
-        nodes = len(self._cluster.nodes)
-        return [nodes, nodes // 2 + 1]
+    async def undo(self) -> None:
+        await self.target.start(self.nodes)
+
+
+class Pause(NodeFault):
+    """Freeze nodes with SIGSTOP, and resume them."""
+
+    name = "pause"
+    meaning = "The node was frozen with SIGSTOP. Its connections stayed open, and nothing answered until it resumed."
+    effects = Effect.FREEZES
+    noun = "pause"
+    undo_step = "resume"
+    is_staged = True
+
+    async def inject(self) -> None:
+        await self.target.pause(self.nodes)
+
+    async def undo(self) -> None:
+        await self.target.resume(self.nodes)
+
+    @classmethod
+    def forms(cls) -> Sequence[Step]:
+        return (cls.plain_step(), PAUSE_BOTH) if cls is Pause else super().forms()
+
+    @classmethod
+    def draw(cls, target: Target, node: str, form: Step, draw: float) -> NodeFault:
+        return _PauseWithClient(target, node, draw) if form is PAUSE_BOTH else cls(target, [node])
+
+
+PAUSE_BOTH = Pause.plain_step()._replace(
+    name="pause-both",
+    meaning="A leader was frozen with SIGSTOP, together with a lock holder if the workload has any.",
+    aims_at_leader=True,
+)
+
+
+class _PauseWithClient(Pause):
+    """Pauses a node together with the client process that `draw` selects."""
+
+    step = PAUSE_BOTH
+
+    def __init__(self, target: Target, node: str, draw: float) -> None:
+        super().__init__(target, [node])
+        self._draw = draw
+        self._client_pause = ExitStack()
+
+    async def inject(self) -> None:
+        self._client_pause.callback(self.target.pause_client(self._draw))
+        await super().inject()
+
+    async def undo(self) -> None:
+        with self._client_pause:  # resumes the client once, even if this fails and is repeated
+            await super().undo()
+
+
+class RollingRestarts(FaultRounds):
+    """Restarts every node cleanly, one at a time. Clients must see no errors."""
+
+    steps = (
+        Step("roll", "The node handed over its shards, stopped and started again.", Effect.STOPS_CLEANLY, "restart"),
+    )
+    evidence = first_sign = "roll"
 
     async def run_round(self) -> None:
-        cluster = self._cluster
-        await asyncio.sleep(LEAD_IN_S)
-        nodes = sorted(self._random.sample(cluster.nodes, next(self._victim_counts)))
-        note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), fault=self.fault)
-        self._steps.record_joint_fault(self.fault, nodes, note)
-        await self._steps.run_on_all("restart", nodes, cluster.restart(*nodes))
-        await wait_until_converged(cluster, STEP_TIMEOUT_S)
-        for node in nodes:
-            self._steps.record_recovery(node)
-
-    async def _take_down(self, nodes: Sequence[str]) -> str:
-        """Inject the fault, and return a note on what it did."""
-        await self._cluster.kill(*nodes)
-        return "killed at once"
+        for node in self._cluster.nodes:
+            failover = None
+            if self.probes is not None:
+                failover = await stage_failover(self._cluster, node, self.probes, is_clean=True)
+                await failover.confirm_leader(self._cluster)
+                failover.injected_at = time.monotonic()
+            restart = await self._steps.run("roll", node, self._cluster.rolling_restart(node), within_s=STEP_TIMEOUT_S)
+            if failover is not None:
+                failover.end(failover.shards)  # No leadership outlasts a restart.
+            if restart.killed:
+                self._progress(f"{node} did not stop in time and was killed")
 
 
-class PowerCuts(MassKills):
-    """Cuts the power of all nodes, a majority and one node in turn. Every cut but the first may tear a write."""
+class Rolling(Fault):
+    """Restart every node cleanly, one at a time."""
 
-    fault = POWER
-    _tears_writes = False
-
-    @property
-    def _nodes_sync(self) -> bool:
-        return power_cut_mode(self._cluster.launcher) is PowerCutMode.SYNC
-
-    def _sizes(self) -> list[int]:
-        # Without syncs, all nodes must go back to the same moment. Otherwise one knows of a commit that the others have
-        # forgotten, and stops at an assertion of Raft before the loss can be read back.
-        return [*super()._sizes(), 1] if self._nodes_sync else [len(self._cluster.nodes)]
-
-    async def _take_down(self, nodes: Sequence[str]) -> str:
-        launcher = self._cluster.launcher
-        launcher.require_processes(nodes)  # The restart would hide that a node had crashed by itself.
-        # Its own generator keeps the number of unsynced files from changing the victims of later rounds.
-        tearing = Random(self._random.random()) if self._tears_writes else None
-        lost_bytes = await cut_power(launcher, nodes, tearing)
-        self._tears_writes = self._nodes_sync
-        return f"{lost_bytes:,} unsynced bytes were discarded"
-
-
-JOINT_ROUNDS: dict[str, type[FaultRounds]] = {KILL_ALL: MassKills, POWER: PowerCuts}
+    name = "rolling"
+    rounds = RollingRestarts

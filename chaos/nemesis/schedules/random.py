@@ -1,49 +1,52 @@
-"""The fault schedule: when to inject which fault. It is drawn from a seed, so the same seed gives the same schedule.
+"""The random schedule of `chaos run`: one fault every two seconds or so, while every shard keeps a majority.
 
-The victim of a fault is the node that it hits. It is chosen when the fault is due, because it depends on the leaders at
-that time. The candidates are the nodes that can be spared: without such a node, every replica set keeps a majority.
+The plan is drawn from the seed alone. The victim of a fault, the node that it hits, depends on the leaders at that
+time, so the plan only has a draw for it: a number in [0, 1) that selects among the candidates. The candidates are the
+nodes that can be spared: without such a node, every replica set keeps a majority. If only one link is cut, the node
+that cannot send counts as down.
 
-A lock holder is a client process of the lock workload. That workload kills its holders itself, so those kills are not
-part of this schedule.
+A recovery is the task that undoes one fault and waits until the victim has caught up.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from random import Random
 from typing import Literal, NamedTuple
 
-ROLL = "roll"
-"""The clean restart of one node in a rolling restart. It is treated as a kill at the time of its `invoke` event."""
-CHUNK_FAULTS = ("lose-chunks", "rot-chunks")
-"""The faults that delete and corrupt a node's object files."""
-POWER = "power"
-KILL_ALL = "kill-all"
-JOINT_FAULTS = (KILL_ALL, POWER)
-"""The faults that hit several nodes at once. They run in rounds; see power.py."""
-FAULTS_BY_KIND: Mapping[str, tuple[str, ...]] = {
-    "kill": ("kill",),  # also kills lock holders
-    "pause": ("pause", "pause-both"),  # the second pauses a lock holder together with a leader
-    "cut": ("cut-in", "cut-out", "cut-off", "cut-pair"),  # partitions: inbound, outbound, both, outbound to one peer
-    "clock": ("jump",),  # moves the wall clock
-    "full": ("full",),  # fills the disk
-    "latency": ("latency",),  # delays the messages between one node and the others
-    "slow-disk": ("slow-disk",),
-    "holder": (),  # kills only lock holders, so that no leader changes
-}
-"""The kinds that `--faults` can request, and the faults that each of them injects into nodes."""
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS, fault_named, step_named
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.failover import FailoverObserver, stage_failover
+from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.chaos.nemesis.faults.clock import JUMP, ClockFaults, draw_jump_s
+from tenfold.chaos.nemesis.faults.process import Kill, Pause
+from tenfold.chaos.nemesis.real_target import STATUS_TIMEOUT_S, RealTarget
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.staged import StagedFault
+from tenfold.cluster.local.health import voters_by_shard
+from tenfold.cluster.local.node_client import current_leaders
 
 FIRST_FAULT_S = 1.0
 INTERVAL_S = (1.5, 2.1)
 """The range of the time between two faults."""
-DELAY_S = (0.02, 0.3)
-"""The range of the delay of `latency` and `slow-disk`."""
-JITTER_SHARE = 0.5
-"""Their jitter, as a share of the delay."""
 DOWN_S = (0.1, 0.4)
 """The range of `PlannedFault.down_s`."""
 LEADER_SHARE = 0.6
 """The share of faults that aim at a leader."""
+FAULT_DURATION_S = 2.5
+"""The minimum duration of every fault except a kill. It is longer than an election and most leases."""
+VICTIM_POLL_S = 0.3
+"""How often a fault that is due looks for a node that the cluster can spare."""
+OVERTIME_S = 4 * STATUS_TIMEOUT_S
+"""How long the first fault of a kind may look for a victim after the end of the run, once all nodes are back."""
+STAGED_EVERY = 3
+"""The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
+REPEATED_FAILOVERS_MAX = 6
+"""On a busy host, a probe can miss its occasion in several failovers in a row."""
+RESERVED_PAUSES = 2
 
 ReplicaSets = Mapping[int, frozenset[str]]
 """The voting nodes of each shard. Shard 0 is the metadata shard."""
@@ -60,45 +63,44 @@ class PlannedFault(NamedTuple):
     """A random number in [0, 1) that selects the victim among the candidates."""
     down_s: float
     """How long a killed node stays down. Other faults last this much longer than their minimum."""
-    fault: str = "kill"
+    form: str = "kill"
+    """The name of one of a fault's forms, such as `partition-in`."""
     detail_draw: float = 0.0
-    """A random number in [0, 1) that selects the peer of `cut-pair`, the worker of `pause-both`, a delay or a jump."""
+    """A random number in [0, 1) that selects a detail, such as a peer or a delay."""
+
+    @property
+    def kind(self) -> type[NodeFault]:
+        return next(fault for fault in NODE_FAULTS.values() if step_named(self.form) in fault.forms())
 
 
 def plan_faults(seed: int, duration_s: float, kinds: Collection[str] = ("kill",)) -> Iterator[PlannedFault]:
     """Yield the faults that are due within `duration_s`, in order.
 
-    `kinds` are keys of `FAULTS_BY_KIND`; other names are ignored. Their faults are dealt from a shuffled deck, so each
-    comes once before any comes twice.
+    The forms of all `kinds` are dealt from a shuffled deck, so each comes once before any comes twice.
     """
     rng = Random(seed)
     # The suffixes only make the generators independent. Changing one would change the schedule of every seed.
     deck_rng = Random(f"{seed}/storm")
     detail_rng = Random(f"{seed}/more")
-    requested = [fault for kind, faults in FAULTS_BY_KIND.items() if kind in kinds for fault in faults]
+    requested = [form for fault in NODE_FAULTS.values() if fault in map(fault_named, kinds) for form in fault.forms()]
     if not requested:
         return
-    deck: list[str] = []
+    deck: list[Step] = []
     at_s = FIRST_FAULT_S
     while at_s < duration_s:
         if not deck:
             deck = deck_rng.sample(requested, len(requested))
-        fault = deck.pop()
-        aims_at_leader = rng.random() < LEADER_SHARE or fault == "pause-both"
+        form = deck.pop()
+        aims_at_leader = rng.random() < LEADER_SHARE or form.aims_at_leader
         yield PlannedFault(
             at_s=at_s,
             target="leader" if aims_at_leader else "node",
             victim_draw=rng.random(),
             down_s=rng.uniform(*DOWN_S),
-            fault=fault,
+            form=form.name,
             detail_draw=detail_rng.random(),
         )
         at_s += rng.uniform(*INTERVAL_S)
-
-
-def faults_of_same_kind(fault: str) -> tuple[str, ...]:
-    """Return all faults of the same kind as `fault`, including itself."""
-    return next(faults for faults in FAULTS_BY_KIND.values() if fault in faults)
 
 
 def keeps_majorities(replica_sets: ReplicaSets, down: Collection[str]) -> bool:
@@ -126,3 +128,191 @@ def choose_victim(
     spare_leaders = [leader for _, leader in sorted(leaders.items()) if leader in spare_nodes]
     candidates = spare_leaders if planned.target == "leader" and spare_leaders else spare_nodes
     return candidates[int(planned.victim_draw * len(candidates))]
+
+
+class RandomSchedule:
+    """Carries out a plan. Call `start`, `run` and `settle`, and finally heal the nemesis.
+
+    Clock jumps need `clocks`. With `probes`, some faults are staged. No fault starts while `must_wait` returns true.
+    """
+
+    def __init__(
+        self,
+        nemesis: Nemesis,
+        *,
+        clocks: ClockFaults | None = None,
+        probes: FailoverObserver | None = None,
+        must_wait: Callable[[], bool] = lambda: False,
+    ) -> None:
+        assert isinstance(nemesis.target, RealTarget), "the simulator draws its own schedules"
+        self._nemesis = nemesis
+        self._target = nemesis.target
+        self._cluster = nemesis.target.cluster
+        self._clocks = clocks
+        self._probes = probes
+        self._must_wait = must_wait
+        self._replica_sets: ReplicaSets = {}
+        self._absent_nodes: set[str] = set()
+        self._kinds_run: set[type[NodeFault]] = set()
+        self._stageable_runs: Counter[type[NodeFault]] = Counter()
+        self._recoveries: list[asyncio.Task[None]] = []
+        self._recovery_ended = asyncio.Event()
+
+    async def start(self) -> None:
+        """Read the replica sets. A node that does not respond now counts as down and is left alone."""
+        self._replica_sets = voters_by_shard(await self._cluster.shard_map())
+        statuses = await self._cluster.status(STATUS_TIMEOUT_S)
+        self._absent_nodes = {status.node for status in statuses if status.reply is None}
+        self._nemesis.down.update(self._absent_nodes)
+
+    async def run(self, plan: Iterable[PlannedFault], duration_s: float) -> None:
+        """Inject the planned faults for `duration_s` seconds. Raises RecoveryError if a node does not recover.
+
+        Slow recoveries delay the schedule. A fault that has not started when the time is up is dropped, unless no fault
+        of its kind has run yet. Which kinds run therefore depends on the plan and not on the speed of the machine.
+        If no node can be spared for such a first fault even after all recoveries, the cluster is too small and the rest
+        of the plan is dropped.
+        """
+        loop = asyncio.get_running_loop()
+        start = loop.time()
+        end = start + duration_s
+        for planned in plan:
+            await asyncio.sleep(max(0.0, start + planned.at_s - loop.time()))
+            is_first_of_kind = planned.kind not in self._kinds_run
+            if loop.time() >= end and not is_first_of_kind:
+                continue
+            if planned.form == JUMP.name:
+                await self._jump_clock(planned)
+                continue
+            is_staged = self._is_staged(planned)
+            if is_staged:  # With another node down, the wanted leader might not be spared, or a probe be held up.
+                await self.settle()
+            node = await self._wait_for_victim(planned, end, is_staged=is_staged)
+            if node is None and is_first_of_kind:
+                node = await self._wait_for_victim_in_overtime(planned, is_staged=is_staged)
+            if node is not None:
+                await self._inject(planned, node, is_staged=is_staged)
+            elif is_first_of_kind:
+                break
+        while (remaining_s := end - loop.time()) > 0:
+            self._reap_recoveries()
+            await self._wait_for_recovery(remaining_s)
+        self._reap_recoveries()
+
+    async def settle(self) -> None:
+        """Wait until every recovering node has caught up. Raises RecoveryError."""
+        await asyncio.gather(*self._recoveries)
+        self._recoveries.clear()
+
+    async def repeat_missed_failovers(self) -> None:
+        """Stage further pauses or kills, if those have run, while a probe has had no occasion. Call `settle` first."""
+        has_paused = Pause in self._kinds_run
+        has_killed = Kill in self._kinds_run
+        if self._probes is None or not (has_paused or has_killed):
+            return
+        for attempt in range(REPEATED_FAILOVERS_MAX):
+            if not await self._probes.have_missed(is_pause=has_paused):
+                return
+            # Only a kill leaves unconfirmed writes on purpose. The last attempts are kept for probes that need a pause.
+            may_kill = has_killed and attempt < REPEATED_FAILOVERS_MAX - RESERVED_PAUSES
+            wants_kill = may_kill and self._probes.wants_unconfirmed_writes
+            is_kill = not has_paused or (wants_kill and await self._probes.have_missed(is_pause=False))
+            planned = PlannedFault(
+                0.0, "leader", victim_draw=0.0, down_s=0.0, form=Kill.name if is_kill else Pause.name
+            )
+            if node := await self._wait_for_victim_in_overtime(planned, is_staged=True):
+                await self._inject(planned, node, is_staged=True)
+                await self.settle()
+
+    def _is_staged(self, planned: PlannedFault) -> bool:
+        is_its_turn = self._stageable_runs[planned.kind] % STAGED_EVERY == 0
+        return self._probes is not None and step_named(planned.form).is_staged and is_its_turn
+
+    async def _wait_for_victim(self, planned: PlannedFault, deadline: float, *, is_staged: bool) -> str | None:
+        """Return a node that the cluster can spare, or None if there is none before `deadline` (loop time).
+
+        Raises RecoveryError if a recovery fails or a node exits in the meantime.
+        """
+        loop = asyncio.get_running_loop()
+        while loop.time() < deadline:
+            self._reap_recoveries()
+            replies = await self._target.status_replies(self._nemesis.down)
+            unavailable = {*self._nemesis.down, *(self._target.nodes - replies.keys())}
+            leaders = current_leaders(replies.values())
+            if self._probes is not None and is_staged:
+                planned = planned._replace(target="leader")
+                leaders = {shard: leader for shard, leader in leaders.items() if shard in self._probes.wanted_shards}
+            node = choose_victim(planned, self._replica_sets, leaders, unavailable)
+            if node is not None and not self._must_wait():
+                return node
+            await self._wait_for_recovery(min(VICTIM_POLL_S, deadline - loop.time()))
+        return None
+
+    async def _wait_for_victim_in_overtime(self, planned: PlannedFault, *, is_staged: bool) -> str | None:
+        """Wait for all recoveries, and then up to `OVERTIME_S` for a node that the cluster can spare.
+
+        Return None at once if the cluster could not spare one even if all its running nodes responded.
+        """
+        await self.settle()
+        if choose_victim(planned, self._replica_sets, leaders={}, down=self._absent_nodes) is None:
+            return None
+        return await self._wait_for_victim(planned, asyncio.get_running_loop().time() + OVERTIME_S, is_staged=is_staged)
+
+    async def _inject(self, planned: PlannedFault, node: str, *, is_staged: bool) -> None:
+        """Inject a fault, and start its recovery."""
+        fault = await self._stage(planned, node) if is_staged else self._draw(planned, node)
+        self._kinds_run.add(planned.kind)
+        if fault.step.is_staged:
+            self._stageable_runs[planned.kind] += 1
+        await self._nemesis.inject(fault)
+        recovery = self._nemesis.start_task(self._recover(fault, planned.down_s), f"recovery from {planned.form}")
+        recovery.add_done_callback(lambda _: self._recovery_ended.set())
+        self._recoveries.append(recovery)
+
+    def _draw(self, planned: PlannedFault, node: str) -> NodeFault:
+        return planned.kind.draw(self._target, node, step_named(planned.form), planned.detail_draw)
+
+    async def _stage(self, planned: PlannedFault, node: str) -> NodeFault:
+        """Prepare the probes for a fault of `node`. The victim changes if the leader of their shard does."""
+        assert self._probes is not None
+        is_pause = Effect.FREEZES in planned.kind.effects
+        failover = await stage_failover(self._cluster, node, self._probes, is_pause=is_pause)
+        await failover.follow_leader(self._cluster)
+        if not keeps_majorities(self._replica_sets, {*self._nemesis.down, failover.node}):
+            failover.end(moved_shards=())
+            return self._draw(planned, node)
+        return StagedFault(self._draw(planned, failover.node), failover, self._probes, self._cluster)
+
+    async def _jump_clock(self, planned: PlannedFault) -> None:
+        """Move one node's wall clock, if any clock can jump. That takes no node down, and is not undone."""
+        assert self._clocks is not None, "jumps are planned only if clocks can be moved"
+        if not self._clocks.jumping_nodes:  # a single node has a skewed rate instead
+            return
+        node = self._clocks.jumping_nodes[int(planned.victim_draw * len(self._clocks.jumping_nodes))]
+        offset_s = draw_jump_s(planned.detail_draw)
+        self._kinds_run.add(planned.kind)
+        self._nemesis.injected[JUMP.name] += 1
+        jump = self._clocks.jump(node, offset_s)
+        await self._nemesis.steps.run(JUMP.name, node, jump, note=f"{offset_s:+g} s from now on")
+
+    async def _recover(self, fault: NodeFault, down_s: float) -> None:
+        """Undo a kill after `down_s`, and any other fault `FAULT_DURATION_S` later. Then wait for the victim."""
+        waits = [asyncio.sleep(down_s if fault.step.effects & Effect.KILLS else FAULT_DURATION_S + down_s)]
+        if isinstance(fault, StagedFault):
+            waits.append(fault.wait_for_probes())
+        await asyncio.gather(*waits)
+        await self._nemesis.undo(fault)
+        await self._nemesis.recover(fault)
+
+    def _reap_recoveries(self) -> None:
+        """Forget the recoveries that have ended, and raise the error of one that failed."""
+        self._recovery_ended.clear()
+        for task in [task for task in self._recoveries if task.done()]:
+            self._recoveries.remove(task)
+            task.result()
+
+    async def _wait_for_recovery(self, timeout_s: float) -> None:
+        """Wait until a recovery has ended since the last `_reap_recoveries`, but at most `timeout_s`."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(0.0, timeout_s)):
+                await self._recovery_ended.wait()

@@ -1,134 +1,69 @@
-"""Stages a failover, so that probes can act just before it and just after it.
-
-A probe is a short scenario that checks one guarantee (see the package `workloads/probes`). A random fault rarely falls
-between two chosen requests, so the fault and the probes wait for each other:
-
-1. The probes prepare their data in a shard that the victim leads.
-2. The fault hits the victim, and another node takes the shard over.
-3. The probes go on. If the victim is paused, some of them send it a read, which waits in its socket.
-4. The victim is resumed but stays cut off, so it answers those reads without knowing that it was deposed.
-
-Each wait has a limit. A probe that misses its step has no occasion, and the fault goes on without it. The
-injector then stages another fault at the end of its schedule.
-"""
+"""Times a fault around the probes of a run, in the steps that `failover.py` describes."""
 
 from __future__ import annotations
 
 import asyncio
-import math
-from collections.abc import Collection, Sequence
-from contextlib import suppress
-from typing import Protocol
+import time
 
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver
+from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.faults.kinds import Direction, Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.handle import ClusterHandle
 
-POLL_S = 0.1
-STEP_TIMEOUT_S = 10.0
-"""Several elections fit into this time, also on a busy host."""
+CUT_OFF_BEFORE_KILL_S = 0.5
+"""Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""
 
 
-class Rendezvous:
-    """A step that the fault takes once all expected probes have arrived, or have had their time."""
+class StagedFault(NodeFault):
+    """Wraps the fault of a failover. If that stops the victim, the same step first cuts it off from the other nodes."""
 
-    def __init__(self) -> None:
-        self.has_passed = False
-        self._arrivals: list[asyncio.Event] = []
+    def __init__(self, fault: NodeFault, failover: Failover, probes: FailoverObserver, cluster: ClusterHandle) -> None:
+        super().__init__(fault.target, fault.nodes, fault.entry)
+        self._fault = fault
+        self._failover = failover
+        self._probes = probes
+        self._cluster = cluster
 
-    def expect(self) -> asyncio.Event:
-        """Return the event that one more probe sets when it arrives."""
-        self._arrivals.append(asyncio.Event())
-        return self._arrivals[-1]
+    @property
+    def step(self) -> Step:
+        return self._fault.step
 
-    async def wait(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STEP_TIMEOUT_S):
-                for arrival in self._arrivals:
-                    await arrival.wait()
-        self.has_passed = True
+    @property
+    def note(self) -> str:
+        return self._fault.note or f"leads data shards {sorted(self._failover.shards)}; cut off first"
 
+    async def inject(self) -> None:
+        if self.step.effects & Effect.KILLS:
+            if self._probes.wants_unconfirmed_writes:
+                await self._cut_off(Direction.IN)
+                await asyncio.sleep(POLL_S)
+            await self._cut_off(Direction.BOTH)
+            await asyncio.gather(asyncio.sleep(CUT_OFF_BEFORE_KILL_S), self._failover.confirm_leader(self._cluster))
+        elif self._failover.is_pause:
+            await self._cut_off(Direction.BOTH)
+        await self._fault.inject()
+        self._failover.injected_at = time.monotonic()
 
-class Failover:
-    """One staged fault of `node`, which leads the data shards `shards`."""
+    async def _cut_off(self, direction: Direction) -> None:
+        try:
+            await self.add_rule(Rule(Kind.PARTITION, self.nodes, direction=direction))
+        except TenfoldError:  # A cluster that refuses rules can still have its nodes killed.
+            self._failover.end(moved_shards=())
 
-    def __init__(self, node: str, shards: Sequence[int], *, is_pause: bool = False, is_clean: bool = False) -> None:
-        self.node = node
-        self.shards = shards
-        self.is_pause = is_pause
-        self.is_clean = is_clean
-        self.injected_at = math.inf
-        self.prepared = Rendezvous()
-        self.asked = Rendezvous()
-        self.answered = Rendezvous()
-        self.ended = asyncio.Event()
-        self.moved_shards: Collection[int] = ()
-        self.resumed = asyncio.Event()
-        self.claimed_shards: Collection[int] = ()
-        """The shards that the victim still claimed to lead after it had resumed."""
+    async def wait_for_probes(self) -> None:
+        """Wait until other nodes lead the victim's shards, and the probes have sent it their reads."""
+        await self._failover.wait_for_successors(self._cluster)
+        await self._failover.asked.wait()
 
-    async def follow_leader(self, cluster: ClusterHandle) -> None:
-        """Aim at the present leader of the probes' shard. A node that has just recovered takes its shards back."""
-        leaders = await cluster.leaders()
-        if self.shards:
-            self.node = leaders.get(self.shards[0], self.node)
-        self.shards = [shard for shard in self.shards if leaders.get(shard) == self.node]
-
-    async def confirm_leader(self, cluster: ClusterHandle) -> None:
-        """Drop the shards that the victim no longer leads, because they will not meet the fault."""
-        leaders = await cluster.leaders()
-        self.shards = [shard for shard in self.shards if leaders.get(shard) == self.node]
-
-    async def wait_for_successors(self, cluster: ClusterHandle) -> None:
-        """Let the probes go on once other nodes lead the victim's shards, or the time for that is up."""
-        moved_shards: set[int] = set()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(STEP_TIMEOUT_S):
-                while not moved_shards.issuperset(self.shards):
-                    await asyncio.sleep(POLL_S)
-                    moved_shards.update(shard for shard, node in (await cluster.leaders()).items() if node != self.node)
-        self.end(moved_shards.intersection(self.shards))
-
-    async def wait_for_answers(self, cluster: ClusterHandle) -> None:
-        """Note what the resumed victim claims to lead, and wait until it has answered the probes.
-
-        A victim that has stepped down refuses their reads, faulty or not. A read that arrived first takes one
-        round of the node's ready loop and a status request does not, so only a second status counts.
-        """
-        await cluster.status()
-        for status in await cluster.status():
-            if status.node == self.node and status.reply is not None:
-                self.claimed_shards = [replica.shard for replica in status.reply.replicas if replica.role == "leader"]
-        self.resumed.set()
-        await self.answered.wait()
-
-    def end(self, moved_shards: Collection[int]) -> None:
-        """Let the probes go on. `moved_shards` are those whose leadership is known to have ended."""
-        if not self.ended.is_set():
-            self.moved_shards = moved_shards
-            self.ended.set()
-
-
-class FailoverObserver(Protocol):
-    """The probes of a run, as the faults see them."""
-
-    wanted_shards: Collection[int]
-    """The shards whose leaders are the best victims."""
-    wants_unconfirmed_writes: bool
-    """Whether a leader that is to be killed should lose its inbound traffic before its outbound traffic."""
-
-    async def prepare(self, failover: Failover) -> None:
-        """Start the probes, and return when they are ready for the fault."""
-
-    async def have_missed(self, *, is_pause: bool) -> bool:
-        """Wait for the running probes, and return whether one that suits such a fault has had no occasion yet."""
-
-
-async def stage_failover(
-    cluster: ClusterHandle, node: str, probes: FailoverObserver, *, is_pause: bool = False, is_clean: bool = False
-) -> Failover:
-    """Prepare the probes for a fault of `node`, if it leads a data shard."""
-    shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
-    shards.sort(key=lambda shard: shard not in probes.wanted_shards)  # The probes use the first.
-    failover = Failover(node, shards, is_pause=is_pause, is_clean=is_clean)
-    if shards:
-        await probes.prepare(failover)
-    return failover
+    async def undo(self) -> None:
+        """End the fault. A paused victim stays cut off until it has answered the probes' reads."""
+        if self._failover.is_pause and self._failover.asked.has_passed:
+            await self._fault.undo()
+            await self._failover.wait_for_answers(self._cluster)
+            await self.remove_rules()
+        else:
+            await self.remove_rules()
+            await self._fault.undo()

@@ -12,7 +12,6 @@ from collections import defaultdict
 from collections.abc import Sequence, Set
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-from tenfold.chaos.base.report.fault_meanings import explain_fault
 from tenfold.chaos.base.report.markup import (
     Content,
     Html,
@@ -26,6 +25,7 @@ from tenfold.chaos.base.report.markup import (
     shorten,
     table,
 )
+from tenfold.chaos.nemesis.catalog import explain_fault
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 

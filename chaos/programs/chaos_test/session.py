@@ -15,14 +15,16 @@ from pathlib import Path
 from shlex import quote
 
 from tenfold.chaos.base.run_directory import create_run_directory
-from tenfold.chaos.base.running_cluster import PROCESS_FAULTS, require_injectable
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.real_target import require_injectable
 from tenfold.chaos.programs.chaos_test.minimize import find_minimal_failure, split_into_parts
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.runner import run_experiment
 from tenfold.chaos.programs.runtime.clusters import borrowed_cluster, temporary_cluster
-from tenfold.chaos.programs.runtime.experiment import DESTRUCTIVE_FAULTS, Experiment, Fault, Scope
+from tenfold.chaos.programs.runtime.experiment import Experiment, Fault, Scope
 from tenfold.chaos.programs.runtime.experiment_file import format_experiment, format_timeline_entry
 from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster, guard_running_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
@@ -124,14 +126,9 @@ def _with_possible_faults(experiment: Experiment, cluster: ClusterHandle) -> Exp
     Faults such as a kill need control over the nodes' processes, which a remote cluster may lack. Raises
     InvalidArgument if the user asked for such a fault and it cannot be injected, or if one would delete data.
     """
-    if destructive := sorted(experiment.fault_kinds.intersection(DESTRUCTIVE_FAULTS)):
-        raise invalid(
-            "faults",
-            f"{destructive[0]} deletes data, so it needs a temporary cluster; run without --dir and {ADDRESS_VARIABLE}",
-        )
     if experiment.faults_are_optional and not cluster.controls_processes:
         note(f"no node is killed: {NO_CONTROL_MESSAGE}")
-        faults = tuple(fault for fault in experiment.faults if fault.kind not in PROCESS_FAULTS)
+        faults = tuple(fault for fault in experiment.faults if not has_effect(fault.kind, Effect.STOPS))
         experiment = replace(experiment, faults=faults)
     requested = [*experiment.faults, *experiment.timeline]
     require_injectable(cluster, [fault.kind for fault in requested if fault.scope is Scope.NODE])

@@ -12,44 +12,17 @@ kinds), `loads` (the workloads) and `skipped` (the kinds that could not be injec
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping
 from itertools import takewhile
-from types import MappingProxyType
 
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
-from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, SECOND_NS, Excuses
+from tenfold.chaos.nemesis.catalog import FAULTS
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.fault import Fault
+from tenfold.chaos.nemesis.faults.clock import Clock
+from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, History, Operation
-
-EVIDENCE: Mapping[str, tuple[str, ...]] = MappingProxyType(
-    {
-        **FAULTS_BY_KIND,
-        "holder": ("kill-holder",),  # kills a client process that holds a lock
-        "members": ("drain",),  # moves the replicas off a node that is to leave the cluster
-        "rolling": ("roll",),  # restarts a node cleanly
-        "disk": ("refill",),  # a node with an empty disk rebuilds its replicas
-        "zone": ("outage",),  # every shard has a leader while a zone is down
-        "replicas": ("replicas",),  # changes the replication factor
-        "damage": ("rot-chunks",),  # corrupts a node's object files
-        "kill-all": ("kill-all",),
-        "power": ("power",),
-        "standby": ("lag",),  # makes a Postgres standby fall behind
-    }
-)
-"""For each kind that `--faults` accepts, the names of its steps. The kind has run if one of these has succeeded."""
-
-FIRST_SIGNS: Mapping[str, str] = MappingProxyType(
-    {
-        "members": "rebalance",
-        "rolling": "roll",
-        "disk": "refill",
-        "zone": "outage",
-        "replicas": "replicas",
-        "damage": "make-whole",
-    }
-)
-"""For a kind that runs in rounds, the step whose start shows that it has hit the cluster, even if it never ends."""
+from tenfold.cluster.renamed import standard_fault_name
 
 SETTLED_AFTER_NS = 5 * SECOND_NS
 """How long after a node's recovery every service should work again."""
@@ -63,31 +36,23 @@ def faults_not_run(history: History) -> dict[str, str]:
     A skipped clock fault is not reported if `lock` was the only workload, so that those histories keep their verdict.
     """
     options = history.header.options
-    injected = {event.f for event in history.faults if event.type == "ok"}
+    events = [event for event in history.faults if event.entry is None]  # A timeline is checked by itself.
+    started = {standard_fault_name(event.f) for event in events}
+    injected = {standard_fault_name(event.f) for event in events if event.type == "ok"}
     if options.get("lying_clocks"):  # the nodes started with skewed clocks
-        injected.update(FAULTS_BY_KIND["clock"])
-    started = {event.f for event in history.faults}
+        injected.update(Clock.evidence())
     ended_early = bool(recovery_problems(history))
     skipped = options.get("skipped", {})
     not_run = {}
     for kind in options.get("faults", ()):
-        has_run = not injected.isdisjoint(EVIDENCE.get(kind, (kind,)))
-        was_cut_short = ended_early and FIRST_SIGNS.get(kind) in started
-        is_exempt = kind == "clock" and kind in skipped and options.get("loads") == ["lock"]
+        fault = FAULTS.get(standard_fault_name(kind), Fault)  # A later version may have written the history.
+        has_run = not injected.isdisjoint(fault.evidence() or [kind])
+        was_cut_short = ended_early and fault.rounds is not None and fault.rounds.first_sign in started
+        is_exempt = fault is Clock and kind in skipped and options.get("loads") == ["lock"]
         if not (has_run or was_cut_short or is_exempt):
-            reason = "the run ended before its turn" if ended_early else _likely_reason(kind)
-            not_run[kind] = skipped.get(kind) or reason
+            advice = "the run ended before a round was complete" if fault.rounds else fault.advice
+            not_run[kind] = skipped.get(kind) or ("the run ended before its turn" if ended_early else advice)
     return not_run
-
-
-def _likely_reason(kind: str) -> str:
-    """Return advice for a kind of fault that never ran."""
-    if kind == "holder":
-        return "it needs `--workload lock` and a --duration of a few seconds"
-    if kind in FAULTS_BY_KIND:
-        return "raise --duration, and use at least three nodes and replicas so that one node can fail"
-    # The remaining kinds are not scheduled. They run in rounds, which are fixed sequences of steps.
-    return "the run ended before a round was complete"
 
 
 def recovery_problems(history: History) -> list[str]:
@@ -114,7 +79,7 @@ def unexplained_errors(history: History) -> list[str]:
     excuses = Excuses(history, SETTLED_AFTER_NS)
     requests: dict[str, list[Operation]] = defaultdict(list)
     for operation in history.operations:
-        if excuses.has_node_fault(DISRUPTIONS, operation.invoked_ns, operation.done_ns):
+        if excuses.has_node_fault(Effect.DISRUPTS, operation.invoked_ns, operation.done_ns):
             continue
         shard = f" to shard {operation.shard}" if operation.shard else ""
         kind = f"{operation.workload} {operation.f} requests{shard}".strip()

@@ -1,34 +1,23 @@
 """Decides whether a fault explains a failure that a client saw.
 
-A fault excuses a failure only if it has the right target and kind, and only from its injection until shortly after its
-target has recovered. A grace time does not run while the test process lags, so a busy machine raises no false alarm.
+A fault excuses a failure only if it has the right target and effect, and only from its injection until shortly after
+its target recovered. A grace time does not run while the test process lags, so a busy machine raises no false alarm.
 That extension is limited. A failure that only more lag would excuse proves nothing either way, and is undecided.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from fnmatch import fnmatchcase
 from functools import cached_property
 
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
-from tenfold.chaos.selftest.checkers.leaders import DELAYING_FAULTS, lag_intervals
+from tenfold.chaos.selftest.checkers.leaders import lag_intervals
 from tenfold.chaos.selftest.history import NEVER_NS, History
-from tenfold.cluster.renamed import standard_fault_name
 
 SECOND_NS = 1_000_000_000
 LAG_ALLOWED_NS = 5 * SECOND_NS
 """How much lag may extend a grace time. The nodes may have kept running, and would have recovered in that time."""
-
-# Faults of nodes, by their effect. The others, such as a clock jump or a damaged object file, excuse nothing.
-CRASHES = frozenset({"kill", "refill", "pause", "pause-both"})
-"""The node stops without notice. `refill` is its recovery from the loss of its disk."""
-CLEAN_STOPS = frozenset({"roll", "remove"})
-PARTITIONS = frozenset(map(standard_fault_name, FAULTS_BY_KIND["cut"]))
-SLOWDOWNS = frozenset(map(standard_fault_name, (*DELAYING_FAULTS, "full", "lag")))
-MOVES = frozenset({"add", "rebalance", "drain", "replicas"})
-DISRUPTIONS = CRASHES | CLEAN_STOPS | PARTITIONS | SLOWDOWNS | MOVES
 
 
 def blame_machine(problem: str) -> str:
@@ -63,9 +52,12 @@ class Excuses:
             deadline_ns += max(0, lag.end_ns - max(lag.start_ns, start_ns))
         return min(deadline_ns, start_ns + duration_ns + self._lag_allowed_ns)
 
-    def has_node_fault(self, kinds: Collection[str], first_ns: int, last_ns: int, node: str | None = None) -> bool:
-        """Return whether a fault of these kinds affected `node`, by default any node, within the interval."""
-        return any(period.kind in kinds and node in (None, period.target) for period in self._during(first_ns, last_ns))
+    def has_node_fault(self, effects: Effect, first_ns: int, last_ns: int, node: str | None = None) -> bool:
+        """Return whether a fault with any of these effects hit `node`, by default any node, within the interval."""
+        return any(
+            period.step.effects & effects and node in (None, period.target)
+            for period in self._during(first_ns, last_ns)
+        )
 
     def has_worker_fault(self, name_pattern: str, first_ns: int, last_ns: int) -> bool:
         """Return whether a fault affected a worker process, such as `holder-3` or `service-*`, within the interval."""

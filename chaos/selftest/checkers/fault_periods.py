@@ -9,19 +9,13 @@ fault explains.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from itertools import chain
 
-from tenfold.chaos.base.report.fault_meanings import explain_fault
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, JOINT_FAULTS
+from tenfold.chaos.nemesis.catalog import explain_fault, step_named
+from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.selftest.history import History
 from tenfold.cluster.renamed import standard_fault_name
 
-CLOCK_JUMP = "jump"
-LASTING_FAULTS = frozenset(chain.from_iterable(FAULTS_BY_KIND.values())) - {CLOCK_JUMP}
-"""The faults that last until a later step on the same node, such as a restart, has undone them.
-
-Any other fault, such as a clock jump, ends when the step that injects it ends.
-"""
+_Subject = tuple[str, int | None]
 
 
 @dataclass(slots=True)
@@ -43,6 +37,10 @@ class FaultPeriod:
     """For a kill: the fault of several nodes, such as `power`, of which it is a part."""
 
     @property
+    def step(self) -> Step:
+        return step_named(self.kind)
+
+    @property
     def label(self) -> str:
         """The kind and the target. The kind `pause-holder` with the target `holder-3` gives `pause holder-3`."""
         role, _, _ = self.target.partition("-")  # `holder` in `holder-3`
@@ -59,33 +57,33 @@ class FaultPeriod:
 def find_fault_periods(history: History) -> list[FaultPeriod]:
     """Return the faults in order. One that was never undone lasts until the end of the history."""
     periods = []
-    lasting: dict[str, FaultPeriod] = {}  # by node: the faults that no step has begun to undo yet
-    # The periods that end when a running step ends, by the name and the node of that step.
-    by_final_step: dict[tuple[str, str], FaultPeriod] = {}
-    recovering: dict[str, FaultPeriod] = {}  # by node: its last lasting fault, until it has caught up
+    # The faults of a timeline may overlap on one node, so a fault is identified by its node and its entry.
+    lasting: dict[_Subject, FaultPeriod] = {}  # the faults that no step has begun to undo yet
+    by_final_step: dict[tuple[str, _Subject], FaultPeriod] = {}  # the periods that end when this running step ends
+    recovering: dict[_Subject, FaultPeriod] = {}  # the last lasting fault, until its node has caught up
     for event in history.faults:
         if event.node is None:  # an event of the whole cluster, such as `healed`
             continue
-        step = (event.f, event.node)
-        is_scheduled_fault = event.f == CLOCK_JUMP or event.f in LASTING_FAULTS
+        subject = (event.node, event.entry)
+        step = step_named(event.f)
         if event.f == "recovered":
-            if event.node in recovering:
-                recovering.pop(event.node).recovered_ns = event.time
-            if event.node in lasting:
-                lasting.pop(event.node).end_ns = event.time
+            if subject in recovering:
+                recovering.pop(subject).recovered_ns = event.time
+            if subject in lasting:
+                lasting.pop(subject).end_ns = event.time
         elif event.type != "invoke":  # A step has ended.
-            if step in by_final_step:
-                by_final_step.pop(step).end_ns = event.time
-        elif event.node in lasting and not is_scheduled_fault:  # This step undoes the node's fault.
-            by_final_step[step] = lasting.pop(event.node)
+            if (event.f, subject) in by_final_step:
+                by_final_step.pop((event.f, subject)).end_ns = event.time
+        elif subject in lasting and not step.noun:  # This step is no fault itself, so it undoes the node's fault.
+            by_final_step[event.f, subject] = lasting.pop(subject)
         else:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
-            period.joint_fault = event.value if event.value in JOINT_FAULTS else ""
+            period.joint_fault = event.value or ""
             periods.append(period)
-            if event.f in LASTING_FAULTS:
-                lasting[event.node] = recovering[event.node] = period
+            if step.undo_step:
+                lasting[subject] = recovering[subject] = period
             else:
-                by_final_step[step] = period
+                by_final_step[event.f, subject] = period
     return periods
 
 

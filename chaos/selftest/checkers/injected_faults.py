@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from itertools import chain
 
-from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS, FAULTS_BY_KIND, JOINT_FAULTS, ROLL
-from tenfold.chaos.selftest.history import Event
+from tenfold.chaos.nemesis.catalog import has_effect, step_named
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.history import Event, EventType
 
 
 def injected_faults(events: Iterable[Event]) -> list[Event]:
@@ -14,10 +14,14 @@ def injected_faults(events: Iterable[Event]) -> list[Event]:
 
     A joint fault counts once, without the kills of which it consists.
     """
-    names = {*CHUNK_FAULTS, *JOINT_FAULTS, *chain.from_iterable(FAULTS_BY_KIND.values())}
-    return [
-        event
-        for event in events
-        if (event.type == "ok" and event.f in names and event.value not in JOINT_FAULTS)
-        or (event.f, event.type) == (ROLL, "invoke")
-    ]
+    return [event for event in events if _is_node_fault(event) and event.type == _counted_phase(event)]
+
+
+def _is_node_fault(event: Event) -> bool:
+    """Return whether an event belongs to a fault of nodes, and is not one of the kills of a joint fault."""
+    return bool(step_named(event.f).noun) and event.value is None
+
+
+def _counted_phase(event: Event) -> EventType:
+    """A clean stop counts from its beginning, because the node is running again when the step ends."""
+    return "invoke" if has_effect(event.f, Effect.STOPS_CLEANLY) else "ok"

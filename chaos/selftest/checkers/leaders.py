@@ -29,11 +29,14 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from tenfold.chaos.nemesis.schedules.random import DELAY_S, JITTER_SHARE
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS, step_named
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.fault import DELAY_S, JITTER_SHARE
+from tenfold.chaos.nemesis.faults.membership import REPAIR_STEP
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.history import WATCH, History, LockFacts, Recorder
 from tenfold.cluster.faults.durations import to_seconds
@@ -44,21 +47,10 @@ POLL_S = 0.1
 LAG_PROBE_S = 0.05
 LAG_MS_MIN = 20
 """Shorter delays of the observer's event loop are not recorded."""
-ISOLATING_FAULTS = ("kill", "pause", "pause-both", "cut-in", "cut-out", "cut-off")
-"""The faults after which a node cannot exchange messages with any other node.
-
-`pause-both` pauses a leader together with a lock holder. `cut-in`, `cut-out` and `cut-off` are network partitions:
-inbound, outbound and both. The partition `cut-pair` is not listed, because it separates a node from only one peer.
-"""
-STOPPING_FAULTS = (*ISOLATING_FAULTS, "full")
-"""The faults during which a node commits nothing."""
-DELAYING_FAULTS = ("slow-disk", "latency")
-"""The faults that delay each fsync or each message of a node."""
 DELAYS_ALLOWED = 6
 """How many injected delays may add up before a client learns of a change. The change waits for the commit in flight,
 and may need two commits of its own, such as an expiry and a grant. A commit takes two fsyncs, or two messages."""
-HEALING_STEPS = ("restart", "resume", "join", "make-room", "speed-up", "repair")
-"""The steps that end these faults, and the one that replaces a destroyed node."""
+HEALING_STEPS = frozenset({REPAIR_STEP, *(fault.undo_step for fault in NODE_FAULTS.values())})
 FEED_DELAY_MS_MAX = 10_000
 """How long a change feed may take to notice that its node is silent, and to move to the leader."""
 
@@ -197,11 +189,11 @@ class ShardOutages:
 
     def __init__(self, history: History) -> None:
         self._leaderless = leaderless_intervals(history)
-        self._impaired = leaderless_intervals(history, (*STOPPING_FAULTS, *DELAYING_FAULTS))
+        self._impaired = leaderless_intervals(history, Effect.HALTS_COMMITS | Effect.DELAYS)
         self._delays = [
             (Interval(period.start_ns, period.end_ns), _longest_delay_ms(period.note))
             for period in find_fault_periods(history)
-            if period.kind in DELAYING_FAULTS
+            if _lasts_with(period.step, Effect.DELAYS)
         ]
 
     def explained_ms(self, shard: int, start_ns: int, end_ns: int, lags: Sequence[Interval] = ()) -> float:
@@ -218,13 +210,13 @@ def _longest_delay_ms(note: str) -> float:
     return 1000 * (sum(durations_s) or max(DELAY_S) * (1 + JITTER_SHARE))
 
 
-def leaderless_intervals(history: History, faults: Collection[str] = STOPPING_FAULTS) -> dict[int, list[Interval]]:
+def leaderless_intervals(history: History, effects: Effect = Effect.HALTS_COMMITS) -> dict[int, list[Interval]]:
     """Return, by shard, the intervals in which it had no leader that could serve. They may overlap.
 
-    A node counts as down during the `faults`.
+    A node counts as down during a fault with any of the `effects`.
     """
     leaderless: dict[int, list[Interval]] = defaultdict(list)
-    downtimes = _downtimes_by_node(history, faults)
+    downtimes = _downtimes_by_node(history, effects)
     for shard, changes in _read_leader_changes(history).items():
         ends_ns = [*(change.time_ns for change in changes[1:]), history.end_ns]
         for change, end_ns in zip(changes, ends_ns, strict=True):
@@ -284,16 +276,24 @@ def _end_of_failover_ns(history: History, shard: int, change: _LeaderChange, sta
     return due_ns
 
 
-def _downtimes_by_node(history: History, faults: Collection[str]) -> dict[str, list[Interval]]:
-    """Return the intervals in which each node had one of the `faults`."""
+def _lasts_with(step: Step, effects: Effect) -> bool:
+    return bool(step.undo_step and step.effects & effects)
+
+
+def _downtimes_by_node(history: History, effects: Effect) -> dict[str, list[Interval]]:
+    """Return the intervals in which each node had a fault with any of the `effects`. They do not overlap."""
     downtimes: dict[str, list[Interval]] = defaultdict(list)
     down_since_ns: dict[str, int] = {}
+    open_entries: dict[str, set[int | None]] = defaultdict(set)  # A timeline can give a node several faults at once.
     for event in history.faults:
         node = event.node or ""
-        if event.f in faults and event.type == "invoke":
+        if _lasts_with(step_named(event.f), effects) and event.type == "invoke":
             down_since_ns.setdefault(node, event.time)
-        elif event.f in HEALING_STEPS and event.type == "ok" and node in down_since_ns:
-            downtimes[node].append(Interval(down_since_ns.pop(node), event.time))
+            open_entries[node].add(event.entry)
+        elif event.f in HEALING_STEPS and event.type == "ok" and event.entry in open_entries[node]:
+            open_entries[node].remove(event.entry)
+            if not open_entries[node]:
+                downtimes[node].append(Interval(down_since_ns.pop(node), event.time))
     for node, start_ns in down_since_ns.items():
         downtimes[node].append(Interval(start_ns, history.end_ns))
     return downtimes

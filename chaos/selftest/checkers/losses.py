@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from tenfold.chaos.nemesis.schedules.random import POWER
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.register_model import LostWrite
 from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.cluster.local.lost_shards import LostShard, name_shards
@@ -33,7 +34,7 @@ def find_rolled_back_writes(history: History, operations: Sequence[Operation]) -
 
     Reads are no such proof, because a stale read of a write that still exists would look the same.
     """
-    cuts_ns = [event.time for event in history.faults if event.f == POWER]
+    cuts_ns = [event.time for event in history.faults if has_effect(event.f, Effect.LOSES_UNSYNCED_DATA)]
     writes = [operation for operation in operations if operation.is_write and operation.type == "ok"]
     for write in writes:
         for later in writes:
@@ -46,18 +47,19 @@ def find_rolled_back_writes(history: History, operations: Sequence[Operation]) -
 def explain_loss(history: History, lost_writes: int) -> str:
     """Return why the run's own settings led to its loss, or could not show one. Return "" if neither applies."""
     options = history.header.options
-    steps = {event.f for event in history.faults}
+    has_lost_disk = any(has_effect(event.f, Effect.DAMAGES_FILES) for event in history.faults)
+    has_lost_power = any(has_effect(event.f, Effect.LOSES_UNSYNCED_DATA) for event in history.faults)
     shards = destroyed_shards(history)
-    if shards and options.get("replicas") == 1 and "refill" in steps:
+    if shards and options.get("replicas") == 1 and has_lost_disk:
         return (
             f"This was to be expected: the wiped disk had the only copy of {name_shards(sorted(shards))}. "
             "With --replicas 3, the other two copies rebuild it."
         )
-    if lost_writes and options.get("sync") is False and POWER in steps:
+    if lost_writes and options.get("sync") is False and has_lost_power:
         return (
             f"This was to be expected: with --no-sync, a write is acknowledged {WRITEBACK_S:g} s before it is on disk. "
             "Replicas do not help if all of them lose power at once."
         )
-    if not lost_writes and options.get("sync") is False and POWER not in steps:
+    if not lost_writes and options.get("sync") is False and not has_lost_power:
         return "A killed node's unsynced writes stay in the page cache. Add --faults power to see what --no-sync loses."
     return ""

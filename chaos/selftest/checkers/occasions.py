@@ -9,35 +9,27 @@ from collections import Counter
 from collections.abc import Iterable
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS, FAULTS_BY_KIND, KILL_ALL, POWER, ROLL
+from tenfold.chaos.nemesis.catalog import has_effect, step_named
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 ADD_KILLS = "add --faults kill, or raise --duration"
 """The advice for a guarantee that needs such a fault."""
 
-NOUNS_BY_FAULT = {
-    "kill": "kill",
-    KILL_ALL: "majority kill",
-    POWER: "power cut",
-    ROLL: "restart",
-    "full": "full disk",
-    **dict.fromkeys(FAULTS_BY_KIND["pause"], "pause"),
-    **dict.fromkeys(FAULTS_BY_KIND["cut"], "partition"),
-    **dict.fromkeys(CHUNK_FAULTS, "damaged disk"),
-}
+RISKS = Effect.TAKES_DOWN | Effect.STOPS_CLEANLY | Effect.LOSES_DATA
 
 
 class NodeFaults:
     """The faults of a history that put data at risk. As a string, it reads like `4 kills and 1 pause`."""
 
     def __init__(self, history: History) -> None:
-        self._events = [event for event in injected_faults(history.faults) if event.f in NOUNS_BY_FAULT]
+        self._events = [event for event in injected_faults(history.faults) if has_effect(event.f, RISKS)]
         self.first_ns = self._events[0].time if self._events else NEVER_NS
         self.last_ns = self._events[-1].time if self._events else -1
 
     def __str__(self) -> str:
-        counts = Counter(NOUNS_BY_FAULT[event.f] for event in self._events)
+        counts = Counter(step_named(event.f).noun for event in self._events)
         *others, last = [format_count(count, noun) for noun, count in counts.items()] or ["no fault"]
         return f"{', '.join(others)} and {last}" if others else last
 

@@ -17,8 +17,9 @@ from itertools import chain
 from pathlib import Path
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers import register_model as model
-from tenfold.chaos.selftest.checkers.excuses import DISRUPTIONS, Excuses, blame_machine
+from tenfold.chaos.selftest.checkers.excuses import Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
@@ -142,9 +143,9 @@ def _check_refusals(
     undecided = []
     for cas in chain.from_iterable(map(model.find_wrong_refusals, keys)):
         text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
-        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns)):
+        if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(Effect.DISRUPTS, cas.invoked_ns, cas.done_ns)):
             refusals.append(Witness(text, [cas]))
-        elif not excuses.has_node_fault(DISRUPTIONS, cas.invoked_ns, cas.done_ns):
+        elif not excuses.has_node_fault(Effect.DISRUPTS, cas.invoked_ns, cas.done_ns):
             undecided.append(blame_machine(text))
     return refusals, undecided
 

@@ -6,7 +6,6 @@ A folder is named after its workload. A workload that uses a third-party client 
 as `queue/sqs`. A folder may contain any of these modules:
 
 workload.py    `WORKLOAD`: the workload and its checker
-rounds.py      `ROUNDS`: fault scenarios that run repeatedly, by the names that `chaos run` accepts
 experiment.py  the workload's command under `chaos run`: the help text, `DEFAULTS` and `HIDDEN_OPTIONS`
 
 The simulator's own workloads are found in the same way, in `sim/services`.

@@ -1,8 +1,9 @@
-"""A cluster without processes, for testing the fault injector."""
+"""A cluster without processes, for testing the nemesis."""
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.controller import Faults
 from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import NodeStatus
 from tenfold.cluster.ring.shard_map import first_map
@@ -61,6 +62,11 @@ class FakeCluster:
 
     pause = kill
     resume = restart
+
+    leaders = ClusterHandle.leaders
+
+    def check_node_names(self, nodes):
+        return list(nodes)
 
     async def shard_map(self):
         return self.map

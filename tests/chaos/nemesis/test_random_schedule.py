@@ -5,9 +5,9 @@ from itertools import pairwise
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tenfold.chaos.nemesis.catalog import FAULTS
 from tenfold.chaos.nemesis.schedules.random import (
     DOWN_S,
-    FAULTS_BY_KIND,
     INTERVAL_S,
     PlannedFault,
     choose_victim,
@@ -31,7 +31,7 @@ REPLICA_SETS = {replicas: initial_replica_sets(replicas) for replicas in (1, 3, 
 
 @given(
     st.integers(0, 10_000),
-    st.sets(st.sampled_from([kind for kind, faults in FAULTS_BY_KIND.items() if faults]), min_size=1),
+    st.sets(st.sampled_from([name for name, fault in FAULTS.items() if fault.forms()]), min_size=1),
 )
 def test_a_minute_has_twenty_faults_and_each_comes_once_before_any_repeats(seed, kinds):
     planned = list(plan_faults(seed, 60, kinds))
@@ -39,9 +39,9 @@ def test_a_minute_has_twenty_faults_and_each_comes_once_before_any_repeats(seed,
     assert len(planned) >= 20 and planned[-1].at_s < 60 and {entry.target for entry in planned} == {"leader", "node"}
     assert all(DOWN_S[0] <= entry.down_s <= DOWN_S[1] and 0 <= entry.victim_draw < 1 for entry in planned)
     assert all(INTERVAL_S[0] <= b.at_s - a.at_s <= INTERVAL_S[1] for a, b in pairwise(planned))
-    expected_faults = {fault for kind in kinds for fault in FAULTS_BY_KIND[kind]}
-    assert {entry.fault for entry in planned[: len(expected_faults)]} == expected_faults
-    assert all(entry.target == "leader" for entry in planned if entry.fault == "pause-both")
+    expected_faults = {form.name for kind in kinds for form in FAULTS[kind].forms()}
+    assert {entry.form for entry in planned[: len(expected_faults)]} == expected_faults
+    assert all(entry.target == "leader" for entry in planned if entry.form == "pause-both")
 
 
 def test_killing_only_holders_plans_no_fault_for_nodes():

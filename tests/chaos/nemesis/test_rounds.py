@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
-from tenfold.chaos.nemesis.schedules import rounds
-from tenfold.chaos.nemesis.schedules.rounds import RollingRestarts
+from tenfold.chaos.nemesis.faults import process
+from tenfold.chaos.nemesis.faults.process import RollingRestarts
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.rolling import Restarted
@@ -47,7 +47,7 @@ def test_rounds_run_for_the_requested_duration_or_count(tmp_path: Path, duration
 def test_a_step_that_fails_or_hangs_is_raised_and_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bad: str, reason: str
 ) -> None:
-    monkeypatch.setattr(rounds, "STEP_TIMEOUT_S", 0.05)
+    monkeypatch.setattr(process, "STEP_TIMEOUT_S", 0.05)
     monkeypatch.setattr(Cluster, "bad", bad)
     with pytest.raises(RecoveryError, match=f"of n1 failed: {reason}"):
         run(Cluster(), tmp_path / "h", 0.0)

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold import compose
+from tenfold.chaos.nemesis.catalog import FAULTS
 from tenfold.chaos.programs.runtime import selection
 from tenfold.chaos.programs.runtime.experiment import FAULT_NAMES
-from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.client.cli import overview
 from tenfold.client.cli.cluster.targets import resolve_roles
@@ -101,7 +101,7 @@ def test_the_table_of_faults_agrees_with_what_each_command_accepts():
         fault_commands.BY_HAND: {*COMMANDS["tenfold fault"].commands} - {"list", "hits", "remove"},
         fault_commands.EXPLORE: {*selection.NAMES} - {selection.DEFAULT},
         fault_commands.TEST: {*FAULT_NAMES},
-        fault_commands.RUN: {*map(standard_fault_name, experiment.FAULTS)},
+        fault_commands.RUN: {*FAULTS},
         fault_commands.SIMULATE: {*map(standard_fault_name, schedule.ALL_KINDS), "damage", "members"},
     }
     assert {command: set(faults) for command, faults in fault_commands.FAULTS_BY_COMMAND.items()} == accepted

@@ -6,7 +6,8 @@ from dataclasses import replace
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.blob_files import REPAIR_EVENT
-from tenfold.chaos.nemesis.schedules.random import CHUNK_FAULTS
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import NEVER_NS, History
@@ -26,7 +27,10 @@ def with_repairs(check: CheckResult, history: History) -> CheckResult:
     """Return the result of a blob workload with the guarantee of repairs."""
     events = [event for event in history.probes if event.f == REPAIR_EVENT]
     # Before any damage, a copy is missing only because it is still being uploaded.
-    damaged_ns = min((event.time for event in history.faults if event.f in (*CHUNK_FAULTS, "refill")), default=NEVER_NS)
+    damaged_ns = min(
+        (event.time for event in history.faults if has_effect(event.f, Effect.DAMAGES_FILES) and event.type != "info"),
+        default=NEVER_NS,
+    )
     files = sum(event.version or 0 for event in events if event.type == "ok" and event.time > damaged_ns)
     violations = [Witness(event.note or "", guarantee=REPAIRED.name) for event in events if event.type == "fail"]
     undecided = [event.note or "" for event in events if event.type == "info"]

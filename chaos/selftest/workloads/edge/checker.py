@@ -27,11 +27,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.excuses import (
-    CLEAN_STOPS,
-    CRASHES,
-    DISRUPTIONS,
-    PARTITIONS,
     SECOND_NS,
     Excuses,
     blame_machine,
@@ -50,7 +47,7 @@ PROPAGATION_NS = 2 * SECOND_NS
 """How long a healthy node may take to apply a route change."""
 
 ANY_SERVICE = "service-*"
-NODE_STOPS = CRASHES | CLEAN_STOPS
+NODE_STOPS = Effect.STOPS | Effect.STOPS_CLEANLY
 
 AVAILABLE = Guarantee(
     "available",
@@ -105,9 +102,9 @@ def check_history(history: History, path: Path) -> CheckResult:
     undecided_routes = []
     for get, witness in _find_stale_routing(by_kind["get"], by_kind["route"]):
         span_ns = (get.invoked_ns - PROPAGATION_NS, get.done_ns)
-        if not faults.with_all_lag.has_node_fault(DISRUPTIONS, *span_ns):
+        if not faults.with_all_lag.has_node_fault(Effect.DISRUPTS, *span_ns):
             violations += breaking(ROUTED, [witness])
-        elif not faults.has_node_fault(DISRUPTIONS, *span_ns):
+        elif not faults.has_node_fault(Effect.DISRUPTS, *span_ns):
             undecided_routes.append(blame_machine(witness.text))
 
     if by_kind["socket"] and not any(socket.value for socket in by_kind["socket"]):
@@ -169,11 +166,11 @@ def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
     if operation.f == "get":
         if operation.type != "ok":
             return False
-        return not _was_retried(operation) or faults.has_node_fault(NODE_STOPS | PARTITIONS, start_ns, end_ns)
+        return not _was_retried(operation) or faults.has_node_fault(NODE_STOPS | Effect.PARTITIONS, start_ns, end_ns)
     if operation.type == "ok" or end_ns == NEVER_NS:
         return True
     if operation.f not in ("socket", "post"):  # A route change is a write to the cluster, and involves no service.
-        return faults.has_node_fault(DISRUPTIONS, start_ns, end_ns)
+        return faults.has_node_fault(Effect.DISRUPTS, start_ns, end_ns)
     node = None
     if operation.f == "socket":
         node = operation.key
@@ -181,8 +178,8 @@ def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
     sent_ns = operation.unanswered_ns or start_ns
     due_ns = min(end_ns, faults.deadline_ns(sent_ns, ANSWER_NS))
     # A request that has not reached a service needs a current route, which a partitioned node may lack.
-    kinds = NODE_STOPS if operation.value else NODE_STOPS | PARTITIONS
-    if faults.has_node_fault(kinds, start_ns, due_ns, node):
+    effects = NODE_STOPS if operation.value else NODE_STOPS | Effect.PARTITIONS
+    if faults.has_node_fault(effects, start_ns, due_ns, node):
         return True
     return end_ns - sent_ns < HANG_NS and faults.has_worker_fault(operation.value or ANY_SERVICE, start_ns, due_ns)
 

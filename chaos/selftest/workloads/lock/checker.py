@@ -19,9 +19,9 @@ from pathlib import Path
 
 import msgspec
 
-from tenfold.chaos.nemesis.schedules.random import FAULTS_BY_KIND, JOINT_FAULTS, ROLL
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
+from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import (
     UNKNOWN_SHARE_MAX,
@@ -44,8 +44,6 @@ from tenfold.chaos.selftest.workloads.lock.pictures.story import to_witness
 from tenfold.cluster.renamed import standard_fault_name
 
 GUARANTEE = "mutual exclusion held for every lock, and no stale write was accepted"
-NODE_FAULTS = frozenset(fault for faults in FAULTS_BY_KIND.values() for fault in faults)
-COUNTED_FAULTS = NODE_FAULTS | HOLDER_FAULTS | {ROLL}
 ACQUISITIONS_MIN = 300
 """A run with fewer acquisitions gives low confidence."""
 
@@ -95,10 +93,8 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     operations = [operation for operation in history.operations if operation.f not in BACKGROUND_OPERATIONS]
     if not findings.evidence.is_strict:
         operations = [operation for operation in operations if not is_unanswered_end(operation)]
-    faults = [event for event in history.faults if event.type == "invoke" and event.f in COUNTED_FAULTS]
-    # A joint fault, such as a power cut, counts once instead of the kills of which it consists.
-    faults = [event for event in faults if event.value not in JOINT_FAULTS]
-    faults += [event for event in history.faults if event.f in JOINT_FAULTS]
+    holder_faults = [event for event in history.faults if event.type == "invoke" and event.f in HOLDER_FAULTS]
+    faults = [*injected_faults(history.faults), *holder_faults]
     register_operations = [operation for operation in operations if operation.f in ("put", "get")]
     registers = check_registers(History(history.header, register_operations, history.faults, history.end_ns), path)
 

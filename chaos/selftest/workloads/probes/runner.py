@@ -6,7 +6,7 @@ import asyncio
 import re
 from collections.abc import Callable, Collection, Sequence
 
-from tenfold.chaos.nemesis.schedules.staged import Failover
+from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated

@@ -13,7 +13,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar
 
-from tenfold.chaos.nemesis.schedules.staged import STEP_TIMEOUT_S, Failover
+from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError

@@ -1,6 +1,6 @@
 """The report of `chaos test`."""
 
-from tenfold.chaos.base.report.fault_meanings import explain_fault
+from tenfold.chaos.nemesis.catalog import explain_fault
 from tenfold.chaos.programs.chaos_test.page_data import TracedRequest
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 from tenfold.cluster.faults.kinds import Kind

@@ -6,8 +6,8 @@ import json
 import pytest
 
 from tenfold.chaos.cli import app
-from tenfold.chaos.selftest import experiment
-from tenfold.chaos.selftest.checkers.coverage import EVIDENCE, unexplained_errors
+from tenfold.chaos.nemesis.catalog import FAULTS
+from tenfold.chaos.selftest.checkers.coverage import unexplained_errors
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.client.cli.output import run_app
@@ -62,7 +62,7 @@ def test_faults_that_never_ran_make_the_verdict_unknown(check, options, injected
 
 
 def test_every_fault_has_its_evidence():
-    assert EVIDENCE.keys() >= set(experiment.FAULTS)
+    assert all(fault.evidence() for fault in FAULTS.values())
 
 
 @pytest.mark.parametrize(("healed", "reason"), [("fail", "n1 is down"), ("", "ends before the cluster was healed")])

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tenfold.chaos.nemesis.schedules.staged import Failover
+from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial
 from tenfold.cluster.errors import Code
 from tenfold.proto.gen.node_pb2 import QUERY, STALE, CallReply, CallRequest, SubReply, SubRequest

@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from tenfold.chaos.selftest.checkers.excuses import CRASHES, PARTITIONS, Excuses, blame_machine
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.excuses import Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import clip_intervals, lag_intervals
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE, check_registers
@@ -43,11 +44,13 @@ def check_history(history: History, path: Path) -> CheckResult:
     losses = []
     undecided = []
     for last_seen, miss in _find_losses(history):
-        if excuses.has_node_fault(CRASHES | PARTITIONS, last_seen.invoked_ns, miss.done_ns):
+        if excuses.has_node_fault(Effect.STOPS | Effect.PARTITIONS, last_seen.invoked_ns, miss.done_ns):
             continue
         text = f"item {miss.key} was lost between {last_seen.invoked_ns / 1e9:.2f} s and {miss.done_ns / 1e9:.2f} s"
         span_ns = (last_seen.invoked_ns, miss.done_ns)
-        if clip_intervals(stalls, *span_ns) or excuses.with_all_lag.has_node_fault(CRASHES | PARTITIONS, *span_ns):
+        if clip_intervals(stalls, *span_ns) or excuses.with_all_lag.has_node_fault(
+            Effect.STOPS | Effect.PARTITIONS, *span_ns
+        ):
             undecided.append(blame_machine(text))
         else:
             losses.append(Witness(f"{text}, although no node was killed, paused or partitioned", [last_seen, miss]))

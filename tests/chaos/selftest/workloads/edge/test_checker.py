@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.fault_periods import LASTING_FAULTS
 from tenfold.chaos.selftest.history import Operation
 from tenfold.chaos.selftest.workloads.edge.checker import check_history
 from tests.chaos.selftest.checkers.fault_stories import SECOND_NS, history_with_faults
@@ -120,7 +119,9 @@ def test_a_run_in_which_no_websocket_worked_is_undecided():
     assert (result.result.verdict, result.undecided) == ("unknown", ["no WebSocket received a message"])
 
 
-@pytest.mark.parametrize("fault", sorted(LASTING_FAULTS))
+@pytest.mark.parametrize(
+    "fault", ["kill", "pause", "pause-both", "cut-in", "cut-out", "cut-off", "cut-pair", "full", "latency", "slow-disk"]
+)
 def test_every_fault_of_a_node_can_fail_a_route_change(fault):
     assert not check([route_change(10, "fail", "service-4")], f"9-9 {fault} n1").violations
 

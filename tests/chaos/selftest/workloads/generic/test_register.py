@@ -9,8 +9,9 @@ import pytest
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.run_directory import create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.nemesis.runner import FaultInjector
-from tenfold.chaos.nemesis.schedules.random import PlannedFault
+from tenfold.chaos.nemesis.real_target import RealTarget
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.random import PlannedFault, RandomSchedule
 from tenfold.chaos.selftest import experiment, waiting
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
@@ -127,12 +128,13 @@ async def test_a_key_with_many_unknown_writes_is_retired_and_the_rate_is_limited
 
 async def run_with_one_kill(cluster, store, path):
     with Recorder(path, make_header(1, {}, {})) as recorder:
-        injector = FaultInjector(cluster, recorder)
-        await injector.start()
-        work = injector.run([PlannedFault(0.05, "node", 0.0, 0.01)], 0.2)
+        nemesis = Nemesis(RealTarget(cluster), recorder)
+        schedule = RandomSchedule(nemesis)
+        await schedule.start()
+        work = schedule.run([PlannedFault(0.05, "node", 0.0, 0.01)], 0.2)
         async with asyncio.timeout(20):
             await experiment.run_under_load(
-                cluster, [RegisterWorkload(recorder, [store], 6, 1)], recorder, injector, work, print
+                cluster, [RegisterWorkload(recorder, [store], 6, 1)], recorder, nemesis, work, print
             )
 
 

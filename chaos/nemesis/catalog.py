@@ -1,0 +1,62 @@
+"""All faults and their steps, found by searching the modules in `faults/`.
+
+The keys are standard names. Histories and `--json` store some under their released names, such as `cut` for
+`partition`. `cluster/renamed.py` translates those, and the functions here accept both.
+"""
+
+from __future__ import annotations
+
+import importlib
+import pkgutil
+from collections.abc import Mapping
+from types import MappingProxyType
+
+from tenfold.chaos.nemesis import faults
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.fault import Fault, NodeFault
+from tenfold.chaos.nemesis.faults.clients import CLIENT_FAULT_MEANINGS
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
+from tenfold.cluster.renamed import standard_fault_name
+
+RELEASED_ORDER = ("kill", "pause", "partition", "clock", "disk-full", "latency", "slow-disk")
+"""A seed shuffles the faults from this order, so it is fixed. All others follow in alphabetical order."""
+
+
+def _find_faults() -> dict[str, type[Fault]]:
+    by_name: dict[str, type[Fault]] = {}
+    for module in pkgutil.iter_modules(faults.__path__, f"{faults.__name__}."):
+        for member in vars(importlib.import_module(module.name)).values():
+            if isinstance(member, type) and issubclass(member, Fault) and "name" in vars(member):
+                first = by_name.setdefault(member.name, member)
+                assert first is member, f"{first.__name__} and {member.__name__} are both called {member.name}"
+    return {name: by_name[name] for name in (*RELEASED_ORDER, *sorted(by_name))}
+
+
+FAULTS: Mapping[str, type[Fault]] = MappingProxyType(_find_faults())
+NODE_FAULTS: Mapping[str, type[NodeFault]] = MappingProxyType(
+    {name: fault for name, fault in FAULTS.items() if issubclass(fault, NodeFault)}
+)
+"""The faults that a timeline can have."""
+STEPS: Mapping[str, Step] = MappingProxyType({step.name: step for fault in FAULTS.values() for step in fault.steps()})
+
+
+def fault_named(name: str) -> type[Fault]:
+    """Return a fault. Raises KeyError if there is none of that name."""
+    return FAULTS[standard_fault_name(name)]
+
+
+def step_named(name: str) -> Step:
+    """Return a step. One that no fault defines, such as `restart`, has no effects."""
+    return STEPS.get(standard_fault_name(name)) or Step(name)
+
+
+def has_effect(name: str, effects: Effect) -> bool:
+    """Return whether the step or the fault of nodes with this name has any of the `effects`."""
+    return bool(step_named(name).effects & effects)
+
+
+def explain_fault(name: str, *, on_process: bool = False) -> str:
+    """Return what a report says about a step or an endpoint fault, or "". With `on_process`, it hit a client."""
+    if on_process:
+        return CLIENT_FAULT_MEANINGS.get(standard_fault_name(name), "")
+    return Kind(name).spec.meaning if name in ENDPOINT_KINDS else step_named(name).meaning

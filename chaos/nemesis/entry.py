@@ -1,0 +1,51 @@
+"""An entry asks for one fault, with its target, its time and its parameters. Users write it, or a seed draws it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from tenfold.cluster.faults.parameters import Direction
+
+
+class NodeChoice(StrEnum):
+    """A target that stands for a node, which is chosen when the fault starts."""
+
+    RANDOM = "random"
+    LEADER = "leader"
+    """The node that leads the most shards."""
+    BUSIEST = "busiest"
+    """The node to which the user's commands have the most TCP connections. Without any, it is the leader."""
+
+
+@dataclass(frozen=True)
+class Entry:
+    """An entry of `faults` or `timeline`. docs/reference/experiment-files.md describes the fields."""
+
+    kind: str
+    """The name of the fault."""
+    target: str = ""
+    """A node, a zone, a role or a `NodeChoice`. If empty, any node."""
+    at_s: float = 0.0
+    for_s: float | None = None
+    """How long the fault lasts. With None, the seed decides, or a timeline entry lasts until the faults end."""
+    every_s: float | None = None
+    """The interval at which a timeline entry repeats, or None if it happens once."""
+    peers: tuple[str, ...] = ()
+    """The nodes on the other side of a network fault. If empty, all other nodes."""
+    direction: Direction = Direction.BOTH
+    amount_s: float | None = None
+    """The delay, staleness or clock skew, which a file gives as `by` or `skew`. None selects the default."""
+    jitter_s: float = 0.0
+    clock_rate: float = 1.0
+    further_targets: tuple[str, ...] = ()
+    """The nodes, zones, roles or choices that the fault hits together with `target`."""
+
+    @property
+    def targets(self) -> tuple[str, ...]:
+        return (self.target, *self.further_targets)
+
+    @property
+    def label(self) -> str:
+        """The fault as `--faults` names it, such as `kill:leader`."""
+        return f"{self.kind}:{'+'.join(self.targets)}" if self.target else self.kind

@@ -1,0 +1,110 @@
+"""The fault `damage`, which deletes and corrupts the files of the object store; see `blob_files.py` for the terms.
+
+It is injected only while all files are intact, so that the other nodes can always restore them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable
+from contextlib import suppress
+from os import SEEK_END
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.fault import Fault
+from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
+from tenfold.cluster.formats.chunks import FILE_NAME
+
+CORRUPTED_FILES = 100
+"""How many files of a node get a flipped bit."""
+POLL_S = 1.0
+
+
+class ChunkDamage(FaultRounds):
+    """Alternately deletes a node's chunk folder and corrupts another node's files.
+
+    The base class repeats `run_round`. Its `_steps` runs a step and records it in the history of the run.
+    """
+
+    steps = (
+        Step("lose-chunks", "The node's object files were deleted.", Effect.DAMAGES_FILES, noun="damaged disk"),
+        Step("rot-chunks", "Bits were flipped in the node's object files.", Effect.DAMAGES_FILES, noun="damaged disk"),
+        Step("make-whole", "The cluster repaired the damaged object files."),
+    )
+    evidence = "rot-chunks"
+    first_sign = "make-whole"
+
+    async def run(self, duration_s: float, rounds: int = 0) -> None:
+        """Wait until every node has enough files to corrupt, for at most half of the time, then run the rounds.
+
+        The rounds get the other half of `duration_s`. If `rounds` is not 0, exactly that many run, however long they
+        take.
+        """
+        # Imported late, because the help of the commands loads this module.
+        from tenfold.chaos.nemesis.blob_files import ChunkInspector
+        from tenfold.client.client import Client
+
+        async with Client(list(self._cluster.addresses.values())) as client:
+            self._chunks = ChunkInspector(self._cluster, client, self._recorder)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(duration_s / 2):
+                    while min(len(self._file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:
+                        await asyncio.sleep(POLL_S)
+            await super().run(duration_s / 2, rounds)
+
+    def _file_names(self, node: str) -> list[str]:
+        """Return the names of the chunk files on a node's disk."""
+        folder = self._chunks.folder(node)
+        if not folder.exists():
+            return []
+        return sorted(path.name for path in folder.iterdir() if FILE_NAME.fullmatch(path.name))
+
+    async def run_round(self) -> None:
+        """Delete one node's folder, wait for the repair, then corrupt files of another node.
+
+        Raises RecoveryError if a chosen node has no files, or if the files are not repaired in time.
+        """
+        first_victim, second_victim = self._random.sample(self._cluster.nodes, 2)
+        await self._damage_and_wait(first_victim, "lose-chunks", self._remove_folder)
+        await self._damage_and_wait(second_victim, "rot-chunks", self._flip_bits)
+
+    async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], None]) -> None:
+        """Once all files are intact, apply `fault` to the node and wait for the repair. Raises RecoveryError.
+
+        The history records the fault as `fault_name`, and the wait for the repair as `make-whole`.
+        """
+        if not self._file_names(node):
+            raise RecoveryError(f"{node} has no blob files to damage; use --workload blob or s3")
+        await self._chunks.wait_until_intact()
+        await self._steps.run(fault_name, node, self._inject(node, fault))
+        await self._steps.run("make-whole", node, self._chunks.wait_until_intact())
+
+    async def _inject(self, node: str, fault: Callable[[str], None]) -> None:
+        """Call `fault` for the node. This wrapper exists because `_steps.run` takes an awaitable."""
+        fault(node)
+
+    def _remove_folder(self, node: str) -> None:
+        """Delete a node's chunk folder. It is renamed first, so that the running node loses all files at once."""
+        folder = self._chunks.folder(node)
+        shutil.rmtree(folder.rename(folder.with_name("lost")))
+
+    def _flip_bits(self, node: str) -> None:
+        """Flip one random bit in each of up to CORRUPTED_FILES files."""
+        names = self._file_names(node)
+        for name in self._random.sample(names, min(CORRUPTED_FILES, len(names))):
+            with suppress(FileNotFoundError), (self._chunks.folder(node) / name).open("r+b") as file:
+                size = file.seek(0, SEEK_END)
+                offset = file.seek(self._random.randrange(size))
+                (byte,) = file.read(1)
+                self._chunks.original_bytes[node, name] = (offset, byte)
+                file.seek(offset)
+                file.write(bytes([byte ^ (1 << self._random.randrange(8))]))
+
+
+class Damage(Fault):
+    """Delete and corrupt the object files of nodes."""
+
+    name = "damage"
+    rounds = ChunkDamage

@@ -1,0 +1,143 @@
+"""The faults that take many nodes down at once: `kill-all`, `power` and `zone`.
+
+Their rounds record an ordinary `kill` and `restart` for each node, so that every checker knows that the node was down.
+`kill-all` and `power` are joint faults: their kills name them, and one event without a node follows when all are dead.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from itertools import cycle
+from random import Random
+
+from tenfold.chaos.base.convergence import wait_until_converged
+from tenfold.chaos.nemesis.effects import Effect, Step
+from tenfold.chaos.nemesis.fault import Fault
+from tenfold.chaos.nemesis.faults.process import Kill
+from tenfold.chaos.nemesis.schedules.rounds import LEAD_IN_S, STEP_TIMEOUT_S, FaultRounds
+from tenfold.cluster.local.power import cut_power, power_cut_mode
+from tenfold.cluster.protocols import PowerCutMode
+from tenfold.cluster.ring.zones import ZONE_PREFIX
+
+ZONE_OUTAGE_S = 10.0
+"""Long enough for Postgres to fail over too."""
+AFTERMATH_S = 1.0
+"""How long the clients go on after the last recovery, so that they can meet what it has left."""
+
+
+class MassKills(FaultRounds):
+    """Kills all nodes in one round and a majority in the next, and starts them again."""
+
+    weight = 0.25
+    steps: tuple[Step, ...] = (
+        Step(
+            "kill-all",
+            "A majority of the nodes, or all, were killed at once. Their unsynced writes stayed in the page cache.",
+            Effect.KILLS,
+            noun="majority kill",
+        ),
+    )
+    evidence = "kill-all"
+    _victim_counts: Iterator[int]
+
+    async def run(self, duration_s: float, rounds: int = 0) -> None:
+        self._victim_counts = cycle(self._sizes())
+        await super().run(duration_s, rounds)
+        await asyncio.sleep(AFTERMATH_S)
+
+    def _sizes(self) -> list[int]:
+        """Return how many nodes the successive rounds hit."""
+        nodes = len(self._cluster.nodes)
+        return [nodes, nodes // 2 + 1]
+
+    async def run_round(self) -> None:
+        cluster = self._cluster
+        await asyncio.sleep(LEAD_IN_S)
+        nodes = sorted(self._random.sample(cluster.nodes, next(self._victim_counts)))
+        note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), joint_fault=self.evidence)
+        self._steps.record_joint_fault(self.evidence, nodes, note)
+        await self._steps.run_on_all("restart", nodes, cluster.restart(*nodes))
+        await wait_until_converged(cluster, STEP_TIMEOUT_S)
+        for node in nodes:
+            self._steps.record_recovery(node)
+
+    async def _take_down(self, nodes: Sequence[str]) -> str:
+        """Inject the fault, and return a note on what it did."""
+        await self._cluster.kill(*nodes)
+        return "killed at once"
+
+
+class KillAll(Fault):
+    """Kill all nodes, or a majority, at once."""
+
+    name = "kill-all"
+    rounds = MassKills
+
+
+class PowerCuts(MassKills):
+    """Cuts the power of all nodes, a majority and one node in turn. Every cut but the first may tear a write."""
+
+    steps = ()
+    evidence = "power"
+    _tears_writes = False
+
+    @property
+    def _nodes_sync(self) -> bool:
+        return power_cut_mode(self._cluster.launcher) is PowerCutMode.SYNC
+
+    def _sizes(self) -> list[int]:
+        # Without syncs, all nodes must go back to the same moment. Otherwise one knows of a commit that the others have
+        # forgotten, and stops at an assertion of Raft before the loss can be read back.
+        return [*super()._sizes(), 1] if self._nodes_sync else [len(self._cluster.nodes)]
+
+    async def _take_down(self, nodes: Sequence[str]) -> str:
+        launcher = self._cluster.launcher
+        launcher.require_processes(nodes)  # The restart would hide that a node had crashed by itself.
+        # Its own generator keeps the number of unsynced files from changing the victims of later rounds.
+        tearing = Random(self._random.random()) if self._tears_writes else None
+        lost_bytes = await cut_power(launcher, nodes, tearing)
+        self._tears_writes = self._nodes_sync
+        return f"{lost_bytes:,} unsynced bytes were discarded"
+
+
+class PowerCut(Kill):
+    """Cut the power of nodes, which also loses their unsynced data."""
+
+    name = "power"
+    meaning = "The nodes were killed at once, and lost what they had not synced to their logs and blob files."
+    effects = Effect.KILLS | Effect.LOSES_UNSYNCED_DATA
+    noun = "power cut"
+    rounds = PowerCuts
+
+    async def inject(self) -> None:
+        await self.target.cut_power(self.nodes)
+
+
+class ZoneOutages(FaultRounds):
+    """Kills all nodes of each zone in turn. Every shard must have a leader while the zone is down."""
+
+    steps = (Step("outage", "All nodes of the zone were down."),)
+    evidence = first_sign = "outage"
+
+    async def run_round(self) -> None:
+        cluster = self._cluster
+        # A new cluster may still be moving its metadata shard, and a repair may have crowded a zone.
+        await self._steps.run("rebalance", "all zones", cluster.rebalance(), within_s=STEP_TIMEOUT_S)
+        for zone in sorted(set(cluster.settings.zones.values()) - {""}):
+            target = ZONE_PREFIX + zone
+            nodes = cluster.check_node_names([target])
+            await asyncio.gather(*(self._steps.run("kill", node, cluster.kill(node), note=target) for node in nodes))
+            await self._steps.run("outage", target, self._outlast_outage())
+            await self._restart_and_recover(*nodes)
+
+    async def _outlast_outage(self) -> None:
+        await asyncio.sleep(ZONE_OUTAGE_S)  # By then, a leader without a majority has stepped down.
+        await self._cluster.wait_ready()
+
+
+class Zone(Fault):
+    """Kill each zone in turn."""
+
+    name = "zone"
+    rounds = ZoneOutages

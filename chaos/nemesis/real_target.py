@@ -1,0 +1,156 @@
+"""A cluster of real processes, on this host or on others, as the target of faults."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import tempfile
+from collections.abc import Callable, Container, Iterable, Sequence
+from pathlib import Path
+from typing import Protocol, runtime_checkable
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.target import NotCaughtUp
+from tenfold.client.node_roles import find_node
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.health import CatchUpGoal, describe_quarantined, voters_by_shard
+from tenfold.cluster.local.launcher import Condition
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.local.power import cut_power
+from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
+from tenfold.proto.gen import node_pb2
+
+POLL_S = 0.1
+"""How often a recovering node is asked whether it has caught up."""
+RECOVERY_TIMEOUT_S = 60.0
+STATUS_TIMEOUT_S = 10.0
+"""Long, because a node that seems not to respond cannot be spared, and the workloads may starve this process."""
+
+
+@runtime_checkable
+class PausableWorkers(Protocol):
+    """A workload with worker processes that can be paused together with a node."""
+
+    def pause_worker(self, draw: float) -> Callable[[], None]:
+        """Record and inject a pause of the worker that `draw`, in [0, 1), selects. Return a function to resume it."""
+        ...
+
+
+def require_injectable(cluster: ClusterHandle, faults: Iterable[str]) -> None:
+    """Raise InvalidArgument unless these faults of nodes may be injected into a cluster that was already running."""
+    for fault in faults:
+        if has_effect(fault, Effect.LOSES_DATA):
+            advice = f"run without --dir and {ADDRESS_VARIABLE}"
+            raise invalid("faults", f"{fault} deletes data, so it needs a temporary cluster; {advice}")
+        if has_effect(fault, Effect.STOPS) and not cluster.controls_processes:
+            raise invalid("faults", f"cannot inject {fault}: {NO_CONTROL_MESSAGE}")
+
+
+class RealTarget:
+    """Implements `Target`. `worker_pools` are the workloads whose processes can be paused."""
+
+    def __init__(self, cluster: ClusterHandle, worker_pools: Sequence[PausableWorkers] = ()) -> None:
+        self.cluster = cluster
+        self.killed: set[str] = set()
+        self.paused: set[str] = set()
+        self._worker_pools = worker_pools
+
+    @property
+    def nodes(self) -> list[str]:
+        return self.cluster.nodes
+
+    @property
+    def _local_cluster(self) -> LocalCluster:
+        assert isinstance(self.cluster, LocalCluster), "`require_injectable` refuses faults that lose data"
+        return self.cluster
+
+    def expand(self, names: Iterable[str]) -> list[str]:
+        return self.cluster.check_node_names(names)
+
+    async def leaders(self) -> dict[int, str]:
+        return await self.cluster.leaders()
+
+    async def find_node(self, role: str) -> str:
+        return await find_node(self.cluster, role)
+
+    async def kill(self, nodes: Sequence[str]) -> None:
+        self._mark_killed(nodes)
+        await self.cluster.kill(*nodes)
+
+    async def cut_power(self, nodes: Sequence[str]) -> None:
+        launcher = self._local_cluster.launcher
+        launcher.require_processes(nodes)  # The restart would hide that a node had crashed by itself.
+        self._mark_killed(nodes)
+        await cut_power(launcher, nodes)
+
+    async def wipe(self, nodes: Sequence[str]) -> None:
+        """Keep only the text logs. The directories are moved first, so that none is ever found half deleted."""
+        layout = self._local_cluster.layout
+        async with directory_lock(layout.lock_path):
+            await self.kill(nodes)
+            trash = Path(tempfile.mkdtemp(prefix="wiped-", dir=layout.root))
+            for node in nodes:
+                wiped = layout.node_directory(node).rename(trash / node)
+                layout.node_directory(node).mkdir()
+                (wiped / layout.log_path(node).name).rename(layout.log_path(node))
+        await asyncio.to_thread(shutil.rmtree, trash, ignore_errors=True)
+
+    def _mark_killed(self, nodes: Sequence[str]) -> None:
+        self.killed.update(nodes)
+        self.paused.difference_update(nodes)
+
+    async def start(self, nodes: Sequence[str]) -> None:
+        if isinstance(self.cluster, LocalCluster):
+            await self.cluster.launcher.start(nodes)  # Unlike `restart`, this leaves a running node alone.
+        else:
+            await self.cluster.restart(*nodes)
+        self.killed.difference_update(nodes)
+
+    async def pause(self, nodes: Sequence[str]) -> None:
+        self.paused.update(nodes)
+        await self.cluster.pause(*nodes)
+
+    async def resume(self, nodes: Sequence[str]) -> None:
+        # A node may have been killed while it was paused.
+        alive = self.cluster.launcher.processes(nodes) if isinstance(self.cluster, LocalCluster) else nodes
+        await self.cluster.resume(*alive)
+        self.paused.difference_update(nodes)
+
+    def pause_client(self, draw: float) -> Callable[[], None]:
+        if not self._worker_pools:
+            return lambda: None
+        # The draw is scaled by the number of pools. The integer part selects the pool, and the fraction the worker.
+        pool_index, worker_draw = divmod(draw * len(self._worker_pools), 1)
+        return self._worker_pools[int(pool_index)].pause_worker(worker_draw)
+
+    async def add_rule(self, rule: Rule) -> Handle:
+        return await self.cluster.faults.add(rule)
+
+    async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
+        voters = voters_by_shard(await self.cluster.shard_map())
+        goal = CatchUpGoal(node, {shard for shard, nodes in voters.items() if node in nodes})
+        problem = "no status was received"
+        try:
+            async with asyncio.timeout(RECOVERY_TIMEOUT_S):
+                while problem := goal.problem(await self.status_replies(faulty_nodes)):
+                    await asyncio.sleep(POLL_S)
+        except TimeoutError:
+            reasons = "; ".join([problem, *describe_quarantined(await self.status_replies(faulty_nodes))])
+            raise NotCaughtUp(f"{RECOVERY_TIMEOUT_S:g} s after the fault of {node} was undone: {reasons}") from None
+
+    async def status_replies(self, faulty_nodes: Container[str]) -> dict[str, node_pb2.StatusReply]:
+        """Return the status of each node that responds. Raises RecoveryError if one outside `faulty_nodes` exited."""
+        statuses = await self.cluster.status(STATUS_TIMEOUT_S)
+        for status in statuses:
+            # A remote node that seems to be down may only be slow to respond.
+            has_exited = status.condition is Condition.DOWN and self.cluster.is_local
+            if has_exited and status.node not in faulty_nodes:
+                raise RecoveryError(f"{status.node} exited unexpectedly; see its log")
+        return {status.node: status.reply for status in statuses if status.reply is not None}

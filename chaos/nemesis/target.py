@@ -1,0 +1,72 @@
+"""What a fault needs of a cluster.
+
+`RealTarget` implements this for local and remote processes, and `SimulatedTarget` for the simulator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from typing import Protocol
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.rule import Rule
+
+
+class NotCaughtUp(RecoveryError):
+    """A node did not catch up in time."""
+
+
+class Target(Protocol):
+    """A cluster under faults. An action raises TenfoldError if it is not possible now."""
+
+    @property
+    def nodes(self) -> list[str]:
+        """The names of all nodes."""
+
+    @property
+    def killed(self) -> Collection[str]:
+        """The nodes whose processes a fault has ended."""
+
+    @property
+    def paused(self) -> Collection[str]:
+        """The nodes whose processes a fault has frozen."""
+
+    def expand(self, names: Iterable[str]) -> list[str]:
+        """Return the nodes that are named, directly or by zone."""
+
+    async def leaders(self) -> dict[int, str]:
+        """Return the leader of each shard that has one."""
+
+    async def find_node(self, role: str) -> str:
+        """Return the node that has a role, such as `key:x`."""
+
+    async def kill(self, nodes: Sequence[str]) -> None:
+        """End the nodes' processes without warning."""
+
+    async def cut_power(self, nodes: Sequence[str]) -> None:
+        """Kill the nodes, and discard what they had not synced."""
+
+    async def wipe(self, nodes: Sequence[str]) -> None:
+        """Kill the nodes, and delete their data."""
+
+    async def start(self, nodes: Sequence[str]) -> None:
+        """Start those of the nodes that are down."""
+
+    async def pause(self, nodes: Sequence[str]) -> None:
+        """Freeze the nodes' processes."""
+
+    async def resume(self, nodes: Sequence[str]) -> None:
+        """Resume those of the nodes that are still paused."""
+
+    def pause_client(self, draw: float) -> Callable[[], None]:
+        """Freeze the client process that `draw`, in [0, 1), selects, if there is any. Return what resumes it."""
+
+    async def add_rule(self, rule: Rule) -> Handle:
+        """Enforce a partition, latency, a slow or full disk or a wrong clock, until the handle is removed."""
+
+    async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
+        """Wait until the node's shards have leaders, and it has applied what they committed.
+
+        Raises NotCaughtUp if that takes too long, and RecoveryError if a node outside `faulty_nodes` exits.
+        """
