@@ -19,76 +19,20 @@ from tenfold.bench.ratios import PAIRS_MIN, Figure, paired_ratio
 from tenfold.bench.replication import runner
 from tenfold.bench.replication import testbed as beds
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
-from tenfold.bench.replication.counts import Counts
 from tenfold.bench.replication.findings import NO_CLEAR_DIFFERENCE, UNCONFIRMED, compare_latencies
 from tenfold.bench.replication.follower_faults import FollowerFault, summarize_trials
 from tenfold.bench.replication.freshness import FreshnessCurve, measure_freshness
-from tenfold.bench.replication.modes import MODES, LeaderFault, ModeResult, Tally
 from tenfold.bench.replication.page import build_sections, write_page
 from tenfold.bench.replication.plan import SWEPT_TOPICS, Metric, Plan, Series
-from tenfold.bench.replication.recovery import Rebuild, Recovery
 from tenfold.bench.replication.results import Results, compare_neighbours
 from tenfold.bench.replication.runner import sample_until_narrow, schedule_steps
-from tenfold.chaos.base.report.plots import NO_PLOT
 from tenfold.client.cli.output import Exit, run_app
+from tests.bench.replication_model import ideal_ms, model_results, run
 from tests.tidy import tree
 
+__all__ = ["run"]
+
 PLOTS = {"replication-costs.svg", "replication.svg"}
-
-
-def ideal_ms(case):
-    """Return the latency of a system that takes the theoretical minimum plus a millisecond per replica."""
-    waits_for_slow = case.setup.followers is Followers.ALL_SLOW
-    return case.setup.replicas + case.minimum_ms(0.0) + (SLOW_FOLLOWER_MS if waits_for_slow else 0)
-
-
-def model_results(plan, model, lossy_mode=""):
-    def phase(case):
-        latency_s = model(case) / 1000
-        return Phase("", latency_s, case.callers * case.batch, latencies=[latency_s])
-
-    modes = [ModeResult(mode, 1.0, dict.fromkeys(LeaderFault, Tally(int(mode == lossy_mode), 9))) for mode in MODES]
-    trials = {fault: [[model(Case(Work.PUT))] * 200] for fault in FollowerFault}
-    recovery = [
-        Recovery(mib, [Rebuild(mib / 500, Phase(latencies=[0.004]), Phase("", 1 + mib / 50, latencies=[0.009]), 0)])
-        for mib in (10, 100)
-    ]
-    return Results(
-        plan,
-        {case: [phase(case)] * plan.rounds for case in plan.cases()},
-        disk_fsync_ms=0.1,
-        paired_rounds={
-            series: {case: [phase(case)] * PAIRS_MIN for case in series.cases} for series in plan.paired_series()
-        },
-        counts=dict.fromkeys(plan.counted_cases(), Counts(2, 300, 2)) if plan.includes("counts") else {},
-        modes=modes if plan.includes("modes") else [],
-        follower_faults=summarize_trials(trials) if plan.includes("followers") else [],
-        recovery=recovery if plan.includes("recovery") else [],
-    )
-
-
-@pytest.fixture
-def run(tmp_path, monkeypatch, capsys):
-    """Run the command with the latencies of a model, and return its JSON. `run.plan` is the plan of that run."""
-
-    def run(*options, model=ideal_ms, plots=False, lossy_mode="Redis SET, volatile", exit_code=0):
-        async def run_plan(plan):
-            assert (NO_PLOT in capsys.readouterr().err) != plots, "the warning comes before the long run"
-            run.plan = plan
-            return model_results(plan, model, lossy_mode)
-
-        arguments = ["bench", "replication", "--json", "--out", str(tmp_path / "deep" / "er"), *options]
-        assert run_with(run_plan, arguments, plots) == exit_code
-        return json.loads(capsys.readouterr().out)
-
-    def run_with(run_plan, arguments, plots):
-        if not plots:
-            monkeypatch.setitem(sys.modules, "matplotlib", None)
-        monkeypatch.setattr(replication, "describe_missing_postgres", lambda: "")
-        monkeypatch.setattr(replication, "run_plan", run_plan)
-        return run_app(compose(arguments), arguments)
-
-    return run
 
 
 def findings(report, topic):

@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from tenfold.bench.replication.cases import Work
 from tenfold.bench.replication.page import build_sections, write_page
 from tenfold.bench.replication.plan import Plan
-from tests.bench.test_replication import model_results
+from tests.bench.replication_model import model_results
 from tests.browser import browser, page
 
 __all__ = ["browser", "page"]

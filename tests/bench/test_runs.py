@@ -15,7 +15,7 @@ from tenfold.bench.runs.differences import compare_runs
 from tenfold.bench.runs.folders import read_run
 from tenfold.bench.targets import ratio_at_least
 from tenfold.client.cli.output import Exit, Output, run_app
-from tests.bench.test_replication import ideal_ms, run
+from tests.bench.replication_model import ideal_ms, run
 
 __all__ = ["run"]
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.chaos.base.report.reports import ReportReader
 from tests.process.command import REPOSITORY
-from tests.process.test_installed import installed, run
+from tests.process.installation import installed, run
 
 __all__ = ["installed"]
 

@@ -4,13 +4,13 @@ Nothing else takes time here, so a request's latency divided by the injected del
 """
 
 from dataclasses import replace
-from itertools import permutations
 
 import pytest
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.storage.log import Log
 from tests.node.cluster_world import FAST, ClusterWorld
+from tests.node.round_trips import set_round_trip
 
 pytestmark = pytest.mark.virtual_time
 
@@ -32,11 +32,6 @@ READS = {
     for level in ("linearizable", "lease", "stale")
 }
 ONE_PER_WRITE = dict.fromkeys(WRITES, 1)
-
-
-def set_round_trip(world, hosts, round_trip_s):
-    for source, target in permutations(hosts, 2):
-        world.network.link(source, target).delay_s = lambda: round_trip_s / 2
 
 
 async def count_delays(world, requests):

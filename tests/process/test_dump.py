@@ -17,26 +17,12 @@ from tenfold.proto.gen.dump_pb2 import BrowseRequest
 from tenfold.proto.gen.fanout_pb2 import FanoutCopy, FanoutMessage, FanoutOp
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.txn_pb2 import TxnOp
-from tests.process.gates import open_gate
+from tests.process.dumps import read_dump
 from tests.process.reset_services import CHECKS, CHUNKED_BODY, TIMEOUT_S, Clients
 
 EPHEMERAL = Contract.EPHEMERAL
 AT_LEAST_ONCE = Contract.AT_LEAST_ONCE
 QUEUE_ARN = "arn:aws:sqs:us-east-1:000000000000:"
-
-
-def read_dump(cluster):
-    async def read():
-        async with Client.from_directory(cluster.layout.root) as client, open_gate(cluster.addresses["n1"]) as gate:
-            records = await dump(client)
-            assert [
-                request.summary
-                for request in gate.requests
-                if request.protocol == "native" and not request.is_housekeeping
-            ] == []
-            return records
-
-    return asyncio.run(read())
 
 
 async def browse_all(cluster, service):

@@ -3,18 +3,17 @@
 It does not shadow a user's modules, and the cluster directory and programs of commit 311a8cd (`of_311a8cd`) still work.
 """
 
-import os
 import shutil
-import subprocess
-import sys
-import venv
 from pathlib import Path
 
 import pytest
 
-from tests.process.command import LIMIT_S, REPOSITORY
+from tests.process.command import LIMIT_S
+from tests.process.installation import installed, run
 from tests.tidy import tree
-from tests.tidy.test_documents import runnable
+from tests.tidy.blocks import runnable
+
+__all__ = ["installed"]
 
 OLD = Path(__file__).with_name("of_311a8cd")
 OLD_VERSION = (0, 1, 0)
@@ -35,40 +34,6 @@ OLD_KEYS = {
     b"day": b"stays",
 }
 """The keys in the old directory. It also had `deleted`, which was deleted, and `brief`, with a TTL of two seconds."""
-
-
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory):
-    """Install the wheel in a virtual environment that sees this one's packages, and return its `bin` folder."""
-    root = tmp_path_factory.mktemp("installed")
-    pip = [sys.executable, "-m", "pip", "--no-input", "--disable-pip-version-check"]
-    offline = ["--quiet", "--no-deps", "--no-index"]
-    run([*pip, "wheel", *offline, "--no-build-isolation", "--wheel-dir", root, REPOSITORY], root)
-    (wheel,) = root.glob("tenfold-*.whl")
-    venv.create(root / "venv", with_pip=False, symlinks=True)
-    (packages,) = (root / "venv").glob("lib/python*/site-packages")
-    site_packages = Path(pytest.__file__).parents[1]
-    (packages / "present.pth").write_text(f"{site_packages}\n")
-    run([*pip, "--python", root / "venv/bin/python", "install", *offline, "--ignore-installed", wheel], root)
-    (packages / "proto").mkdir()
-    (packages / "proto/__init__.py").write_text("OWNER = 'Google'\n")
-    return root / "venv/bin"
-
-
-def run(command, cwd, bin_folder=None):
-    """Run a command with `bin_folder` first on the PATH, check that it succeeds, and return its output."""
-    environment = os.environ | {"PATH": f"{bin_folder}{os.pathsep}{os.environ['PATH']}"}
-    environment.pop("PYTHONPATH", None)
-    process = subprocess.run(
-        list(map(str, command)),
-        cwd=cwd,
-        env=environment,
-        capture_output=True,
-        text=True,
-        timeout=2 * LIMIT_S,
-    )
-    assert process.returncode == 0, f"{command}\n{process.stdout}\n{process.stderr}"
-    return process.stdout
 
 
 @pytest.fixture(scope="module")

@@ -13,8 +13,8 @@ from redis.cache import CacheConfig
 from tenfold import SyncLocalCluster
 from tenfold.cluster.local.snapshot import SnapshotRefused
 from tests.process import snapshot_services
+from tests.process.dumps import read_dump
 from tests.process.reset_services import CHECKS, CHUNKED_BODY, TIMEOUT_S, Clients
-from tests.process.test_dump import read_dump
 
 pytestmark = pytest.mark.long
 

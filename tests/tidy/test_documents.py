@@ -11,20 +11,16 @@ import os
 import re
 import subprocess
 import sys
-from functools import cache
 from pathlib import Path
-from typing import NamedTuple
 
 import pytest
 
 from tenfold.cluster import manual
 from tenfold.node.engines.postgres import programs
 from tests.tidy import tree
+from tests.tidy.blocks import runnable
 from tests.tidy.command_lines import parse
 
-BLOCK = re.compile(
-    r"^```(sh|python) run( slow)?( fails)?\n(.*?)^```$(?:\n\n```text output\n(.*?)^```$)?", re.MULTILINE | re.DOTALL
-)
 COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE)
 """A command line without its trailing comment or explanation."""
 BLOCK_SECONDS_MAX = 300
@@ -39,22 +35,6 @@ EXTENDED_PAGES = frozenset(
 """Pages with slow examples, whose commands also have tests of their own."""
 ALONE_PAGES = frozenset({"docs/guides/failover.md"})
 """Pages whose examples must keep a rate."""
-
-
-class Block(NamedTuple):
-    language: str
-    slow: str
-    fails: str
-    code: str
-    output: str
-
-
-@cache
-def runnable():
-    blocks_by_document = {
-        name: list(map(Block._make, BLOCK.findall(tree.read(name)))) for name in tree.markdown_files()
-    }
-    return {name: blocks for name, blocks in blocks_by_document.items() if blocks}
 
 
 def can_run(code, directory):

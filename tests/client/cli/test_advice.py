@@ -16,7 +16,7 @@ from tenfold.client.cli.commands.fault import _warn_about_missing_units
 from tenfold.client.cli.output import Failure, run_app
 from tenfold.cluster.faults import commands as fault_commands
 from tenfold.cluster.renamed import standard_fault_name
-from tests.client.cli.test_help import COMMANDS, parse
+from tests.client.cli.command_tree import COMMANDS, parse
 
 
 @pytest.fixture

@@ -6,7 +6,6 @@ import re
 import pytest
 
 from docs.generate import __main__ as generator
-from docs.generate.cli import commands
 from tenfold import LocalCluster, SyncLocalCluster, compose
 from tenfold.chaos.selftest.sim.run import WORKLOADS
 from tenfold.client.cache import Cache, SyncCache
@@ -21,8 +20,8 @@ from tenfold.client.txn.coordinator import Coordinator
 from tenfold.cluster import renamed
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.proto.gen.stream_group_pb2 import GroupPart
+from tests.client.cli.command_tree import COMMANDS, parse
 
-COMMANDS = commands()
 SENTENCES = re.compile(r"[A-Z].*\.", re.DOTALL)
 
 
@@ -30,12 +29,6 @@ def get_help(path, capsys):
     arguments = [*path.split()[1:], "--help"]
     assert run_app(compose(arguments), arguments, "tenfold") == 0
     return capsys.readouterr().out
-
-
-def parse(line):
-    """Return the values of a command's parameters without running it."""
-    path = max((path for path in COMMANDS if f"tenfold {line} ".startswith(f"{path} ")), key=len)
-    return COMMANDS[path].make_context(path, line.split()[path.count(" ") :]).params
 
 
 def test_every_command_and_parameter_has_a_help_text():

@@ -7,7 +7,7 @@ import pytest
 from tenfold.client.kv.results import Delete, Increment, Put
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
-from tests.client.core.test_outcomes import faults_in_sequence
+from tests.client.core.outcomes import faults_in_sequence
 from tests.client.fake_cluster import FakeCluster, Fault
 from tests.refused import refused
 

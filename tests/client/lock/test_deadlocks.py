@@ -11,7 +11,7 @@ from tenfold.client.lock.arguments import LockOptions
 from tenfold.client.lock.owner import Owners
 from tenfold.client.lock.sync import SyncLock
 from tenfold.cluster.errors import Code, Deadlock
-from tests.client.core.test_outcomes import outcome_code
+from tests.client.core.outcomes import outcome_code
 from tests.client.lock.cluster import cancel_all, now, with_cluster
 from tests.client.virtual_time import advance_time
 

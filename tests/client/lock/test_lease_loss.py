@@ -9,7 +9,7 @@ from tenfold.client.kv.results import Put
 from tenfold.client.lock.arguments import LockOptions
 from tenfold.cluster.errors import Code, LeaseLost, TenfoldError
 from tenfold.proto.gen import node_pb2
-from tests.client.core.test_outcomes import outcome_code
+from tests.client.core.outcomes import outcome_code
 from tests.client.fake_cluster import RTT_S, Fault
 from tests.client.lock.cluster import now, with_cluster
 from tests.client.virtual_time import advance_time, block_loop

@@ -11,7 +11,7 @@ from tenfold.client.lock.arguments import LockOptions
 from tenfold.client.lock.held import Held
 from tenfold.client.lock.owner import Owner
 from tenfold.cluster.errors import Code, DeadlinePassed, TenfoldError
-from tests.client.core.test_outcomes import outcome_code
+from tests.client.core.outcomes import outcome_code
 from tests.client.lock.cluster import TICK_S, cancel_all, lock_commands_in, now, with_cluster
 from tests.client.virtual_time import advance_time
 from tests.refused import refused

@@ -12,7 +12,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Request
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockRelease
-from tests.client.core.test_outcomes import outcome_code
+from tests.client.core.outcomes import outcome_code
 from tests.client.fake_cluster import Fault
 from tests.client.lock.cluster import cancel_all, lock_commands_in, now, with_cluster
 from tests.client.virtual_time import advance_time

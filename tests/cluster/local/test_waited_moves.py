@@ -14,7 +14,7 @@ from tenfold.cluster.membership.state import MemberState
 from tenfold.cluster.ring.placement import Planner, moves_in_progress
 from tenfold.proto.gen import meta_pb2, node_pb2
 from tests.node.placement.driver_model import ModelCluster
-from tests.node.placement.test_planner import START_REBALANCE, apply_decision, decide_round
+from tests.node.placement.planner_rounds import START_REBALANCE, apply_decision, decide_round
 from tests.refused import refused
 
 LIMITS = replace(DEFAULT, nodes_max=9)

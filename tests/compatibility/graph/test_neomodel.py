@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tests.node.protocols.test_clients import run_step
+from tests.node.protocols.client_steps import run_step
 
 pytestmark = pytest.mark.compatibility
 PROGRAM = Path(__file__).with_name("neomodel_library.py")

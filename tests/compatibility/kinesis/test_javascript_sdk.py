@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tests.compatibility.elasticsearch.test_libraries import run_javascript
+from tests.compatibility.elasticsearch.javascript import run_javascript
 
 pytestmark = pytest.mark.compatibility
 PROGRAM = Path(__file__).parent / "sdk_tutorial.cjs"

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tests.compatibility.elasticsearch.test_libraries import run_javascript
-from tests.node.protocols.test_clients import run_step
+from tests.compatibility.elasticsearch.javascript import run_javascript
+from tests.node.protocols.client_steps import run_step
 
 pytestmark = pytest.mark.compatibility
 FOLDER = Path(__file__).parent

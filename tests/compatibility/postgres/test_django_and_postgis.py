@@ -1,14 +1,10 @@
 """Django's migrations and test runner, and PostGIS, work before and after the primary is killed."""
 
-import asyncio
-import json
-import os
-import sys
-
 import psycopg
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tests.compatibility.postgres.processes import kill_primary, run_python, run_tenfold
 
 pytestmark = pytest.mark.compatibility
 
@@ -54,28 +50,6 @@ DISTANCE_KM = "select round(st_distance(place, 'POINT(19.05 47.50)') / 1000) fro
 async def cluster():
     async with LocalCluster(nodes=3, shards=1, protocols=["sql"]) as cluster:
         yield cluster
-
-
-async def run_python(cluster, folder, *arguments):
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        *arguments,
-        cwd=folder,
-        env=os.environ | cluster.env(),
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    output = (await process.communicate())[0].decode()
-    assert process.returncode == 0, output
-    return output
-
-
-async def run_tenfold(cluster, *arguments):
-    return await run_python(cluster, None, "-m", "tenfold", *arguments, "--dir", cluster.layout.root)
-
-
-async def kill_primary(cluster):
-    await cluster.kill(json.loads(await run_tenfold(cluster, "sql", "status", "--json"))["primary"])
 
 
 async def test_django_migrates_and_runs_its_tests(cluster, tmp_path):

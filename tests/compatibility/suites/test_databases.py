@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compatibility.suites.test_environments import create_environment
+from tests.compatibility.suites.environments import create_environment
 
 pytestmark = pytest.mark.compatibility
 

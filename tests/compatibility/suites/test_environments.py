@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.compatibility.suites.environments import create_environment
 from tests.process.command import REPOSITORY
 
 pytestmark = pytest.mark.compatibility
@@ -125,12 +126,6 @@ class Committed(TransactionTestCase):
         app.add("new")
         self.assertEqual(Group.objects.count(), 1)
 """
-
-
-def create_environment(root, python, *requirements):
-    uv = Path(sys.executable).with_name("uv")
-    subprocess.run([uv, "venv", "--quiet", "--python", python, ".venv"], cwd=root, check=True)
-    subprocess.run([uv, "pip", "install", "--quiet", "--python", ".venv", *requirements], cwd=root, check=True)
 
 
 def explore(root, environment, tests, *options, app=APP, faults="lose-reply"):

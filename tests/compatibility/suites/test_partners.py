@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.compatibility.suites.test_request_races import DJANGO, FRAMEWORKS, explore
+from tests.compatibility.suites.frameworks import DJANGO, FRAMEWORKS, explore
 
 pytestmark = pytest.mark.compatibility
 

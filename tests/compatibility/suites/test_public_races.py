@@ -5,7 +5,7 @@ The packages do not contain tests that can run by themselves, so public_races/ h
 
 import pytest
 
-from tests.compatibility.suites.test_request_races import explore
+from tests.compatibility.suites.frameworks import explore
 
 pytestmark = pytest.mark.compatibility
 

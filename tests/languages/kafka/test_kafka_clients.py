@@ -6,11 +6,10 @@ import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import run_across_kill
+from tests.languages.kafka.java_options import WARNINGS_ONLY
 from tests.languages.programs import go, java, run
 from tests.process.command import REPOSITORY
 from tests.process.of_8f1661e1.write_compacted import SURVIVORS, TOPIC
-
-WARNINGS_ONLY = ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
 
 
 @pytest.fixture(params=[1, 4], ids=["one shard", "four shards"])

@@ -17,10 +17,10 @@ from tenfold.node.protocols.kafka.faults import OPERATION_NAMES, WITHOUT_RETRIAB
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tests.compatibility.across_kill import run_across_kill
 from tests.languages.kafka.connection import TIMEOUT, Connection, first_error, wait_for
+from tests.languages.kafka.java_options import WARNINGS_ONLY
 from tests.languages.kafka.real_broker import real_brokers
 from tests.languages.kafka.scenarios import await_rebalance
 from tests.languages.kafka.session import LATEST, Session, batch, outsider
-from tests.languages.kafka.test_kafka_clients import WARNINGS_ONLY
 from tests.languages.programs import java
 
 NOT_PROVOKED = {

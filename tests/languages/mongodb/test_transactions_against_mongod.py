@@ -8,7 +8,7 @@ from contextlib import ExitStack
 import pytest
 from bson import Int64
 
-from tests.node.protocols.mongodb.test_against_mongod import COMPARED_FIELDS
+from tests.node.protocols.mongodb.compared_fields import COMPARED_FIELDS
 from tests.node.protocols.mongodb.written import aggregate, delete, find, index, insert, update
 
 pytestmark = pytest.mark.real_server

@@ -11,14 +11,14 @@ import pytest
 from tests.languages.neo4j import generated, known_differences, written
 from tests.languages.neo4j.neo4j_server import running_neo4j
 from tests.languages.neo4j.outcomes import REFUSALS, describe, run, run_script
-from tests.node.engines.graph import test_cypher
+from tests.node.engines.graph.cypher_cases import ANSWERS, CHAIN, ERRORS, PARAMETERS
 from tests.node.protocols.bolt.bolt_world import BoltWorld
 
 pytestmark = pytest.mark.real_server
 
 UNDETERMINED = ("rand", "id(b) - id(a)", "MATCH (a:P) WITH a LIMIT 1")
 """A query with one of these depends on chance, on ids or on the order of a scan."""
-QUERIES = (*test_cypher.ANSWERS, *test_cypher.ERRORS)
+QUERIES = (*ANSWERS, *ERRORS)
 SCRIPTS = [*written.SCRIPTS, *(query for query in QUERIES if not any(part in query for part in UNDETERMINED))]
 
 
@@ -56,7 +56,7 @@ def compare_script(sessions, setup, statements, parameters):
 
 @pytest.mark.parametrize("script", SCRIPTS)
 def test_written_statements(sessions, script):
-    compare_script(sessions, test_cypher.CHAIN, script.split(" ;; "), test_cypher.PARAMETERS)
+    compare_script(sessions, CHAIN, script.split(" ;; "), PARAMETERS)
 
 
 def test_generated_reads(sessions):

@@ -1,4 +1,4 @@
-"""Cypher for the graph CHAIN of test_cypher.py. Each line is a script, whose statements are separated by ` ;; `."""
+"""Cypher for the graph CHAIN of cypher_cases.py. Each line is a script, whose statements are separated by ` ;; `."""
 
 # ruff: noqa: E501 (a script is one line)
 

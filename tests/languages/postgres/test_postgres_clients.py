@@ -4,7 +4,7 @@ import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import run_across_kill
-from tests.compatibility.postgres.test_django_and_postgis import kill_primary
+from tests.compatibility.postgres.processes import kill_primary
 from tests.languages.programs import go, java
 
 

@@ -8,7 +8,7 @@ from cassandra.cluster import Cluster
 from tenfold.client.testing.environment import program_environment
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.compatibility.across_kill import kill_leader, run_across_kill
-from tests.compatibility.postgres.test_django_and_postgis import kill_primary
+from tests.compatibility.postgres.processes import kill_primary
 from tests.languages.programs import SOURCES, java
 
 PROTOCOLS = ["sql", "redis", "mongodb", "cassandra", "graph", "elasticsearch", "kafka"]

@@ -11,12 +11,12 @@ from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState, state
 from tenfold.cluster.ring.placement import EXPECTED_STATES, Planner, moves_in_progress
 from tenfold.cluster.ring.shard_map import shards_on
 from tenfold.node.placement.planner import ClusterStatus, decide
-from tenfold.proto.gen.meta_pb2 import MetaCommand, SetRebalancing, SettleShard
+from tenfold.proto.gen.meta_pb2 import MetaCommand, SettleShard
 from tenfold.proto.gen.node_pb2 import ReplicaStatus, StatusReply
 from tests.node.placement.driver_model import ModelCluster
+from tests.node.placement.planner_rounds import START_REBALANCE, apply_decision, decide_round
 
 LIMITS = replace(DEFAULT, nodes_max=9)
-START_REBALANCE = MetaCommand(set_rebalancing=SetRebalancing(on=True))
 
 
 def cluster(nodes=3, shards=6, replicas=3, limits=LIMITS, new=""):
@@ -28,19 +28,9 @@ def cluster(nodes=3, shards=6, replicas=3, limits=LIMITS, new=""):
     return model
 
 
-def decide_round(model, *silent, **options):
-    return model.decision(model.up - set(silent), **options)
-
-
 def additions(decision):
     """Return the decision's commands that add a replica to shard 1."""
     return [command.add_replica for command in decision.commands if command.add_replica.shard == 1]
-
-
-def apply_decision(model, decision):
-    for command in decision.commands:
-        model.command(command)
-    model.follow()
 
 
 def run_groups(model):

@@ -9,13 +9,12 @@ for three seconds, the others close the connections of the Redis and Memcached c
 """
 
 import asyncio
-import os
-import sys
 from pathlib import Path
 
 import pytest
 
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tests.node.protocols.client_steps import run_step
 
 CLIENTS = Path(__file__).parent / "clients"
 PROGRAMS = sorted(CLIENTS.glob("*.py"))
@@ -26,30 +25,7 @@ GROUPS = {
     "nosql": ("cassandra_driver", "kinesis", "memcached_clients", "mongodb", "neo4j_driver"),
 }
 """Each of these groups of programs has a cluster of its own."""
-TIMEOUT_S = 300
 LOG_LINES_MAX = 15
-
-
-async def run_step(program, step, variables):
-    """Call the function `step` of `program` in a new process. Return its output if it failed, and otherwise ""."""
-    script = f"import asyncio, {program.stem} as program; result = program.{step}(); result and asyncio.run(result)"
-    process = await asyncio.create_subprocess_exec(
-        sys.executable,
-        "-c",
-        script,
-        cwd=program.parent,
-        env=os.environ | variables,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-    )
-    try:
-        async with asyncio.timeout(TIMEOUT_S):
-            output, _ = await process.communicate()
-    except TimeoutError:
-        process.kill()
-        output, _ = await process.communicate()
-        return f"{program.name} {step}: not done after {TIMEOUT_S} s\n{output.decode()}"
-    return f"{program.name} {step}:\n{output.decode()}" if process.returncode else ""
 
 
 def describe_trouble(cluster):

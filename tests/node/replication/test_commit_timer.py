@@ -8,7 +8,7 @@ import pytest
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.replication.commit_timer import MARGIN_S_MIN, overdue_after_s
 from tests.node.cluster_world import FAST, ClusterWorld, first_replica
-from tests.node.test_round_trips import set_round_trip
+from tests.node.round_trips import set_round_trip
 
 LIMITS = replace(DEFAULT, driver_ms=FAST.driver_ms)
 DELAY_S = 0.04

@@ -9,15 +9,10 @@ import redis.asyncio as redis
 from tenfold.client.cache import Settings
 from tenfold.cluster.limits import MIB
 from tenfold.node.engines.cache.durable import forwarding, journal, receipts
-from tenfold.node.engines.cache.durable.journal import Journal
 from tenfold.node.engines.cache.scripting import runner
 from tenfold.node.placement.leadership_transfer import start_transfer
+from tests.node.engines.cache.journals import HeldJournal, leader_and_others
 from tests.node.protocols.redis.redis_world import DurableWorld, World
-
-
-def leader_and_others(world):
-    leader = world.leader(1).config.node
-    return leader, *(name for name in world.nodes if name != leader)
 
 
 def stored_records(world):
@@ -28,23 +23,6 @@ async def change_leader(world):
     old = world.leader(1)
     start_transfer(old.shards.replicas[1], {*world.nodes})
     await world.until(lambda: world.leader(1) not in (None, old), "another node leads")
-
-
-class HeldJournal:
-    """Stops the leader for good when `when` accepts an entry, after that entry is committed."""
-
-    def __init__(self, monkeypatch, when):
-        self.reached = asyncio.Event()
-        append = Journal._append
-
-        async def append_and_stop(instance, writes):
-            index = await append(instance, writes)
-            if not self.reached.is_set() and when(writes):
-                self.reached.set()
-                await asyncio.Event().wait()
-            return index
-
-        monkeypatch.setattr(Journal, "_append", append_and_stop)
 
 
 @pytest.mark.parametrize(("kind", "write"), [(DurableWorld, "durable"), (World, "none")])

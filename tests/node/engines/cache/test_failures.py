@@ -17,7 +17,7 @@ from tenfold.node.engines.cache.sharding import shard_operations
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.protocols.redis import keyspace_commands, server_commands, stream
-from tests.node.engines.cache.test_persisted import PersistedDatabase
+from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_fuzz import RawClient
 from tests.node.protocols.redis.redis_world import DurableWorld, World
 

@@ -13,7 +13,7 @@ from tenfold.node.engines.cache.sharding.shard_state import PART_ELEMENTS
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.tickets import Latch
 from tenfold.proto.gen.kv_pb2 import KvOp
-from tests.node.engines.cache.test_persisted import PersistedDatabase
+from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
 
 

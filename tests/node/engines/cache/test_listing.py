@@ -8,7 +8,7 @@ import pytest
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.listing import PersistedListing
-from tests.node.engines.cache.test_persisted import PersistedDatabase
+from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
 
 

@@ -10,9 +10,7 @@ import pytest
 import redis.asyncio as redis
 from msgspec import msgpack
 
-from tenfold.client.cache import Settings
 from tenfold.cluster.raft.core import RaftCore
-from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.sizes import estimate_bytes
 from tenfold.node.engines.cache.memory.values import MAGIC, pack
@@ -22,36 +20,8 @@ from tenfold.node.engines.cache.reply import Context, PendingReply, wait_for_rep
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.tickets import Latch
 from tenfold.proto.gen.kv_pb2 import KvOp
+from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
-
-
-class PersistedDatabase:
-    """Database 2 in an engine of the only node, and the key-value store that backs it."""
-
-    def __init__(self, world, mode):
-        self.world = world
-        self.mode = mode
-
-    async def __aenter__(self):
-        endpoints = self.world.endpoints["n1"]
-        self.engine = CacheEngine(endpoints)
-        self.kv = (await endpoints.client()).kv
-        self.engine.settings[2] = Settings(write=self.mode, store="users/")
-        self.state = await self.engine.wait_for_lease(1)
-        self.space = self.state.space(2)
-        return self
-
-    async def __aexit__(self, *error):
-        self.state.close()
-
-    async def query(self, *words, db=2):
-        return await self.engine.query(
-            Context(db=db), [item if isinstance(item, bytes) else str(item).encode() for item in words]
-        )
-
-    async def stored(self, key):
-        entry = await self.kv.get(f"users/{key}")
-        return entry and entry.value
 
 
 @pytest.mark.parametrize("mode", ["through", "around", "back"])

@@ -6,7 +6,7 @@ import pytest
 
 from tenfold.proto.gen.items_pb2 import ItemOp
 from tests.node.engines.database.store_world import StoreWorld
-from tests.node.engines.items.test_tables import query, run_ok
+from tests.node.engines.items.table_calls import query, run_ok
 
 
 @pytest.mark.parametrize(("count", "size"), [(400, 200), (60, 350_000)])

@@ -8,9 +8,10 @@ import pytest
 from tenfold.cluster.errors import Code
 from tenfold.cluster.formats.dynamodb_values import encode_key
 from tenfold.node.engines.items.tables import RETENTION_MS
-from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemIndex, ItemOp, ItemQuery, ItemResult, ItemTable
+from tenfold.proto.gen.items_pb2 import ItemIndex, ItemOp, ItemQuery, ItemTable
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 from tests.node.engines.database.store_world import StoreWorld
+from tests.node.engines.items.table_calls import query, run_ok
 
 INDEX = ItemIndex(table="t/by/2", attributes=["to"], types=["S"], keys=["id"])
 
@@ -20,19 +21,9 @@ def world():
     return StoreWorld("items")
 
 
-def run_ok(world, kind, key=b"k", **fields):
-    result = world.run(ItemOp(kind=kind, table="t", **fields), key=key)
-    assert not result.code, result.message
-    return ItemResult.FromString(result.results[0])
-
-
 def put(world, name, **item):
     document = {"id": {"S": name}} | item
     run_ok(world, ItemOp.PUT, sort=name.encode(), document=json.dumps(document).encode())
-
-
-def query(world, kind, table="t", key=b"k", **fields):
-    return ItemAnswer.FromString(world.ask(ItemQuery(kind=kind, table=table, **fields), key))
 
 
 def deliver_outbox(world):

@@ -22,7 +22,7 @@ from tenfold.proto.gen.search_pb2 import SearchOp, SearchQuery
 from tenfold.proto.gen.txn_pb2 import TxnOp, TxnQuery
 from tests.client.virtual_time import advance_time, run
 from tests.node.engines.database.store_world import MemoryView
-from tests.node.engines.search.test_store import SearchStoreWorld
+from tests.node.engines.search.search_world import SearchStoreWorld
 
 
 class InlineThreads:

@@ -14,7 +14,7 @@ from tenfold.node.engines.stream.compaction import DEFAULT_TOMBSTONE_MS, Compact
 from tenfold.node.engines.stream.error_codes import AGGREGATE_CHANGED
 from tenfold.node.engines.stream.partition import DELETE_COST_BYTES, PRODUCER_EXPIRY_MS
 from tenfold.proto.gen.stream_pb2 import StreamConfig, StreamOp, StreamQuery, StreamSettings
-from tests.node.engines.stream.test_machine import World, base_offsets, batch
+from tests.node.engines.stream.machine_world import World, base_offsets, batch
 
 
 class ModelBatch(NamedTuple):

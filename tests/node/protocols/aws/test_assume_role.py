@@ -16,7 +16,7 @@ from tenfold import SyncClient, SyncLocalCluster
 from tenfold.cluster.protocols import USER
 from tenfold.node.protocols.aws import signing_keys
 from tenfold.node.protocols.aws.role_sessions import RoleSession
-from tests.node.protocols.aws.test_endpoint import SECRET, running_endpoint
+from tests.node.protocols.aws.local_endpoint import SECRET, running_endpoint
 
 ROLE = {"RoleArn": "arn:aws:iam::000000000000:role/team/worker", "RoleSessionName": "job-1"}
 

@@ -10,7 +10,7 @@ from botocore.credentials import Credentials
 
 from tenfold.cluster.protocols import USER
 from tenfold.node.protocols.aws import cbor
-from tests.node.protocols.aws.test_endpoint import SECRET, running_endpoint
+from tests.node.protocols.aws.local_endpoint import SECRET, running_endpoint
 
 TIME = b"\xc1\x1b" + (1_700_000_000_123).to_bytes(8)
 

@@ -19,9 +19,9 @@ from tenfold.node.protocols.sqs.message import format_received_message
 from tenfold.node.protocols.sqs.shapes import SHAPES as SQS
 from tenfold.node.protocols.sts.service import SHAPES as STS
 from tenfold.proto.gen.queue_pb2 import QueueMessage
-from tests.node.protocols.aws.test_parameters import model, walk_model
+from tests.node.protocols.aws.service_models import model, walk_model
 from tests.node.protocols.s3.s3_world import error_of, s3_fixture, world_fixture  # noqa: F401 - fixtures
-from tests.node.protocols.sns.test_service import World
+from tests.node.protocols.sns.sns_world import World
 
 SHAPES = {"sqs": SQS, "sns": SNS, "kinesis": KINESIS, "dynamodb": DYNAMODB, "dynamodbstreams": DYNAMODB, "sts": STS}
 DEFAULTS = {

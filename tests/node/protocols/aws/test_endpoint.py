@@ -1,11 +1,8 @@
 """The port that S3, SQS and DynamoDB share. None of them serves a request without a valid signature."""
 
 import asyncio
-import socket
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import closing, suppress
 from datetime import UTC, datetime
-from types import SimpleNamespace
-from unittest.mock import AsyncMock
 from urllib.parse import urlsplit
 
 import boto3
@@ -19,27 +16,8 @@ from botocore.exceptions import ClientError
 
 from tenfold.cluster.formats.aws_signatures import verify_request
 from tenfold.cluster.formats.sigv4 import presign_url
-from tenfold.cluster.protocols import USER, ProtocolSettings
-from tenfold.node.access.table import CredentialTable
-from tenfold.node.faults.hook import RequestHook
-from tenfold.node.protocols.aws.endpoint import open_endpoint
-
-SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
-
-
-@asynccontextmanager
-async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), **settings):
-    listener = socket.create_server(("127.0.0.1", 0))
-    endpoints = SimpleNamespace(
-        node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
-        client=AsyncMock(),
-        settings=ProtocolSettings(list(services), secret, **settings),
-        hook=hook,
-        is_in_use=lambda protocol: False,
-    )
-    close = await open_endpoint(endpoints, [listener])
-    yield f"http://127.0.0.1:{listener.getsockname()[1]}"
-    await close()
+from tenfold.cluster.protocols import USER
+from tests.node.protocols.aws.local_endpoint import SECRET, running_endpoint
 
 
 @pytest.mark.parametrize("version", ["s3", "s3v4", "tenfold"])

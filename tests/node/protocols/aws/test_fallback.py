@@ -18,7 +18,7 @@ from tenfold.cluster.local.aws_fallback import parse_aws_fallback, reset_fallbac
 from tenfold.cluster.protocols import USER
 from tenfold.node.faults.hook import RequestHook
 from tests.node.protocols.aws.emulator import running_emulator
-from tests.node.protocols.aws.test_endpoint import SECRET, running_endpoint
+from tests.node.protocols.aws.local_endpoint import SECRET, running_endpoint
 from tests.process.command import TENFOLD
 from tests.process.gates import open_gate
 

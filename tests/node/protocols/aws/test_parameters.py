@@ -2,9 +2,7 @@
 
 import json
 import re
-from functools import cache
 
-import botocore.session
 import pytest
 
 from tenfold.node.protocols.aws import shapes
@@ -15,6 +13,13 @@ from tenfold.node.protocols.dynamodb.values import AttributeValue, AttributeValu
 from tenfold.node.protocols.sqs.service import SqsService
 from tests.node.protocols.aws.aws_examples import Failing, dynamodb_examples, dynamodb_state, sqs_examples, sqs_state
 from tests.node.protocols.aws.aws_world import Endpoint
+from tests.node.protocols.aws.service_models import (
+    model,
+    replace_at,
+    sample,
+    walk_model,
+    walk_request,
+)
 
 SERVICES = {"sqs": SqsService, "dynamodb": DynamoDbService, "dynamodbstreams": DynamoDbService}
 TYPES = {
@@ -27,7 +32,6 @@ TYPES = {
     "boolean": shapes.Boolean,
     "blob": shapes.Blob,
 }
-SAMPLES = {"string": "x", "integer": 1, "long": 1, "boolean": True, "blob": "AAAA", "timestamp": 1}
 TESTED_ELSEWHERE = {
     # Their effect takes several calls, or time.
     "TransactWriteItems.ClientRequestToken",
@@ -48,52 +52,8 @@ VOLATILE = re.compile(
 """Task handles, random ids and timestamps."""
 
 
-@cache
-def model(service):
-    return botocore.session.get_session().get_service_model(service)
-
-
-def unwrap_required(shape):
-    return shape.shape if isinstance(shape, shapes.Required) else shape
-
-
-def walk_model(model_shape, our_shape, path=()):
-    """Yield the path, botocore's shape and ours (or None) of an input and of all that is nested in what we support."""
-    our_shape = unwrap_required(our_shape)
-    yield path, model_shape, our_shape
-    if isinstance(our_shape, shapes.Structure):
-        for name, member in model_shape.members.items():
-            yield from walk_model(member, our_shape.members.get(name), (*path, name))
-    elif isinstance(our_shape, shapes.ListOf | shapes.MapOf):
-        yield from walk_model(
-            model_shape.member if model_shape.type_name == "list" else model_shape.value,
-            our_shape.element,
-            (*path, "*"),
-        )
-
-
-def walk_request(value, shape, path=(), steps=()):
-    """Yield the model path, the actual steps and our shape of a request and of all that is nested in it."""
-    shape = unwrap_required(shape)
-    yield path, steps, shape
-    if isinstance(shape, shapes.Structure):
-        for name, member in value.items():
-            yield from walk_request(member, shape.members[name], (*path, name), (*steps, name))
-    elif isinstance(shape, shapes.ListOf | shapes.MapOf):
-        for step in value if isinstance(value, dict) else range(len(value)):
-            yield from walk_request(value[step], shape.element, (*path, "*"), (*steps, step))
-
-
 def is_leaf(shape):
     return not isinstance(shape, shapes.Structure | shapes.ListOf | shapes.MapOf)
-
-
-def replace_at(request, steps, change):
-    request = parent = json.loads(json.dumps(request))  # examples share parts
-    for step in steps[:-1]:
-        parent = parent[step]
-    parent[steps[-1]] = change(parent.get(steps[-1]) if isinstance(parent, dict) else parent[steps[-1]])
-    return request
 
 
 def other_value(value, shape):
@@ -112,12 +72,6 @@ def other_value(value, shape):
         case AttributeValues():
             return {name: {"S": attribute["S"] + "0"} for name, attribute in value.items()}
     return value + "1"
-
-
-def sample(shape):
-    if shape.type_name == "list":
-        return [sample(shape.member)]
-    return SAMPLES.get(shape.type_name, {"x": "y"})
 
 
 def supported_operations():

@@ -8,8 +8,8 @@ import pytest
 from tenfold.node.engines.features import FEATURE_LOG_SEARCH
 from tenfold.node.engines.search import shard_search
 from tests.node.protocols.elasticsearch.elastic_world import ElasticWorld, search
+from tests.node.protocols.elasticsearch.hits import ids, scroll_through
 from tests.node.protocols.elasticsearch.opensearch import dashboards
-from tests.node.protocols.elasticsearch.test_mapped_features import ids, scroll_through
 
 LINES = [
     {

@@ -7,6 +7,7 @@ import pytest
 
 from tenfold.node.engines.search.query import scanner
 from tests.node.protocols.elasticsearch.elastic_world import ElasticWorld, search
+from tests.node.protocols.elasticsearch.hits import ids, scroll_through
 
 COUNT = 12
 NESTED = {"nested": {"path": "parts", "query": {"match_all": {}}}}
@@ -26,19 +27,6 @@ async def world(tmp_path):
     _, response = await world("POST", "/lines/_bulk", rows, refresh="true")
     assert not response["errors"]
     return world
-
-
-def ids(hits):
-    return [int(hit["_id"]) for hit in hits]
-
-
-async def scroll_through(world, **body):
-    _, page = await world("POST", "/lines/_search", {"size": 2} | body, scroll="1m")
-    hits = []
-    while page["hits"]["hits"]:
-        hits += page["hits"]["hits"]
-        _, page = await world("POST", "/_search/scroll", {"scroll_id": page["_scroll_id"]})
-    return ids(hits)
 
 
 async def test_computed_orders_hold_across_shards_and_pages(world):

@@ -19,7 +19,7 @@ from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.node.protocols.kafka.offsets import OffsetHandlers
 from tenfold.node.protocols.kafka.produce import CLIENT_REQUEST_TIMEOUT_MS, ProduceHandler
 from tests.node.cluster_world import ClusterWorld
-from tests.node.protocols.kafka.test_messages import sample_request
+from tests.node.protocols.kafka.samples import sample_request
 
 pytestmark = pytest.mark.virtual_time
 

@@ -1,8 +1,5 @@
 """Error responses: every advertised version can be encoded, and reports the error for each row of the request."""
 
-from dataclasses import fields
-from datetime import timedelta
-from typing import get_args, get_type_hints
 from unittest.mock import Mock
 
 import pytest
@@ -11,10 +8,10 @@ from kio.index import load_request_schema
 from tenfold.chaos.selftest.workloads.stream.kafka.protocol import decode_response, error_codes
 from tenfold.node.protocols.kafka.endpoint import build_apis
 from tenfold.node.protocols.kafka.errors import KafkaError
-from tenfold.node.protocols.kafka.messages import ApiKey, encode_response, nested_schemas
+from tenfold.node.protocols.kafka.messages import ApiKey, encode_response
+from tests.node.protocols.kafka.samples import sample_request
 
 ERROR = 41
-SAMPLE_VALUES = {"string": "7", "bytes": b"", "records": b"", "bool": False, "uuid": None, "timedelta_i32": timedelta()}
 ONE_ERROR_PER_PARTITION = {
     ApiKey.PRODUCE,
     ApiKey.FETCH,
@@ -39,21 +36,6 @@ ONE_ERROR_PER_REQUEST = {
     ApiKey.DESCRIBE_CLUSTER,
     ApiKey.CONSUMER_GROUP_HEARTBEAT,
 }
-
-
-def sample_request(schema):
-    """Return a request in which every list has two rows, and every name and number is 7."""
-    hints = get_type_hints(schema)
-    values = {}
-    for field in fields(schema):
-        row_schema = nested_schemas(schema).get(field.name)
-        value = sample_request(row_schema) if row_schema else SAMPLE_VALUES.get(field.metadata["kafka_type"], 7)
-        values[field.name] = (value, value) if is_list(hints[field.name]) else value
-    return schema(**values)
-
-
-def is_list(hint):
-    return hint is ... or any(map(is_list, get_args(hint)))
 
 
 def row_count(key, version):

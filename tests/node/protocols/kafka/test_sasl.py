@@ -19,7 +19,7 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.kafka import sasl
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.node.protocols.kafka.server import KafkaServer
-from tests.node.protocols.kafka.test_server import Client
+from tests.node.protocols.kafka.frame_client import Client
 
 UNKNOWN_API = 999
 

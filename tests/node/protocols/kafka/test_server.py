@@ -16,27 +16,12 @@ from tenfold.node.protocols.kafka.groups import heartbeat_error, leave_group_err
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.node.protocols.kafka.server import FRAME_BYTES_MAX, OTHER_FRAME_BYTES_MAX, KafkaServer
 from tenfold.proto.gen.stream_pb2 import StreamSettings
+from tests.node.protocols.kafka.frame_client import Client
 
 HEARTBEAT = ApiKey.HEARTBEAT
 LEAVE_GROUP = ApiKey.LEAVE_GROUP
 API_VERSIONS = ApiKey.API_VERSIONS
 SUCCESS = KafkaError(ErrorCode.none)
-
-
-class Client:
-    def __init__(self, reader, writer):
-        self.reader = reader
-        self.writer = writer
-
-    def send(self, key, version, body=b"", correlation=7):
-        frame = struct.pack(">hhih", key, version, correlation, 1) + b"c" + body
-        self.writer.write(len(frame).to_bytes(4, "big") + frame)
-
-    async def receive(self):
-        """Return the correlation id and the body of the next response."""
-        size = int.from_bytes(await self.reader.readexactly(4), "big")
-        frame = await self.reader.readexactly(size)
-        return int.from_bytes(frame[:4], "big"), frame[4:]
 
 
 @asynccontextmanager

@@ -10,7 +10,7 @@ from tenfold.node.protocols.aws import shapes
 from tenfold.node.protocols.kinesis.shapes import ADVICE_FOR_UNSUPPORTED, SHAPES
 from tenfold.node.protocols.kinesis.tokens import NextToken, decode_token
 from tenfold.proto.gen.stream_pb2 import StreamOp
-from tests.node.protocols.aws.test_parameters import model, replace_at, sample, walk_model, walk_request
+from tests.node.protocols.aws.service_models import model, replace_at, sample, walk_model, walk_request
 from tests.node.protocols.kinesis.kinesis_world import ARN_PREFIX, FIRST_SHARD, kinesis_world, record
 
 pytestmark = pytest.mark.virtual_time

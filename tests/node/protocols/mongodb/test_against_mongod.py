@@ -15,6 +15,7 @@ from pymongo import MongoClient
 from pymongo.read_concern import ReadConcern
 
 from tests.node.protocols.mongodb import written, written_operators, written_options
+from tests.node.protocols.mongodb.compared_fields import COMPARED_FIELDS
 from tests.node.protocols.mongodb.generated import PATHS, Generator
 from tests.node.protocols.mongodb.mongo_world import MongoWorld
 from tests.node.protocols.mongodb.mongod import CLIENT_OPTIONS, running_mongod
@@ -25,11 +26,6 @@ pytestmark = pytest.mark.long
 SEEDS = range(int(os.environ.get("MONGODB_SEEDS", "2")))
 SCRIPTS = written.SCRIPTS | written_operators.SCRIPTS | written_options.SCRIPTS
 SLOW_SCRIPTS = ("numeric", "validator forms")
-COMPARED_FIELDS = (
-    *("ok", "code", "errInfo", "n", "nModified", "upserted", "value", "values", "lastErrorObject", "numIndexesAfter"),
-    *("hidden_old", "hidden_new", "expireAfterSeconds_old", "expireAfterSeconds_new"),
-    *("views", "count", "size", "nindexes"),
-)
 
 
 @pytest.fixture(scope="module")

@@ -19,7 +19,7 @@ from tenfold.node.protocols.mongodb.command import Command
 from tenfold.node.protocols.mongodb.wire import Request
 from tenfold.proto.gen.mongodb_pb2 import MongoOp
 from tests.node.protocols.mongodb.mongo_world import TIMEOUT_S
-from tests.node.protocols.mongodb.test_endpoint import count_rows, maintain
+from tests.node.protocols.mongodb.stored_rows import count_rows, maintain
 from tests.node.protocols.mongodb.written import aggregate, find, index, insert, modify, update
 from tests.node.protocols.mongodb.written_options import AT_DEFAULTS, IGNORE_CASE, POSITIVE, alter, create, rename
 

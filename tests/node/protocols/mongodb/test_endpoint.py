@@ -24,6 +24,7 @@ from tenfold.node.engines.mongodb.language.errors import MongoError
 from tenfold.node.protocols.mongodb import wire
 from tenfold.proto.gen.mongodb_pb2 import MongoOp
 from tests.node.protocols.mongodb.mongo_world import TIMEOUT_S, MongoWorld
+from tests.node.protocols.mongodb.stored_rows import count_rows, maintain
 from tests.node.protocols.mongodb.written import aggregate, index
 
 
@@ -39,22 +40,6 @@ def send(world, node, command, further_sections=b""):
 
 def retryable(command, txn_number=1):
     return command | {"lsid": {"id": Binary.from_uuid(uuid.uuid4())}, "txnNumber": Int64(txn_number)}
-
-
-def count_rows(world, table):
-    async def count():
-        shards = world.shards.worlds.values()
-        return sum(
-            shard.follower.reader(shard.follower_view).sql(f"SELECT count(*) FROM {table}").get for shard in shards
-        )
-
-    return world.call(count())
-
-
-def maintain(world):
-    for shard in world.shards.worlds:
-        while world.call(world.router.run("", MongoOp(kind=MongoOp.MAINTAIN), shard)).unfinished:
-            pass
 
 
 # -- cursors -----------------------------------------------------------------------------------------------------------

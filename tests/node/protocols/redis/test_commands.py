@@ -6,34 +6,14 @@ from msgspec import msgpack
 from tenfold.node.engines.cache.commands import generic, hyperloglog, rdb, sorted_sets
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.errors import RedisError
-from tenfold.node.engines.cache.memory.keyspace import Keyspace
-from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.memory.values import MAGIC, SortedSet
-from tenfold.node.engines.cache.resp import encode
 from tenfold.node.protocols.redis import server_commands
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
+from tests.node.protocols.redis.keyspaces import last_reply, new_keyspace
 
 NOT_INT = "-ERR value is not an integer or out of range"
 INT_MIN = -(1 << 63)
 INT_MAX = (1 << 63) - 1
-
-
-def new_keyspace():
-    return Keyspace(0, lambda: 1000, NodeMemory(1 << 30), lambda db, key: None)
-
-
-def last_reply(space, commands):
-    """Run commands that are separated by semicolons, and return the last RESP2 reply on one line."""
-    for text in commands.split("; "):
-        args = [b"" if word == "''" else word.encode() for word in text.split()]
-        command = PUBLIC[args[0]]
-        try:
-            reply = encode(command.function(space, *args[1:]), 2)
-        except RedisError as refusal:
-            reply = encode(refusal, 2)
-        for key in command.keys(args):
-            space.finish_write(key)
-    return reply.decode().removesuffix("\r\n").replace("\r\n", " ")
 
 
 @pytest.mark.parametrize(

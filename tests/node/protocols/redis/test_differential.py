@@ -4,7 +4,6 @@ import asyncio
 import json
 import os
 import random
-from contextlib import asynccontextmanager, closing
 from itertools import cycle
 
 import pytest
@@ -12,7 +11,8 @@ from redis.asyncio import Redis, ResponseError
 
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.durable import journal, layout, persistence
-from tests.node.protocols.redis.redis_fuzz import KEYS, Generator, RawClient, comparable
+from tests.node.protocols.redis.paired_servers import connected
+from tests.node.protocols.redis.redis_fuzz import KEYS, Generator
 from tests.node.protocols.redis.redis_world import DurableWorld
 
 SEEDS = range(int(os.environ.get("REDIS_FUZZ_SEEDS", "1")))
@@ -26,46 +26,6 @@ READ_ALL = [
     ["XPENDING", "g", "-", "+", "100"],
     ["PEXPIRETIME"],
 ]
-
-
-class Pair:
-    """A connection to each server."""
-
-    def __init__(self, ours, expected):
-        self.ours = ours
-        self.reference = expected
-        self.history = []
-
-    def close(self):
-        self.ours.close()
-        self.reference.close()
-
-    async def check(self, *commands):
-        """Send commands as one pipeline and compare the replies."""
-        self.history += commands
-        queued = []
-        ours, expected = await asyncio.gather(self.ours.send(*commands), self.reference.send(*commands))
-        for args, our_reply, their_reply in zip(commands, ours, expected, strict=True):
-            if their_reply == ("+", b"QUEUED"):
-                queued.append(args)
-            elif args == ["EXEC"] and isinstance(their_reply[1], list) and isinstance(our_reply[1], list):
-                assert len(our_reply[1]) == len(queued)
-                for member, our_element, their_element in zip(queued, our_reply[1], their_reply[1], strict=True):
-                    self._compare(member, our_element, their_element)
-                continue
-            self._compare(args, our_reply, their_reply)
-
-    def _compare(self, args, ours, expected):
-        assert comparable(args, ours) == comparable(args, expected), f"{args} after {self.history[-12:]}"
-
-
-@asynccontextmanager
-async def connected(world, redis_port, db, proto, node="n1"):
-    greeting = ["SELECT", str(db)]
-    hello = ["HELLO", str(proto)]
-    ours = await RawClient.connect(world.port(node), [*hello, "AUTH", "default", world.secret], greeting)
-    with closing(Pair(ours, await RawClient.connect(redis_port, hello, greeting))) as pair:
-        yield pair
 
 
 async def fuzz(world, redis_port, db, proto, seed, steps, prefix=""):

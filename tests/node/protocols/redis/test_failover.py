@@ -8,7 +8,7 @@ from redis import ResponseError
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.durable import persistence
 from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
-from tests.node.engines.cache.test_durable import HeldJournal, leader_and_others
+from tests.node.engines.cache.journals import HeldJournal, leader_and_others
 from tests.node.protocols.redis.redis_world import DurableWorld
 
 LIBRARY = "#!lua name=counters\nredis.register_function('bump', function(keys) return redis.call('INCR', keys[1]) end)"

@@ -15,8 +15,8 @@ from tenfold.node.engines.cache.scripting import runner
 from tenfold.node.engines.cache.transactions.isolation import evaluate_here
 from tenfold.node.engines.cache.wire import LARGE_BYTES, UNSENT_BYTES_MAX, pack_in_pieces, write_pieces
 from tenfold.node.protocols.redis.stream import RespStream
+from tests.node.protocols.redis.keyspaces import last_reply, new_keyspace
 from tests.node.protocols.redis.redis_world import World
-from tests.node.protocols.redis.test_commands import last_reply, new_keyspace
 
 
 async def count_turns(work):

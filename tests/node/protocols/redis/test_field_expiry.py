@@ -7,8 +7,8 @@ from redis import ResponseError
 
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.machine import FEATURE_FIELD_EXPIRY
+from tests.node.protocols.redis.keyspaces import last_reply, new_keyspace
 from tests.node.protocols.redis.redis_world import DurableWorld
-from tests.node.protocols.redis.test_commands import last_reply, new_keyspace
 
 SETUP = "HSET k a 1 b 2; HPEXPIRE k 1500 FIELDS 1 a"
 LATER_MS = 1 << 45

@@ -8,8 +8,8 @@ import pytest
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.commands import geohash
 from tenfold.node.engines.cache.commands.geohash import Box, Circle, Position
+from tests.node.protocols.redis.paired_servers import connected
 from tests.node.protocols.redis.redis_world import DurableWorld
-from tests.node.protocols.redis.test_differential import connected
 
 CENTRES = [(13.4, 52.5), (-70.6, -33.4), (179.9, 10.0), (0.0, 0.0), (20.0, 75.0)]
 MEMBERS_PER_CENTRE = 30

@@ -16,7 +16,7 @@ from tenfold.node.engines.cache import change_feed, change_follower
 from tenfold.node.engines.cache.machine import FEATURE_TRACKING
 from tenfold.node.protocols.redis import tracker
 from tenfold.node.protocols.redis.invalidations import Invalidations
-from tests.node.engines.cache.test_durable import leader_and_others
+from tests.node.engines.cache.journals import leader_and_others
 from tests.node.protocols.redis.redis_fuzz import RawClient
 from tests.node.protocols.redis.redis_world import DurableWorld
 

@@ -1,0 +1,28 @@
+"""An AWS endpoint on loopback."""
+
+import socket
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.node.access.table import CredentialTable
+from tenfold.node.faults.hook import RequestHook
+from tenfold.node.protocols.aws.endpoint import open_endpoint
+
+SECRET = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY"
+
+
+@asynccontextmanager
+async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dynamodb"), **settings):
+    listener = socket.create_server(("127.0.0.1", 0))
+    endpoints = SimpleNamespace(
+        node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
+        client=AsyncMock(),
+        settings=ProtocolSettings(list(services), secret, **settings),
+        hook=hook,
+        is_in_use=lambda protocol: False,
+    )
+    close = await open_endpoint(endpoints, [listener])
+    yield f"http://127.0.0.1:{listener.getsockname()[1]}"
+    await close()
