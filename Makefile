@@ -27,7 +27,11 @@ export AWS_EC2_METADATA_DISABLED := true
 # `make programs` puts those that Debian lacks here.
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
-.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go test-real-servers build-java-go build-real-servers java-tools go-tools node-tools postgis test-stream-processors test-container container-image test-lowest static check format-check fmt lint types contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
+.PHONY: help setup demo test test-long test-experiments test-walkthroughs test-adapters test-extended
+.PHONY: test-extended-alone test-newest-python programs release-check test-all test-compatibility test-java-go
+.PHONY: test-real-servers build-java-go build-real-servers java-tools go-tools node-tools postgis
+.PHONY: test-stream-processors test-container container-image test-lowest static check format-check fmt lint types
+.PHONY: contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
 help: ## list the targets
 	@sed -n -E 's/^([a-z-]+):.*## (.*)$$/\1|\2/p' $(MAKEFILE_LIST) | while IFS='|' read -r name what; do printf '%-23s %s\n' "$$name" "$$what"; done

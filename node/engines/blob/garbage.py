@@ -74,7 +74,7 @@ class GarbageCollector:
         for name in expired:
             await self._chunks.remove(name)
         if expired:
-            log.info("swept", garbage=len(expired))
+            log.info("garbage collected", garbage=len(expired))
         return len(expired)
 
     async def _choose_grace_s(self, garbage: set[str], now_s: float) -> float:

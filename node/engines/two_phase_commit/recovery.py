@@ -28,7 +28,7 @@ from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnQuery
 if TYPE_CHECKING:
     from tenfold.client.client import Client  # Imported late to keep the node's start-up fast.
 
-log = structlog.get_logger("left behind")
+log = structlog.get_logger("transactions")
 
 SWEEP_INTERVAL_S = 0.5
 FULL_SWEEP_INTERVAL_S = 10.0

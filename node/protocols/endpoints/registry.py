@@ -9,7 +9,7 @@ behind one or more protocols. A node's *peers* are the other nodes. A *local clu
 any other, nodes reach each other's protocols through a further port, the *peer port*. A node is *isolated* while it has
 no contact with a majority of the nodes.
 
-Log events, task names and stored settings use the older words "door" for a protocol and "resident" for an engine's
+Task names and stored settings use the older words "door" for a protocol and "resident" for an engine's
 background tasks.
 
 Protocols and engines are discovered by their files:
@@ -234,13 +234,13 @@ class Endpoints:
         if self._peer_port is not None:
             self.peer_streams = self._peer_port.open(node, self.security, spawn)
         for name, sock in self._sockets.items():
-            spawn(self._start_protocol(name, sock), f"door {name}")
+            spawn(self._start_protocol(name, sock), f"protocol {name}")
         for name, background in self._backgrounds.items():
             spawn(background.run(self), f"resident {name}")
         spawn(recovery.sweep(node, self.client), "sweep transactions")
         spawn(self._watch_peers(), "watch peers")
         for name, reason in self.unavailable.items():
-            log.warning("protocol not started", door=name, error=reason)
+            log.warning("protocol not started", protocol=name, error=reason)
 
     async def _start_protocol(self, name: str, sock: OwnSocket) -> None:
         """Wait for the first connection if necessary, then start the protocol. A failure closes its ports."""
@@ -258,14 +258,14 @@ class Endpoints:
             if sock.tls is not None:
                 sock.tls.refusal = getattr(module, "PLAINTEXT_REFUSAL", b"")  # Some protocols have no such message.
             self._stops[name] = await module.open_endpoint(self, [sock])
-            log.info("door open", door=name, port=self.ports[name])
+            log.info("protocol started", protocol=name, port=self.ports[name])
             self._on_started(name)
         except Exception as error:
             sock.close()
             if sock.shared is not None:
                 sock.shared.close()
             self._eager.discard(name)
-            log.error("protocol not started", door=name, exc_info=error)
+            log.error("protocol not started", protocol=name, exc_info=error)
         finally:
             self._starting.discard(name)
             self._start_ended[name].set()  # `start_and_wait` must also learn of a failure

@@ -378,7 +378,7 @@ class LeaderTable:
             try:
                 cursor = state.import_page(await self._call_while_heard(node, args))
             except Exception as error:
-                log.warning("keys in memory did not come", shard=shard, node=node, error=repr(error))
+                log.warning("handover of volatile keys failed", shard=shard, node=node, error=repr(error))
                 if cursor:  # Some pages have arrived from this node.
                     state.abort_import()
                 return 0

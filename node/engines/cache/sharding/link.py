@@ -163,7 +163,7 @@ class PeerLink(asyncio.Protocol):
         if not self._awaiting_reply and not self._deferred:
             self._last_heard_at = now_s
         elif self.transport is not None and self._is_frozen(silent_s):
-            log.warning("another node answers nothing", node=self.node, seconds=round(silent_s, 1))
+            log.warning("peer does not respond", node=self.node, seconds=round(silent_s, 1))
             self.transport.abort()
         elif silent_s > PROBE_AFTER_S and not self._awaiting_reply:
             # A deferred reply, such as that of BLPOP, may take any time. Probe with a command that answers at once.

@@ -67,7 +67,7 @@ async def _watch_settings(table: LeaderTable, client: Client, config: SharedConf
                     _apply_settings(table, await client.cache.settings())
                     await config.load()
         except TenfoldError as error:
-            log.warning("databases stay as they are", error=str(error))
+            log.warning("keeping the previous database settings", error=str(error))
             await asyncio.sleep(RETRY_S)
 
 
