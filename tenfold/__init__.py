@@ -92,6 +92,9 @@ PACKAGE_DIRECTORY = Path(__file__).parent
 GROUP_PATTERNS = ("client/cli/commands/*/__init__.py", "*/cli.py", "chaos/selftest/sim/cli.py")
 """The modules that define a command group. The group is named after the module's directory."""
 
+PYTEST_COMMAND = "tenfold.chaos.programs.pytest_explore.command"
+"""The module of `tenfold pytest`. No other command at the top level needs the tests of users' programs."""
+
 COMPLETION_VARIABLE = "_TENFOLD_COMPLETE"
 """Set by the shell when it asks Typer for completions."""
 
@@ -201,7 +204,7 @@ def _create_root_app() -> typer.Typer:
     from tenfold.client.cli.typer_classes import RootGroup
 
     app = typer.Typer(
-        cls=RootGroup,
+        cls=RootGroup.with_late_commands(["pytest"], lambda _: import_module(PYTEST_COMMAND).app),
         epilog=CHOOSING_FAULTS,
         name="tenfold",
         help="Run a replicated, sharded cluster on this host, use its services, and test it under faults.",
@@ -235,7 +238,6 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
     if first_word not in groups:
         from tenfold.chaos import demo_command
         from tenfold.chaos.learn import command as learn
-        from tenfold.chaos.programs.pytest_explore import command as pytest_command
         from tenfold.client.cli.cluster import (
             dashboard,
             diagnostics,
@@ -269,7 +271,6 @@ def compose(arguments: Sequence[str], *, complete: bool = False) -> typer.Typer:
             diagnostics,
             doctor,
             example,
-            pytest_command,
             demo_command,
             learn,
             docs,

@@ -7,7 +7,7 @@ Typer does not export the types of its contexts, parameters and parsers, so they
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from typing import Any, ClassVar
 
@@ -18,12 +18,32 @@ from tenfold.client.cli.help_page import format_help_page
 from tenfold.client.cli.overview import EXPECTED_COMMANDS, SECTIONS, SYNONYMS
 from tenfold.client.cli.plain_values import convert_plain_values
 from tenfold.cluster import renamed
+from tenfold.cluster.lazy_mapping import LazyMapping
 
 HELP_OPTIONS = ("--help", "-h")
 
 
 class Group(TyperGroup):
     """A group of commands. Its help shows no type after flags, and `help COMMAND` means `COMMAND --help`."""
+
+    late_apps: ClassVar[Mapping[str, typer.Typer]] = {}
+
+    @classmethod
+    def with_late_commands(cls, names: Iterable[str], load: Callable[[str], typer.Typer]) -> type[Group]:
+        """Return a subclass with further commands, whose code is imported only if they are run or described.
+
+        `load` returns an app that has the command of a name.
+        """
+        return type(cls.__name__, (cls,), {"late_apps": LazyMapping(names, load)})
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        own = self.commands
+
+        def load(name: str) -> Any:
+            return own[name] if name in own else typer.main.get_group(self.late_apps[name]).commands[name]
+
+        self.commands = LazyMapping([*self.late_apps, *own], load)  # type: ignore[assignment]  # Typer adds no more
 
     def get_params(self, ctx: Any) -> list[Any]:
         return _adjust_parameters(super().get_params(ctx))

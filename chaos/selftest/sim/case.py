@@ -65,9 +65,11 @@ def _bug_context(bug: str) -> AbstractContextManager[None]:
 
 def check_bug_name(bug: str) -> None:
     """Raise InvalidArgument unless `bug` is empty or is in the catalogue."""
+    if not bug:
+        return
     from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
 
-    if bug and bug not in CATALOGUE:
+    if bug not in CATALOGUE:
         raise invalid("bug", f"{bug!r} is not one of {', '.join(sorted(CATALOGUE))}")
 
 

@@ -250,10 +250,9 @@ def _build_options(
     that number.
     """
     from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-    from tenfold.chaos.selftest.sim.run import WORKLOADS, Options
+    from tenfold.chaos.selftest.sim.run import Options, load_workload
 
-    if workload not in WORKLOADS:
-        raise invalid("workload", f"{workload!r} is not one of {', '.join(WORKLOADS)}")
+    load_workload(workload)
     check_minutes(minutes)
     kinds = expand_groups(_fault_names(faults)) if faults else kinds_for_seed(seed)
     if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:

@@ -16,9 +16,9 @@ import asyncio
 import random
 import time
 import traceback
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from types import MappingProxyType
-from typing import NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 import msgspec
 
@@ -34,8 +34,8 @@ from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, de
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
-from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
-from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES, CombinedWorkload
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 
 CHECK_INTERVAL_S = 0.1
@@ -53,6 +53,9 @@ SHARD_COUNTS = (1, 2, 3)
 REPLICATION_FACTOR = 3
 SHUFFLED_CALLBACKS_SHARE = 0.85
 """The share of seeds that run callbacks in random order. The others keep asyncio's order."""
+
+if TYPE_CHECKING:
+    from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload
 
 T = TypeVar("T")
 
@@ -73,12 +76,18 @@ class Options(msgspec.Struct, frozen=True):
     kinds: tuple[str, ...] = USUAL_KINDS
     schedule: tuple[Fault, ...] | None = None
     shipped_limits: bool = False  # use the production defaults instead of drawing limits
-    workload: str = "kv"  # a key of WORKLOADS
+    workload: str = "kv"
 
 
-WORKLOADS: Mapping[str, type[SimulatedWorkload] | type[CombinedWorkload]] = MappingProxyType(
-    {**WORKLOAD_CLASSES, "all": CombinedWorkload}
-)
+def load_workload(name: str) -> type[SimulatedWorkload | CombinedWorkload]:
+    """Return the class of a workload, or of "all". Raises InvalidArgument if the simulator has no such workload."""
+    if workload_class := find_workload_class(name):
+        return workload_class
+    from tenfold.chaos.selftest.sim.workloads import combined  # It imports every workload.
+
+    if name != "all":
+        raise invalid("workload", f"{name!r} is not one of {', '.join(combined.WORKLOAD_CLASSES)}, all")
+    return combined.CombinedWorkload
 
 
 class SeedResult(msgspec.Struct):
@@ -134,7 +143,7 @@ class Run:
         profile = profile_for_seed(options.seed)
         nodes = options.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
         shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
-        workload_class = WORKLOADS[options.workload]
+        workload_class = load_workload(options.workload)
         self.limits = DEFAULT
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})

@@ -14,8 +14,11 @@ The simulator's own workloads are found in the same way, in `sim/services`.
 from __future__ import annotations
 
 import importlib
+from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
+
+from tenfold.cluster.lazy_mapping import LazyMapping
 
 DEFAULT_WORKLOAD = "kv"
 """The default workload. It creates the clients of a simulated cluster and checks histories that name no workload."""
@@ -37,6 +40,7 @@ def workloads_with(module_name: str) -> list[str]:
     return list(_module_names(module_name))
 
 
-def load_modules(module_name: str) -> dict[str, ModuleType]:
-    """Import the modules called `module_name` and return them by workload."""
-    return {workload: importlib.import_module(name) for workload, name in _module_names(module_name).items()}
+def load_modules(module_name: str) -> Mapping[str, ModuleType]:
+    """Return the modules called `module_name` by workload. Each is imported only when it is looked up."""
+    full_names = _module_names(module_name)
+    return LazyMapping(full_names, lambda workload: importlib.import_module(full_names[workload]))

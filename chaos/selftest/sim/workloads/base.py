@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import MappingProxyType
 
@@ -23,6 +23,7 @@ from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.node.engines.database import leader
 from tenfold.node.engines.two_phase_commit import participant
 
@@ -188,8 +189,19 @@ class SimulatedWorkload:
         return [f"{self.name}, {reason}" for reason in reasons]
 
 
-def workload_class_for(name: str, spec: WorkloadSpec) -> type[SimulatedWorkload]:
-    """Create the `SimulatedWorkload` subclass for a workload that needs no simulator-specific code."""
+@cache
+def find_workload_class(name: str) -> type[SimulatedWorkload] | None:
+    """Import one workload and return its class, or None if the simulator has no such workload.
+
+    A workload that needs code for the simulator defines its own class in a `simulation.py`.
+    """
+    if simulation := load_modules("simulation").get(name):
+        own_class: type[SimulatedWorkload] = simulation.SIMULATED_WORKLOAD
+        return own_class
+    module = load_modules("workload").get(name)
+    if module is None or not module.WORKLOAD.simulated:
+        return None
+    spec = module.WORKLOAD
     attributes = {
         "name": name,
         "adapter": spec,

@@ -18,19 +18,16 @@ from tenfold.chaos.selftest.history import Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.oracles.failures import Failure
-from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, workload_class_for
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.registry import load_modules
 
 
 def _discover_workloads() -> dict[str, type[SimulatedWorkload]]:
-    """Find every workload that can be simulated. One with a `simulation.py` defines its own class there."""
-    classes = {
-        name: workload_class_for(name, module.WORKLOAD)
-        for name, module in load_modules("workload").items()
-        if module.WORKLOAD.simulated
-    }
-    return classes | {name: module.SIMULATED_WORKLOAD for name, module in load_modules("simulation").items()}
+    """Import every workload, and return those that can be simulated."""
+    names = [name for name, module in load_modules("workload").items() if module.WORKLOAD.simulated]
+    classes = {name: find_workload_class(name) for name in (*names, *load_modules("simulation"))}
+    return {name: workload_class for name, workload_class in classes.items() if workload_class is not None}
 
 
 def _merge_ranges(classes: Iterable[type[SimulatedWorkload]]) -> LimitRanges:

@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.sim.faults.schedule import (
     kinds_for_seed,
 )
 from tenfold.chaos.selftest.sim.knobs import FLOORS, draw_limits
-from tenfold.chaos.selftest.sim.run import WORKLOADS, Options, Run, run_seed
+from tenfold.chaos.selftest.sim.run import Options, Run, run_seed
 from tenfold.chaos.selftest.sim.services.kv.simulation import KvWorkload
 from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES
 from tenfold.cluster.raft import appends, election
@@ -98,7 +98,6 @@ def test_a_follower_catches_up_though_an_append_is_larger_than_what_may_wait_for
 @pytest.mark.parametrize("seed", [6, extended(1)])
 def test_all_workloads_at_once(seed):
     """Every workload takes part."""
-    assert {*WORKLOADS.values()} == {*WORKLOAD_CLASSES.values(), WORKLOADS["all"]}
     run, result = run_passing_seed(seed, 4.0, workload="all")
     assert result.operations / result.virtual_s > 20
     histories = run.workload.file.getvalue()
