@@ -15,6 +15,7 @@ import msgspec
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
+from tenfold.cluster.local.founding_record import FoundingSettings, read_record
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.security.addresses import is_loopback, split_address
@@ -28,7 +29,7 @@ REPAIR_S_MAX = 7 * 86_400
 """The highest allowed `repair_after_s`: one week."""
 CLUSTER_ID_BYTES = 16
 ADDRESS_PATTERN = re.compile(r".+:[0-9]{1,5}")
-
+CHANGED_SETTING_ADVICE = "this cannot change, so restore the setting; the data is untouched"
 
 PEER_HELLO_TLS_MS = 4000
 """The time for connecting to another host, which takes up to five round trips: a TLS connection and the Hello."""
@@ -138,12 +139,19 @@ def read_config(text: bytes, path: Path) -> NodeConfig:
     """Parse and validate a node.json. Raises TenfoldError(INVALID_ARGUMENT) with the file, the field and its limit."""
     try:
         config = msgspec.json.decode(text, type=NodeConfig)
-    except (msgspec.ValidationError, msgspec.DecodeError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise TenfoldError(Code.INVALID_ARGUMENT, f"{path}: {error}") from None
     problem = _find_problem(config)
     if problem:
         raise TenfoldError(Code.INVALID_ARGUMENT, f"{path}: {problem}")
     return config
+
+
+def check_founding_settings(config: NodeConfig, path: Path) -> None:
+    """Raise InvalidArgument, naming the field, if the node.json at `path` differs from the node's own record."""
+    original = read_record(path.parent)
+    if original is not None and (change := FoundingSettings.of(config).describe_change(original)):
+        raise TenfoldError(Code.INVALID_ARGUMENT, f"{path}: {change}; {CHANGED_SETTING_ADVICE}")
 
 
 def _find_problem(config: NodeConfig) -> str:

@@ -6,6 +6,7 @@ listening and not paused. Error messages, which are for users, say "running" for
 Invariants:
 
 - A node is started only under the directory's lock, and only if it is down.
+- No node starts while a copy of the directory runs, or while cluster.json contradicts the nodes' own records.
 - A signal goes only to a process that is recognised as that node.
 - An interrupted start leaves none of its processes behind. A failed start leaves the nodes that are listening.
 - The launcher that started a process reaps it, or the fork server that it used does.
@@ -31,6 +32,7 @@ from tenfold.cluster.local import forking, node_command
 from tenfold.cluster.local import process as processes
 from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, zone_for
+from tenfold.cluster.local.copies import exclusive_start
 from tenfold.cluster.local.free_ports import PortClaims, assign_node_ports, claim_standard_ports, free_ports, is_free
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
@@ -135,7 +137,7 @@ class Launcher:
     def trouble(self, node: str) -> str:
         """Return why a node that is down cannot start, has exited or has lost data, or "" if it was just stopped."""
         cluster = self.cluster_file
-        if reason := self.layout.why_unwritable(cluster, node):
+        if reason := self.layout.contradiction(cluster) or self.layout.why_unwritable(cluster, node):
             return reason
         if self.layout.is_lost(cluster.entry(node)):
             return DATA_LOST_MESSAGE
@@ -150,14 +152,15 @@ class Launcher:
         async with directory_lock(self.layout.lock_path):
             alive = self.processes(nodes)
             down = [node for node in nodes if node not in alive]
-            cluster = self.cluster_file
+            cluster = self.layout.read_verified()
             self.moved = {}
             self.lost = [node for node in down if self.layout.is_lost(cluster.entry(node))]
             unusable = self._unusable_directories(cluster)
             failures = {node: _StartFailure(f"{node}: {unusable[node]}") for node in down if node in unusable}
             startable = [node for node in down if node not in unusable]
             if startable or not failures:  # With nothing to start, this still checks and updates the settings.
-                failures |= await self._spawn_with_retries(startable, base_port, unusable)
+                with exclusive_start(self.layout):
+                    failures |= await self._spawn_with_retries(startable, base_port, unusable)
             self.lost = [node for node in self.lost if node not in failures]
             if failures:
                 raise self._start_error(failures)
@@ -196,7 +199,7 @@ class Launcher:
         if count < 1:
             raise invalid("count", f"{count}, must be at least 1")
         async with directory_lock(self.layout.lock_path):
-            cluster = self.cluster_file
+            cluster = self.layout.read_verified()
             added_later = [entry for entry in cluster.nodes if not entry.is_founding]
             never_joined = [entry for entry in added_later if entry.node not in member_names]
             alive = self.processes([entry.node for entry in never_joined])
@@ -213,7 +216,7 @@ class Launcher:
     async def record_replication_factor(self, replicas: int) -> None:
         """Store in cluster.json the replication factor that the cluster has accepted."""
         async with directory_lock(self.layout.lock_path):
-            cluster = self.cluster_file
+            cluster = self.layout.read_verified()
             if replicas != cluster.replication_factor:
                 cluster.first_replication_factor = cluster.founding_replicas
                 cluster.replication_factor = replicas
@@ -222,7 +225,7 @@ class Launcher:
     async def dismiss(self, node: str) -> None:
         """Stop a removed node, take it out of cluster.json and delete its directory. Idempotent."""
         async with directory_lock(self.layout.lock_path):
-            cluster = self.cluster_file
+            cluster = self.layout.read_verified()
             if node in cluster.names:
                 await self.stop([node])
                 cluster.remove(node)

@@ -20,6 +20,7 @@ from tenfold.cluster.handle import NodeStatus as NodeStatus
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import HOST, ClusterFile, new_cluster, parse_transport
+from tenfold.cluster.local.copies import AddressGuard
 from tenfold.cluster.local.durable_files import make_directory
 from tenfold.cluster.local.free_ports import PortClaims, claim_standard_ports, free_ports, is_free
 from tenfold.cluster.local.host import require_linux
@@ -115,6 +116,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         self._temporary = dir is None
         self.layout = Layout(Path(tempfile.gettempdir()) / f"tenfold-{secrets.token_hex(6)}" if dir is None else dir)
         super().__init__(Launcher(self.layout, die_with_parent=die_with_parent), NodeClient())
+        self._address_guard = AddressGuard(self.layout)
         self.dial = channel.dial
         self.faults = LocalFaults(self.launcher)
         """Injects faults, as in `async with cluster.faults.partition("n1")`."""
@@ -202,7 +204,11 @@ class LocalCluster(MemberOperations, ClusterHandle):
 
     @property
     def addresses(self) -> dict[str, str]:
-        """The host:port of each node by name, including nodes that are down."""
+        """The host:port of each node by name, including nodes that are down.
+
+        Raises Unreachable while a copy of the directory runs, because they would lead to the copy.
+        """
+        self._address_guard.check(only_copies=True)
         return {node: self.launcher.address(node) for node in self.nodes}
 
     def env(self, login: Login | None = None) -> dict[str, str]:
@@ -283,7 +289,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
     async def down(self) -> list[str]:
         """Stop all nodes and keep their data. Return the names of the nodes that had to be killed."""
         async with directory_lock(self.layout.lock_path):
-            return await self.launcher.stop(self.nodes)
+            return await self.launcher.stop([*self.nodes, *self.layout.unlisted_nodes(self.settings)])
 
     async def purge(self) -> list[str]:
         """Stop all nodes and delete the cluster's data. Return the names of unrelated files left in the directory."""
@@ -335,7 +341,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         Returns once they accept connections, which may be before their replicas have caught up. The result lists the
         nodes that had to be killed.
         """
-        chosen = check_node_names(self.settings, nodes)
+        chosen = check_node_names(self.layout.read_verified(), nodes)  # Stop no node that could not start again.
         killed = await self.launcher.stop(chosen)
         await self.launcher.start(chosen)
         return killed
@@ -353,7 +359,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         """
         _, report = resolve_argument("report", report, tell, unset=_discard_line)
         restart = RollingRestart(self.launcher, self._status_replies, self.shard_map, report)
-        chosen = check_node_names(self.settings, nodes) or self.nodes
+        chosen = check_node_names(self.layout.read_verified(), nodes) or self.nodes
         async with directory_lock(self.layout.rolling_path, wait_s=0):
             return await restart.run(chosen)
 

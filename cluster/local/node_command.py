@@ -10,6 +10,7 @@ import site
 import subprocess
 import sys
 from collections.abc import Sequence
+from itertools import pairwise
 from pathlib import Path
 
 from tenfold.cluster.wire.core_settings import add_core_settings
@@ -25,6 +26,15 @@ def command(directory: Path, die_with_parent: bool, wrapper: Sequence[str] = ())
     """Return the command line of the node in `directory`. -P keeps the working directory off the import path."""
     extra = [DIE_WITH_PARENT] if die_with_parent else []
     return [sys.executable, "-P", *wrapper, "-m", "tenfold.node", "--dir", str(directory), *extra]
+
+
+def is_node(arguments: Sequence[str]) -> bool:
+    """Return whether `arguments` is the command line of a node."""
+    if not arguments or not Path(arguments[0]).name.startswith("python"):
+        return False  # For example strace, which has the node's command line among its arguments.
+    pairs = list(pairwise(arguments))
+    runs_node_module = ("-m", "tenfold.node") in pairs or ("-m", "node") in pairs  # Older releases use "node".
+    return runs_node_module and "--dir" in arguments[:-1]  # A value must follow the option.
 
 
 def command_bytes(arguments: Sequence[str]) -> bytes:

@@ -11,12 +11,12 @@ import os
 import signal
 import subprocess
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
 from pathlib import Path
 
 import psutil
 
 from tenfold.cluster.local.node_command import PARENT_VARIABLE, command, environment
+from tenfold.cluster.local.node_command import is_node as is_node  # first released in this module
 
 
 def spawn(directory: Path, log: Path, *, die_with_parent: bool, wrapper: Sequence[str] = ()) -> subprocess.Popen[bytes]:
@@ -36,15 +36,6 @@ def spawn(directory: Path, log: Path, *, die_with_parent: bool, wrapper: Sequenc
             start_new_session=True,
             close_fds=True,
         )
-
-
-def is_node(arguments: Sequence[str]) -> bool:
-    """Return whether `arguments` is the command line of a node."""
-    if not arguments or not Path(arguments[0]).name.startswith("python"):
-        return False  # For example strace, which has the node's command line among its arguments.
-    pairs = list(pairwise(arguments))
-    runs_node_module = ("-m", "tenfold.node") in pairs or ("-m", "node") in pairs  # Older releases use "node".
-    return runs_node_module and "--dir" in arguments[:-1]  # A value must follow the option.
 
 
 def find(hints: Mapping[Path, int | None]) -> dict[Path, psutil.Process]:

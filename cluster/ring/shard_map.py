@@ -25,6 +25,8 @@ from tenfold.cluster.types import META_SHARD, node_name
 from tenfold.proto.gen import meta_pb2
 
 CLUSTER_ID_BYTES = 16
+FIRST_EPOCH = 1
+"""The epoch of the map that founding nodes derive from their settings. Every later map was committed."""
 
 VOTER = meta_pb2.Replica.VOTER
 LEARNER = meta_pb2.Replica.LEARNER
@@ -66,7 +68,7 @@ def first_map(
     holders = [meta_nodes([node for node, _, _ in members]), *ring.preference_lists(replication_factor)]
     shard_map = meta_pb2.ShardMap(
         cluster_id=cluster_id,
-        epoch=1,
+        epoch=FIRST_EPOCH,
         replication_factor=replication_factor,
         members=[meta_pb2.Member(node=node, address=address, zone=zone) for node, address, zone in members],
         shards=[_first_shard(shard, nodes) for shard, nodes in enumerate(holders)],

@@ -121,7 +121,13 @@ class HostDirectory:
         return TrustFiles(self.node_directory).token()
 
     def address(self) -> str:
-        """Return the node's advertised address. Raises InvalidArgument while the cluster waits for its first hosts."""
+        """Return the node's advertised address. Raises InvalidArgument while the cluster waits for its first hosts.
+
+        Raises ALREADY_EXISTS if the address would lead to a copy of this directory.
+        """
+        from tenfold.cluster.local.copies import check_host_is_no_copy  # Most commands need not import it.
+
+        check_host_is_no_copy(self.node_directory)
         path = self.node_directory / NODE_FILE
         if not path.exists():
             raise invalid("dir", f"the cluster of {self.root} has not started yet; it waits for more hosts to join")

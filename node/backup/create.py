@@ -66,7 +66,7 @@ class _BackupProgress:
 
 def describe_cluster(layout: Layout) -> Manifest:
     """Return the manifest for a backup, taken now, of the local cluster whose directory `layout` describes."""
-    cluster = layout.read()
+    cluster = layout.read_verified()
     tls_files = ClientTls(layout.root)
     return Manifest(
         created_ms=time.time_ns() // 1_000_000,

@@ -73,7 +73,7 @@ class Survey:
 async def survey_cluster(cluster: LocalCluster) -> Survey:
     """Find out what each node holds, without stopping any. Raises Unavailable if a running node does not respond."""
     layout = cluster.layout
-    settings = cluster.settings
+    settings = layout.read_verified()
     replicas: list[SurvivingReplica] = []
     for status in await cluster.status():
         if status.reply is not None:

@@ -1,8 +1,9 @@
 """The replicas on this node: open them after recovery, keep them in line with the shard map, and look them up.
 
-A replica that the map places here is created. One that the map no longer lists is dropped with its log and state, and a
-leaving replica keeps running until then. A replica whose storage is corrupt or whose log is missing is quarantined. It
-has no Raft core, so it neither votes nor serves until the map replaces it.
+A replica that the map places here is created. One that a committed map no longer lists is dropped with its log and
+state, and a leaving replica keeps running until then. The first map comes from the configuration, so it drops nothing.
+A replica whose storage is corrupt or whose log is missing is quarantined.
+It has no Raft core, so it neither votes nor serves until the map replaces it.
 
 The map's epoch grows with every change of the map, and a row's placement version with every change of that row. The
 ready loop is the task that steps the Raft cores of all local replicas in rounds, and writes the log that they share. A
@@ -21,7 +22,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.lost_shards import LOG_MISSING
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState
-from tenfold.cluster.ring.shard_map import LEAVING
+from tenfold.cluster.ring.shard_map import FIRST_EPOCH, LEAVING
 from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.placement.cluster_map import ClusterMap
@@ -89,13 +90,15 @@ class LocalShards:
     async def open_all(self, recovered: Mapping[int, RecoveredShard]) -> None:
         """Open the recovered replicas and apply the map. Call this at start-up, before the ready loop runs.
 
-        This also finishes drops that a crash interrupted, and deletes state that belongs to no replica.
+        This also finishes drops that a crash interrupted.
         """
         for shard, recovered_shard in recovered.items():
             self._open(recovered_shard, self.map.shard(shard))
         await self._apply_map(self.map.current, self._write_log)
         for shard in self._state.shards():
-            if shard not in self.replicas and shard not in self.quarantined:
+            applied = self._state.durable_applied.get(shard)  # None for the leftovers of a snapshot's installation.
+            is_abandoned = applied is None or _is_gone(self.map.current, shard, self.node, applied.replica)
+            if is_abandoned and self.replica_of(shard) == NOBODY:
                 self._state.drop(shard)
 
     async def follow(self, shard_map: meta_pb2.ShardMap) -> None:
@@ -121,7 +124,7 @@ class LocalShards:
         created: list[tuple[meta_pb2.Shard, RecoveredShard]] = []
         for row in shard_map.shards:
             local_id = self.replica_of(row.id)
-            if local_id != NOBODY and _is_gone(row, self.node, local_id):
+            if local_id != NOBODY and _is_gone(shard_map, row.id, self.node, local_id):
                 self._close(row.id)
                 self._log.drop(row.id)
                 dropped.append(row.id)
@@ -296,11 +299,14 @@ def _assigned_replica(row: meta_pb2.Shard, node: str, local_id: int) -> meta_pb2
     return next((replica for replica in listed if replica.id == local_id), None)
 
 
-def _is_gone(row: meta_pb2.Shard, node: str, local_id: int) -> bool:
-    """Return whether the map has taken the replica `local_id` away from `node`.
+def _is_gone(shard_map: meta_pb2.ShardMap, shard: int, node: str, local_id: int) -> bool:
+    """Return whether a committed map has taken the replica `local_id` of `shard` away from `node`.
 
     An id that the map has not issued yet is kept. It means that the node's map was damaged and is out of date.
     """
+    if shard_map.epoch <= FIRST_EPOCH:
+        return False
+    row = shard_map.shards[shard]
     assigned = _assigned_replica(row, node, local_id)
     return local_id < row.next_replica_id and (assigned is None or assigned.id != local_id)
 

@@ -26,7 +26,8 @@ from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.security.addresses import is_loopback, split_address
 from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, TrustFiles
-from tenfold.node.config import NodeConfig, read_config
+from tenfold.node.config import NodeConfig, check_founding_settings, read_config
+from tenfold.node.serve.duplicates import check_not_running_elsewhere
 from tenfold.node.serve.first_host import create_cluster, gather_founders
 from tenfold.node.serve.founding import read_founding
 from tenfold.node.serve.joining import Enrollment, missing_token
@@ -107,8 +108,11 @@ async def _load_or_build_config(directory: Path, options: ServeOptions) -> NodeC
     path = directory / NODE_FILE
     if path.exists():
         config = read_config(path.read_bytes(), path)
+        check_founding_settings(config, path)
         _check_settings_unchanged(config, options.new_cluster)
         _check_still_reachable(config.address, options)
+        if (directory / "incarnation").exists():
+            await check_not_running_elsewhere(directory, config)
         return config
     founding = read_founding(TrustFiles(directory))
     # Only the first host can rebuild node.json, and only before its first start, which writes `incarnation`.

@@ -23,6 +23,8 @@ from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
 from tenfold.cluster.security.token import Token
 from tenfold.cluster.wire.secure import TokenDial
+from tenfold.node.config import read_config
+from tenfold.node.serve import duplicates
 from tenfold.proto.gen.node_pb2 import StatusRequest
 from tests.process.command import LIMIT_S, REPOSITORY, TENFOLD, run_text, tenfold, wait_until
 from tests.refused import refused
@@ -265,3 +267,33 @@ def test_a_removed_host_does_not_run_again_and_the_proxy_warns_of_a_rotated_toke
     third.wait_for_log("forwarding")
     run_text(first.directory, "token", "--rotate")
     third.wait_for_log("the token has been rotated")
+
+
+@pytest.mark.extended
+def test_a_host_refuses_to_run_twice_or_with_other_founding_settings(hosts, monkeypatch):
+    first, copy, _ = hosts
+    first.start("--init", "--shards", 3, "--protocols", "none", token=CHOSEN_TOKEN)
+    with client_of(first, CHOSEN_TOKEN) as client:
+        client.kv.put("key", "value")
+    shutil.copytree(first.directory, copy.directory)
+    copy.start()
+    assert copy.process.wait(LIMIT_S) != 0 and "copies of one cluster" in copy.log_path.read_text()
+    assert b"copies of one cluster" in tenfold("reset", "--yes", "--dir", copy.directory).stderr
+
+    node_file = copy.directory / "n1/node.json"
+    intact = node_file.read_bytes()
+    monkeypatch.setattr(duplicates, "check_host_is_no_copy", lambda _: None)  # As on another machine.
+    with refused(Code.ALREADY_EXISTS, f"n1 is already running at {first.address}"):
+        asyncio.run(duplicates.check_not_running_elsewhere(node_file.parent, read_config(intact, node_file)))
+
+    first.stop()
+    node_file.write_bytes(intact.replace(b'"shards":3', b'"shards":2'))
+    for witness in ("n1", "the cluster"):  # Without its record, the directory is like that of an earlier release.
+        copy.start()
+        assert copy.process.wait(LIMIT_S) != 0
+        assert f"shards is 2, but {witness} was created with 3" in copy.log_path.read_text()
+        (node_file.parent / "founded").unlink(missing_ok=True)
+    node_file.write_bytes(intact)
+    copy.start()
+    with client_of(copy, CHOSEN_TOKEN) as client:
+        assert client.kv.get("key").value == b"value"

@@ -31,9 +31,9 @@ async def rotate(blob: Blob, cluster: ClusterHandle) -> tuple[str, int]:
 
     A cluster on several hosts needs a majority of its nodes to respond. The other nodes get the new key ring later.
     """
+    if isinstance(cluster, LocalCluster):  # A shard that an edited cluster.json omits would lose its master key.
+        return await rotate_local_cluster(blob, cluster.directory, cluster.layout.read_verified().shards)
     shard_count = cluster.settings.shards
-    if isinstance(cluster, LocalCluster):
-        return await rotate_local_cluster(blob, cluster.directory, shard_count)
     # `exchange` gives a key ring to the nodes, which merge it into their own, and returns the merge of all their rings.
     exchange = partial(exchange_with_majority, cluster.dial, list(cluster.addresses.values()))
     current_ring = await exchange({})  # Giving the nodes an empty ring only reads theirs.
