@@ -92,7 +92,7 @@ class ChunkInspector:
                     names = await self._unrepaired(needed)
                     fruitless_polls += 1
                     if names != needed:
-                        record("ok", version=len(needed - names))
+                        record("ok", repaired_files=len(needed - names))
                         fruitless_polls = 0
                         give_up_at = time.monotonic() + FRUITLESS_S_MIN
         except TimeoutError:

@@ -122,6 +122,13 @@ class NodeFault(Fault):
         """The details for the history. Without any, it gets the shards that the nodes lead."""
         return ""
 
+    @property
+    def longest_delay_ms(self) -> float | None:
+        """The most that it delays a message or a sync, if it has the effect `DELAYS`."""
+        if not self.step.effects & Effect.DELAYS:
+            return None
+        return 1000 * (amount_or_default_s(self.entry, self.parameters) + self.entry.jitter_s)
+
     @classmethod
     def plain_step(cls) -> Step:
         return Step(cls.name, cls.meaning, cls.effects, cls.noun or f"{cls.name} fault", cls.undo_step, cls.is_staged)

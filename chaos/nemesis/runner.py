@@ -46,7 +46,9 @@ class Nemesis:
         self._active[fault] = entry
         self.down += _taken_down(fault, entry)
         self.injected[fault.step.name] += 1
-        await self.steps.run_on_all(fault.step.name, fault.nodes, fault.inject(), note=note, entry=entry)
+        await self.steps.run_on_all(
+            fault.step.name, fault.nodes, fault.inject(), note=note, entry=entry, delay_ms=fault.longest_delay_ms
+        )
 
     async def _describe_leadership(self, fault: NodeFault) -> str:
         shards = sorted(shard for shard, leader in (await self.target.leaders()).items() if leader in fault.nodes)

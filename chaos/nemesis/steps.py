@@ -49,16 +49,17 @@ class StepRunner:
         note: str = "",
         joint_fault: str | None = None,
         entry: int | None = None,
+        delay_ms: float | None = None,
     ) -> R:
         """Await `work` as `step` on each of `nodes`, record that, and return its result.
 
         `note` is free text for the first event. The step may be part of a `joint_fault`, such as a power cut, or of an
         `entry` of the timeline. Raises RecoveryError if it raises a TenfoldError or takes longer than `within_s`.
         """
-        record = partial(self._log.record_fault, f=stored_fault_name(step), value=joint_fault, entry=entry)
+        record = partial(self._log.record_fault, f=stored_fault_name(step), joint_fault=joint_fault, entry=entry)
         names = ", ".join(nodes)
         for node in nodes:
-            record("invoke", node=node, note=note or None)
+            record("invoke", node=node, note=note or None, delay_ms=delay_ms)
         try:
             async with asyncio.timeout(within_s):
                 result = await work

@@ -28,8 +28,11 @@ from typing import Any, BinaryIO, Literal, NamedTuple
 
 import msgspec
 
+from tenfold.chaos.selftest.history_upgrade import upgrade_event
+
 MAGIC = "tenfold"
-FORMAT = 1
+FORMAT = 2
+OLDEST_FORMAT = 1
 
 NEMESIS = "nemesis"
 """The process that records faults. A fault is recorded before it is injected."""
@@ -97,6 +100,8 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     token: int = 0
     """The fencing token."""
     mode: str = ""
+    fence: str = ""
+    """In a write under a lock: how the shard checks its token; see `workloads/lock/holds.py`."""
     capacity: int = 0
     permits: int = 0
     ttl_ms: int = 0
@@ -104,15 +109,17 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     delay_ms: int = 0
     """The lock-delay: how long the lock stays unavailable after its holder's lease has expired."""
     index: int = 0
-    """The log index of the change that the event reports."""
+    """The log index of the change that the event reports. In a gap of the feed, that of the last missed change."""
     queued: int = 0
     """The log index at which the attempt began to wait. 0 if it did not wait, or if that is unknown."""
     until_ns: int = 0
-    """Until when the holder relies on its lease, or when a leader was last seen to lead, on the history's clock."""
+    """Until when the holder relies on its lease, on the history's clock."""
     cycle: str = ""
     """The cycle that was reported with a deadlock."""
     since_ms: int = 0
-    """In the change feed: the shard time of the grant. `ttl_ms` is then what was left of the lease."""
+    """In the change feed: the shard time of the grant."""
+    remaining_ms: int = 0
+    """In the change feed: what was left of the lease at the grant."""
     census: Json = None
     """A listing of a shard's locks; see `workloads/lock/clients/census.py`."""
     reentrant: bool = False
@@ -121,7 +128,7 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
 
 
 class Event(msgspec.Struct, omit_defaults=True, gc=False):
-    """One line of a history."""
+    """One line of a history. A field has one meaning: a new kind of fact gets a new field."""
 
     index: int
     """The position of the event in the history, counted from 0."""
@@ -134,14 +141,13 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     key: str | None = None
     value: str | None = None
     version: int | None = None
-    """In a completion: the version written, the version read (0 if absent), or the version found on a mismatch.
-
-    Events without a version store their one number here, such as a term. The module that reads them explains it.
-    """
+    """In a completion: the version written, the version read (0 if absent), or the version found on a mismatch."""
     expected: int | None = None
     """The version that a compare-and-set requires."""
     found: bool | None = None
-    """A yes-or-no response, such as whether a lock or a message was still held. Each checker gives its meaning."""
+    """Whether a lookup found anything."""
+    held: bool | None = None
+    """Whether the lock or the messages that the operation refers to were held, according to the response."""
     error: str | None = None
     node: str | None = None
     shard: int | None = None
@@ -157,8 +163,33 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """In the acknowledgement of a batch: the messages that the consumer no longer held, separated by spaces."""
     unanswered_ns: int | None = None
     """In the completion of a connection that broke: when its first unanswered message was sent."""
+    open_at_ns: int | None = None
+    """In the same completion: the last time at which the connection was certainly open."""
+    tries: int = 1
+    """How often the client sent the request, if it repeats requests itself."""
+
+    # Events of `NEMESIS`.
+    joint_fault: str | None = None
+    """The fault of several nodes, such as a power cut, of which this step is a part."""
     entry: int | None = None
     """In a step of a fault: the position of the timeline's entry that asked for it, counted from 0."""
+    delay_ms: float | None = None
+    """The longest delay that the fault adds to a message or a sync, jitter included."""
+
+    # Events of `WATCH`.
+    term: int = 0
+    predecessor: str | None = None
+    """The leader of the last recorded term, which may be the same node. None for a shard's first leader."""
+    predecessor_seen_ns: int = 0
+    """When the predecessor was last seen to lead."""
+    lag_ms: int = 0
+    """How late an event loop was."""
+    worker: str | None = None
+    """The worker process whose event loop was late. None for the experiment's own."""
+
+    # Events of `PROBE`.
+    lost_writes: int = 0
+    repaired_files: int = 0
 
 
 class Operation(msgspec.Struct, gc=False):
@@ -190,6 +221,9 @@ class Operation(msgspec.Struct, gc=False):
     hidden_ms: int | None = None
     gone: str | None = None
     unanswered_ns: int | None = None
+    open_at_ns: int | None = None
+    tries: int = 1
+    held: bool | None = None
 
     @property
     def done_ns(self) -> int:
@@ -372,6 +406,8 @@ def parse_history(lines: Iterable[bytes]) -> History:
             except msgspec.MsgspecError as error:
                 intact = f"the {number - _FIRST_EVENT_LINE} events before it are intact"
                 raise HistoryError(number, f"not an event: {error}; {intact}") from None
+            if header.format == OLDEST_FORMAT:
+                event = msgspec.convert(upgrade_event(msgspec.to_builtins(event), header.options), Event)
             builder.add(event, number)
     if header is None:
         raise HistoryError(1, "the header is missing")
@@ -379,15 +415,15 @@ def parse_history(lines: Iterable[bytes]) -> History:
 
 
 def _parse_header(line: bytes) -> Header:
-    """Decode the first line. Raises HistoryError unless it is a header of the current format."""
+    """Decode the first line. Raises HistoryError unless it is a header of a known format."""
     try:
         header = msgspec.json.decode(line, type=Header)
     except msgspec.MsgspecError as error:
         raise HistoryError(1, f"not a history header: {error}") from None
     if header.history != MAGIC:
         raise HistoryError(1, f"not a Tenfold history: its header says {header.history!r}")
-    if header.format != FORMAT:
-        raise HistoryError(1, f"format {header.format} is not supported; this version reads only format {FORMAT}")
+    if not OLDEST_FORMAT <= header.format <= FORMAT:
+        raise HistoryError(1, f"format {header.format} is not supported; this version reads formats up to {FORMAT}")
     return header
 
 
@@ -505,6 +541,9 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
     operation.completed_ns = completion.time
     operation.version = completion.version
     operation.found = completion.found
+    operation.held = completion.held
+    operation.tries = completion.tries
+    operation.open_at_ns = completion.open_at_ns
     operation.error = completion.error
     operation.gone = completion.gone
     operation.unanswered_ns = completion.unanswered_ns

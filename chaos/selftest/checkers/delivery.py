@@ -12,7 +12,7 @@ items separated by spaces as their value:
 send     a producer sends the items
 take     a consumer receives them, which hides them from other consumers for `hidden_ms`
 rescue   the same, from the lane's dead-letter queue
-done     the consumer acknowledges them; if it no longer held some, `found` is false and `gone` lists those
+done     the consumer acknowledges them; if it no longer held some, `held` is false and `gone` lists those
 
 A receive without `hidden_ms` comes from a member of a consumer group, whose acknowledgement is an offset commit.
 
@@ -255,10 +255,10 @@ def _drop_uncommitted_receives(operations: Sequence[Operation]) -> Sequence[Oper
             dropped.add(operation.invoked)
         elif operation.f == ACKNOWLEDGE and operation.process in last_receives:
             receive = last_receives.pop(operation.process)
-            # If the commit got no response, `found` is None: the receive stays dropped, and the commit is kept.
-            if operation.found:
+            # If the commit got no response, `held` is None: the receive stays dropped, and the commit is kept.
+            if operation.held:
                 dropped.remove(receive.invoked)
-            elif operation.found is False:
+            elif operation.held is False:
                 dropped.add(operation.invoked)
     return [operation for operation in operations if operation.invoked not in dropped]
 
@@ -284,7 +284,7 @@ def _is_certain_ack(ack: Operation, item: str) -> bool:
     """
     if ack.type != "ok":
         return False
-    if ack.found is False:
+    if ack.held is False:
         return ack.gone is not None and item not in ack.gone.split()
     return True
 

@@ -33,6 +33,7 @@ class FaultPeriod:
     end_ns: int
     recovered_ns: int = 0
     """When the node had caught up again, or 0 if the history does not say."""
+    delay_ms: float | None = None
     joint_fault: str = ""
     """For a kill: the fault of several nodes, such as `power`, of which it is a part."""
 
@@ -78,7 +79,8 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
             by_final_step[event.f, subject] = lasting.pop(subject)
         else:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
-            period.joint_fault = event.value or ""
+            period.joint_fault = event.joint_fault or ""
+            period.delay_ms = event.delay_ms
             periods.append(period)
             if step.undo_step:
                 lasting[subject] = recovering[subject] = period

@@ -19,7 +19,7 @@ def injected_faults(events: Iterable[Event]) -> list[Event]:
 
 def _is_node_fault(event: Event) -> bool:
     """Return whether an event belongs to a fault of nodes, and is not one of the kills of a joint fault."""
-    return bool(step_named(event.f).noun) and event.value is None
+    return bool(step_named(event.f).noun) and event.joint_fault is None
 
 
 def _counted_phase(event: Event) -> EventType:

@@ -8,11 +8,10 @@ cannot expire the client's lease, so the checker uses this module to allow for s
 certainly applied an entry of its term. In between, the shard may have been unable to commit anything. Every experiment
 also records delays of its own event loop, which make its observations late.
 
-The events are stored in fields of `history.Event` that are named for other uses. `_read_leader_changes` and
-`lag_intervals` decode them. The first column is the event's name, `f`:
+The first column is the event's name, `f`:
 
-leads  `node` leads `shard` in term `version`; `note` is its predecessor, which was last seen at `lock.until_ns`
-lag    the event loop of the observer, or of the worker process `node`, was `version` milliseconds late
+leads  `node` leads `shard` in `term`, after its `predecessor`
+lag    the event loop of the observer, or of a `worker` process, was `lag_ms` late
 heard  the change feed of `shard`, its stream of lock events, now comes from `node` (the lock workload records this)
 
 From these events and the faults, a shard counts as leaderless:
@@ -27,7 +26,6 @@ A node with a slow disk or with latency still commits. `ShardOutages` allows a m
 from __future__ import annotations
 
 import asyncio
-import re
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
@@ -38,8 +36,7 @@ from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import DELAY_S, JITTER_SHARE
 from tenfold.chaos.nemesis.faults.membership import REPAIR_STEP
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
-from tenfold.chaos.selftest.history import WATCH, History, LockFacts, Recorder
-from tenfold.cluster.faults.durations import to_seconds
+from tenfold.chaos.selftest.history import WATCH, Event, History, Recorder
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.proto.gen import node_pb2
 
@@ -47,6 +44,8 @@ POLL_S = 0.1
 LAG_PROBE_S = 0.05
 LAG_MS_MIN = 20
 """Shorter delays of the observer's event loop are not recorded."""
+UNRECORDED_DELAY_MS = 1000 * max(DELAY_S) * (1 + JITTER_SHARE)
+"""A delay that the history does not state counts as the longest that a random schedule draws."""
 DELAYS_ALLOWED = 6
 """How many injected delays may add up before a client learns of a change. The change waits for the commit in flight,
 and may need two commits of its own, such as an expiry and a grant. A commit takes two fsyncs, or two messages."""
@@ -70,17 +69,6 @@ class _Leadership(NamedTuple):
     ready_index: int
     """Once the node has applied this index, it has applied an entry of its term."""
     seen_ns: int
-
-
-class _LeaderChange(NamedTuple):
-    """A decoded `leads` event: by `time_ns`, `leader` had applied an entry of its new term."""
-
-    time_ns: int
-    leader: str
-    previous_leader: str | None
-    """The leader of the last recorded term, which may be the same node. None for the shard's first leader."""
-    previous_seen_ns: int | None
-    """When `previous_leader` was last seen to lead. None if there is no previous leader, or the time is missing."""
 
 
 class LeaderWatch:
@@ -134,12 +122,8 @@ class LeaderWatch:
         if is_superseded or not is_ready:
             return
         self._established[shard] = elected._replace(seen_ns=sent_ns)
-        previous_node = previous.node if previous is not None else None
-        # Without a predecessor, `_read_leader_changes` ignores the time.
-        facts = LockFacts(until_ns=previous.seen_ns if previous is not None else 0)
-        self._recorder.record(
-            WATCH, "ok", "leads", shard=shard, node=node, version=term, note=previous_node, lock=facts
-        )
+        handover = {} if previous is None else {"predecessor": previous.node, "predecessor_seen_ns": previous.seen_ns}
+        self._recorder.record(WATCH, "ok", "leads", shard=shard, node=node, term=term, **handover)
 
 
 async def record_loop_lag(recorder: Recorder, worker: str | None = None) -> None:
@@ -150,7 +134,7 @@ async def record_loop_lag(recorder: Recorder, worker: str | None = None) -> None
         await asyncio.sleep(LAG_PROBE_S)
         late_ms = round((loop.time() - due) * 1000)
         if late_ms >= LAG_MS_MIN:
-            recorder.record(WATCH, "info", "lag", version=late_ms, node=worker)
+            recorder.record(WATCH, "info", "lag", lag_ms=late_ms, worker=worker)
 
 
 def clip_intervals(intervals: Iterable[Interval], start_ns: int, end_ns: int) -> list[Interval]:
@@ -171,12 +155,8 @@ def covered_ms(intervals: Iterable[Interval]) -> float:
 
 def lag_intervals(history: History, worker: str | None = None) -> list[Interval]:
     """Return the intervals in which the event loop of a worker process, by default the observer's, was late."""
-    intervals = []
-    for event in history.watch:
-        if event.f == "lag" and event.node == worker:
-            lag_ms = event.version or 0
-            intervals.append(Interval(event.time - lag_ms * 1_000_000, event.time))
-    return intervals
+    lags = (event for event in history.watch if event.f == "lag" and event.worker == worker)
+    return [Interval(lag.time - lag.lag_ms * 1_000_000, lag.time) for lag in lags]
 
 
 def was_starved(history: History, start_ns: int, end_ns: int) -> bool:
@@ -191,7 +171,7 @@ class ShardOutages:
         self._leaderless = leaderless_intervals(history)
         self._impaired = leaderless_intervals(history, Effect.HALTS_COMMITS | Effect.DELAYS)
         self._delays = [
-            (Interval(period.start_ns, period.end_ns), _longest_delay_ms(period.note))
+            (Interval(period.start_ns, period.end_ns), period.delay_ms or UNRECORDED_DELAY_MS)
             for period in find_fault_periods(history)
             if _lasts_with(period.step, Effect.DELAYS)
         ]
@@ -204,12 +184,6 @@ class ShardOutages:
         return min(impaired_ms, stopped_ms + DELAYS_ALLOWED * max(delays_ms, default=0))
 
 
-def _longest_delay_ms(note: str) -> float:
-    """Return the delay plus the jitter in a fault's note, such as `by 80ms, jitter 40ms`, or else the most possible."""
-    durations_s = [to_seconds("note", text) for text in re.findall(r"(?:by|jitter) ([0-9]+(?:\.[0-9]+)?m?s)\b", note)]
-    return 1000 * (sum(durations_s) or max(DELAY_S) * (1 + JITTER_SHARE))
-
-
 def leaderless_intervals(history: History, effects: Effect = Effect.HALTS_COMMITS) -> dict[int, list[Interval]]:
     """Return, by shard, the intervals in which it had no leader that could serve. They may overlap.
 
@@ -218,9 +192,9 @@ def leaderless_intervals(history: History, effects: Effect = Effect.HALTS_COMMIT
     leaderless: dict[int, list[Interval]] = defaultdict(list)
     downtimes = _downtimes_by_node(history, effects)
     for shard, changes in _read_leader_changes(history).items():
-        ends_ns = [*(change.time_ns for change in changes[1:]), history.end_ns]
+        ends_ns = [*(change.time for change in changes[1:]), history.end_ns]
         for change, end_ns in zip(changes, ends_ns, strict=True):
-            leaderless[shard] += clip_intervals(downtimes[change.leader], change.time_ns, end_ns)
+            leaderless[shard] += clip_intervals(downtimes[change.node or ""], change.time, end_ns)
             if failover := _failover_interval(history, shard, change, changes):
                 leaderless[shard].append(failover)
     for shard, nodes in history.header.cluster.get("replicas", {}).items():
@@ -229,50 +203,43 @@ def leaderless_intervals(history: History, effects: Effect = Effect.HALTS_COMMIT
     return leaderless
 
 
-def _read_leader_changes(history: History) -> dict[int, list[_LeaderChange]]:
-    """Decode the `leads` events, and return them by shard in the order of the history."""
+def _read_leader_changes(history: History) -> dict[int, list[Event]]:
+    """Return the `leads` events by shard in the order of the history."""
     changes_by_shard = defaultdict(list)
     for event in history.watch:
         if event.f == "leads":
-            previous_leader = event.note
-            previous_seen_ns = None
-            if previous_leader is not None and event.lock is not None:
-                previous_seen_ns = event.lock.until_ns
-            change = _LeaderChange(event.time, event.node or "", previous_leader, previous_seen_ns)
-            changes_by_shard[event.shard or 0].append(change)
+            changes_by_shard[event.shard or 0].append(event)
     return changes_by_shard
 
 
-def _failover_interval(
-    history: History, shard: int, change: _LeaderChange, changes: Sequence[_LeaderChange]
-) -> Interval | None:
+def _failover_interval(history: History, shard: int, change: Event, changes: Sequence[Event]) -> Interval | None:
     """Return the time from the last sight of the previous leader until the leader of `change` could serve.
 
     The interval ends earlier if yet another node takes over before that. `changes` are all leader changes of the shard.
     Return None for the first leader, which has no predecessor.
     """
-    start_ns = change.previous_seen_ns
-    if start_ns is None:
+    if change.predecessor is None:
         return None
+    start_ns = change.predecessor_seen_ns
     ready_ns = _end_of_failover_ns(history, shard, change, start_ns)
     # The next node to lead has an interval of its own, which continues this one if need be.
-    successors = (later for later in changes if later.time_ns > change.time_ns and later.leader != change.leader)
-    replaced_ns = next((successor.time_ns for successor in successors), history.end_ns)
-    return Interval(start_ns, min(ready_ns, max(change.time_ns, replaced_ns)))
+    successors = (later for later in changes if later.time > change.time and later.node != change.node)
+    replaced_ns = next((successor.time for successor in successors), history.end_ns)
+    return Interval(start_ns, min(ready_ns, max(change.time, replaced_ns)))
 
 
-def _end_of_failover_ns(history: History, shard: int, change: _LeaderChange, start_ns: int) -> int:
+def _end_of_failover_ns(history: History, shard: int, change: Event, start_ns: int) -> int:
     """Return when the new leader was ready and, if it is another node than before, served the change feed.
 
     `start_ns` is when the previous leader was last seen. If the feed does not come from the new leader in time,
     return when it should have.
     """
-    if change.previous_leader == change.leader:
-        return change.time_ns
-    due_ns = min(history.end_ns, change.time_ns + FEED_DELAY_MS_MAX * 1_000_000)
+    if change.predecessor == change.node:
+        return change.time
+    due_ns = min(history.end_ns, change.time + FEED_DELAY_MS_MAX * 1_000_000)
     for event in history.watch:
-        if (event.f, event.shard, event.node) == ("heard", shard, change.leader) and event.time >= start_ns:
-            return max(change.time_ns, min(event.time, due_ns))
+        if (event.f, event.shard, event.node) == ("heard", shard, change.node) and event.time >= start_ns:
+            return max(change.time, min(event.time, due_ns))
     return due_ns
 
 

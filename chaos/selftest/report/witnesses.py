@@ -196,5 +196,4 @@ def _describe_response(operation: Operation) -> str:
         return f"version {operation.version}" if operation.version else "absent"
     if operation.f in (RECEIVE, RECEIVE_DEAD_LETTERS) and not operation.value:
         return "empty"
-    # `found` is false if the client no longer held the lock or the message that the operation refers to.
-    return "no longer held" if operation.found is False else "ok"
+    return "no longer held" if operation.held is False else "ok"

@@ -73,7 +73,7 @@ def test_a_required_guarantee_without_an_occasion_makes_the_verdict_unknown(chec
 
 
 def test_writes_that_a_probe_lost_are_counted_although_the_cluster_never_healed(check):
-    code, output = check("--json", probes=[("fail", "kv-durable", {"note": "lost", "version": 3})], healed="fail")
+    code, output = check("--json", probes=[("fail", "kv-durable", {"note": "lost", "lost_writes": 3})], healed="fail")
     assert (code, json.loads(output)["acknowledged_lost"], row(output, "kv-durable")[0]) == (1, 3, "violated")
 
 

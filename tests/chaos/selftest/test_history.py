@@ -2,9 +2,14 @@
 
 import itertools
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.faults.network import Latency
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.history import (
     HistoryError,
     Recorder,
@@ -58,7 +63,7 @@ def test_a_fault_is_flushed_at_once_and_a_history_is_never_overwritten(tmp_path)
         ([b"{}"], 1, "header"),
         ([b"not json"], 1, "header"),
         ([HEADER.replace(b"tenfold", b"jepsen")], 1, "jepsen"),
-        ([HEADER.replace(b'"format":1', b'"format":2')], 1, "format 2"),
+        ([HEADER.replace(b'"format":1', b'"format":3')], 1, "format 3"),
         ([HEADER, b'{"index":0,"ti'], 2, "not an event"),
         ([HEADER, b"", line(0, 1, "invoke", key="k")], 2, "empty line"),
         ([HEADER, b"", b""], 2, "empty line"),  # the last line feed alone may end the file
@@ -101,3 +106,10 @@ def test_worker_histories_are_merged_by_time(tmp_path):
     assert keys == {"": ["3", "6"], "queue": ["1", "4"], "lock": ["2", "5"]}
     with pytest.raises(HistoryError):
         read_history(paths[2])
+
+
+async def test_the_longest_delay_of_a_fault_is_recorded_as_a_number(tmp_path):
+    target = AsyncMock()
+    with Recorder(tmp_path / "h.jsonl", make_header(1, {}, {})) as recorder:
+        await Nemesis(target, recorder).inject(Latency(target, ["n1"], Entry("latency", amount_s=0.5, jitter_s=0.25)))
+    assert [period.delay_ms for period in find_fault_periods(read_history(tmp_path / "h.jsonl"))] == [750]

@@ -31,7 +31,7 @@ def with_repairs(check: CheckResult, history: History) -> CheckResult:
         (event.time for event in history.faults if has_effect(event.f, Effect.DAMAGES_FILES) and event.type != "info"),
         default=NEVER_NS,
     )
-    files = sum(event.version or 0 for event in events if event.type == "ok" and event.time > damaged_ns)
+    files = sum(event.repaired_files for event in events if event.type == "ok" and event.time > damaged_ns)
     violations = [Witness(event.note or "", guarantee=REPAIRED.name) for event in events if event.type == "fail"]
     undecided = [event.note or "" for event in events if event.type == "info"]
     row = REPAIRED.assess(

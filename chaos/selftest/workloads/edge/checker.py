@@ -12,9 +12,9 @@ Except for a GET, a failure is excused by a fault that can cause it and that was
 
 The operations of the history:
 
-get, post  a client's request, with its ID as the key; the value is the service that answered (see also `_tries`)
+get, post  a client's request, with its ID as the key; the value is the service that answered
 serve      a service received the POST with this ID
-socket     one WebSocket connection, with the node as the key and the service as the value (see also `_is_acceptable`)
+socket     one WebSocket connection, with the node as the key and the service as the value
 route      a change of the main route; the value lists its services
 beside     a change of a second route, which must not disturb the main one
 """
@@ -138,20 +138,11 @@ def _figures(history: History, by_kind: dict[str, list[Operation]]) -> list[tupl
     return [
         ("route changes", sum(change.type == "ok" for change in by_kind["route"] + by_kind["beside"])),
         ("services killed", sum((fault.f, fault.type) == ("kill-service", "ok") for fault in history.faults)),
-        ("GETs retried by clients", sum(_was_retried(get) for get in by_kind["get"])),
+        ("GETs retried by clients", sum(get.tries > 1 for get in by_kind["get"])),
         ("POSTs without a reply", sum(post.type == "info" for post in by_kind["post"])),
         ("WebSockets closed", sum(socket.type == "info" and socket.value is not None for socket in by_kind["socket"])),
         ("longest GET", f"{longest_ns / 1e6:.0f} ms"),
     ]
-
-
-def _tries(get: Operation) -> int:
-    """Return how often a client sent a GET. The history has no field for that, so it is stored as `version`."""
-    return get.version or 1
-
-
-def _was_retried(get: Operation) -> bool:
-    return _tries(get) > 1
 
 
 def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
@@ -159,14 +150,14 @@ def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
 
     A GET must succeed whatever the faults, and only a fault of a node excuses a retry. Any other operation may also
     be unfinished at the end of the run, or fail during a fault. For a WebSocket, that must be a fault of its own node
-    or service. The last time at which it was certainly open is stored as `version`.
+    or service.
     """
     start_ns = operation.invoked_ns
     end_ns = operation.done_ns
     if operation.f == "get":
         if operation.type != "ok":
             return False
-        return not _was_retried(operation) or faults.has_node_fault(NODE_STOPS | Effect.PARTITIONS, start_ns, end_ns)
+        return operation.tries == 1 or faults.has_node_fault(NODE_STOPS | Effect.PARTITIONS, start_ns, end_ns)
     if operation.type == "ok" or end_ns == NEVER_NS:
         return True
     if operation.f not in ("socket", "post"):  # A route change is a write to the cluster, and involves no service.
@@ -174,7 +165,7 @@ def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
     node = None
     if operation.f == "socket":
         node = operation.key
-        start_ns = end_ns if operation.version is None else operation.version
+        start_ns = end_ns if operation.open_at_ns is None else operation.open_at_ns
     sent_ns = operation.unanswered_ns or start_ns
     due_ns = min(end_ns, faults.deadline_ns(sent_ns, ANSWER_NS))
     # A request that has not reached a service needs a current route, which a partitioned node may lack.
@@ -197,7 +188,7 @@ def _describe_failure(operation: Operation, route_changes: list[Operation]) -> s
         timing = f"{elapsed_ns / 1e6:.0f} ms after change {changes_before}"
     else:
         timing = "before any change"
-    outcome = f"was sent {_tries(operation)} times" if operation.type == "ok" else f"failed: {operation.error}"
+    outcome = f"was sent {operation.tries} times" if operation.type == "ok" else f"failed: {operation.error}"
     service = f" at {operation.value}" if operation.value else ""
     if operation.type == "fail":
         remark = ""

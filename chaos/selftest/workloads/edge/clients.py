@@ -170,8 +170,8 @@ class EdgeClients(WorkerPool):
     async def _send_requests(self, number: int) -> None:
         """Send GETs and POSTs as the HTTP client `number`, until the workload is stopped.
 
-        The history gets the name of the service that answered as `value`. It has no field for the number of tries, so
-        that is stored as `version`. A POST that fails may still have reached a service, so its outcome is unknown.
+        The history gets the name of the service that answered as `value`. A POST that fails may still have reached
+        a service, so its outcome is unknown.
         """
         rng = random.Random(f"{self._seed}/{number}")
         process = LogicalProcess(self)
@@ -188,10 +188,10 @@ class EdgeClients(WorkerPool):
                 else:
                     outcome, tries = await self._get_with_retries(session)
                 if outcome.status == HTTPStatus.OK:
-                    complete("ok", value=outcome.text, version=tries)
+                    complete("ok", value=outcome.text, tries=tries)
                 else:
                     error = outcome.error or f"{outcome.status} {outcome.text.strip()}"
-                    complete("info" if is_post else "fail", error=error, version=tries)
+                    complete("info" if is_post else "fail", error=error, tries=tries)
 
     async def _get_with_retries(self, session: aiohttp.ClientSession) -> tuple[Outcome, int]:
         """Repeat a GET until it gets a response. Return the last outcome and the number of tries.
@@ -237,7 +237,7 @@ class EdgeClients(WorkerPool):
     ) -> None:
         """Exchange messages through the node's edge until the connection breaks or the workload stops, and record it.
 
-        If it breaks, the history gets the last time at which it was certainly open as `version`, and when the first
+        If it breaks, the history gets the last time at which it was certainly open, and when the first
         message without a reply was sent.
         """
         url = f"{urlsplit(self._url).scheme}://{address}{PATH}"
@@ -254,7 +254,7 @@ class EdgeClients(WorkerPool):
                     open_at_ns = sent_at_ns
         except (aiohttp.ClientError, TimeoutError, OSError, TypeError) as error:  # TypeError: it was closed
             problem = f"{type(error).__name__}: {error}"
-            complete("info", value=service_name, version=open_at_ns, unanswered_ns=sent_at_ns, error=problem)
+            complete("info", value=service_name, open_at_ns=open_at_ns, unanswered_ns=sent_at_ns, error=problem)
         else:
             complete("ok", value=service_name, error=None)
 

@@ -346,7 +346,7 @@ def _is_poison(item: str) -> bool:
 async def _acknowledge(channel: Channel, receipts: Receipts) -> EventFields:
     """Acknowledge items, and return the completion's fields.
 
-    `found` says whether the consumer still held all the items. If not, `gone` lists those that it may no longer hold.
+    `held` says whether the consumer still held all the items. If not, `gone` lists those that it may no longer hold.
     """
     gone_items = await channel.acknowledge(receipts, deadline_s=DEADLINE_S)
-    return {"found": False, "gone": " ".join(gone_items)} if gone_items else {"found": True}
+    return {"held": False, "gone": " ".join(gone_items)} if gone_items else {"held": True}

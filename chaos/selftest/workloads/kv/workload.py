@@ -49,7 +49,8 @@ class KvWorkload(RegisterWorkload):
         )
 
     def _report(self, guarantee: Guarantee, text: str) -> None:
-        self.recorder.record(PROBE, "fail", guarantee.full_name("kv"), note=text, version=int(guarantee is DURABLE))
+        lost_writes = 1 if guarantee is DURABLE else 0
+        self.recorder.record(PROBE, "fail", guarantee.full_name("kv"), note=text, lost_writes=lost_writes)
 
     def on_acknowledged(self, key: str, value: str, version: int) -> None:
         self._writes.append(Operation(0, "put", key, "ok", 0, 0, 0, 0, value=value, version=version))

@@ -12,7 +12,7 @@ from tenfold.chaos.selftest.workloads.lock.checks.census_safety import find_succ
 from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.checks.expiry import find_end_ns
 from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings
-from tenfold.chaos.selftest.workloads.lock.holds import SAME_SHARD_MODES, Invariant
+from tenfold.chaos.selftest.workloads.lock.holds import SAME_SHARD_FENCES, Invariant
 from tenfold.chaos.selftest.workloads.lock.pictures.report import DelayQuantiles
 
 EXCLUSIVE = Guarantee(
@@ -112,7 +112,7 @@ def count_occasions(findings: Findings) -> dict[Guarantee, tuple[int, str]]:
     holds = list(evidence.all_holds())
     acquires = [call for call in evidence.operations if call.f == "acquire"]
     refused = [call for call in evidence.operations if call.f == "put" and call.error == "STALE_TOKEN"]
-    remote = sum(write.lock_request.mode not in SAME_SHARD_MODES for write in refused)
+    remote = sum(write.lock_request.fence not in SAME_SHARD_FENCES for write in refused)
     released = [hold for hold in holds if hold.given_up_ns <= find_end_ns(evidence, hold) < NEVER_NS]
     renewed = sum(
         renewals[-1].invoked_ns - hold.granted_by_ns > hold.request.ttl_ms * 1e6

@@ -34,14 +34,14 @@ GIVE_UP_OPERATIONS = ("release", "end", LOST)
 LEASE_OPERATIONS = ("acquire", "renew", "believe")
 """When these succeed, they show until when the holder relies on its lease. `believe` is the holder's note of that."""
 
-# Modes of a fenced write in the lock's own shard.
+# The fences of a write in the lock's own shard.
 HOLDER = "holder"
 """The shard accepts the write only while its token belongs to a current holder."""
 CONFIRM = "confirm"
 """The write releases the lock in the same commit."""
-SAME_SHARD_MODES = (HOLDER, CONFIRM)
+SAME_SHARD_FENCES = (HOLDER, CONFIRM)
 REMOTE = ""
-"""The mode of a fenced write in any other shard."""
+"""The fence of a write in any other shard."""
 
 HOLDER_FAULTS = frozenset({"kill-holder", "pause-holder", "cut-holder"})
 """The faults of holder processes. A clean exit is none."""

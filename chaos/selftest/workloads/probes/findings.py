@@ -3,7 +3,7 @@
 An event's `f` is the full name of a guarantee, and its type is what was observed:
 
 ok     one occasion, in which the guarantee held
-fail   a violation, which `note` describes; `version` counts the acknowledged writes that were lost
+fail   a violation, which `note` describes; `lost_writes` counts the acknowledged writes that were lost
 info   nothing, for the reason in `note`; with an `error`, no fault explains that, and the guarantee is undecided
 """
 
@@ -37,7 +37,7 @@ def add_probe_findings(check: CheckResult, history: History, probes: Sequence[Pr
         questions = [event.note or "" for event in events if event.error]
         violations += [Witness(_describe(event), guarantee=probe.name) for event in failures]
         undecided += [f"{probe.name}: {question}" for question in questions]
-        lost += sum(event.version or 0 for event in failures)
+        lost += sum(event.lost_writes for event in failures)
         rows[probe.name] = _merge(probe, _assess(probe, events, violations, questions), rows.get(probe.name))
     if violations or undecided:
         # A probe's writes are no operations of the history, so those that were lost have not been counted yet.

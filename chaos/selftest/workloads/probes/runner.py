@@ -90,7 +90,7 @@ class ProbeRunner(BaseWorkload):
             async with limit, trial.client:
                 await probe.scenario(trial)
         except Violated as violation:
-            record("fail", note=str(violation), version=violation.lost)
+            record("fail", note=str(violation), lost_writes=violation.lost)
         except (NoOccasion, OSError) as obstacle:
             if limit.expired():
                 record("info", note=f"the probe did not end within {TRIAL_TIMEOUT_S:g} s", error="TIMED_OUT")

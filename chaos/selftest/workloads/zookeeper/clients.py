@@ -96,10 +96,10 @@ class LockWorkload(BaseWorkload):
         await record("renew", work=session.call(partial(_confirm_held, session, own_path)), lock=request)
         if path == self._paths[0] and self.recorder.now_ns() >= self._next_stall_ns:
             await self._stall(session, own_path)
-        fence = LockFacts(name=path, lease=lease, attempt=1, token=grant.fields["lock"].token, mode=HOLDER)
+        fence = LockFacts(name=path, lease=lease, attempt=1, token=grant.fields["lock"].token, fence=HOLDER)
         write = session.call(partial(self._write, session, path, own_path, str(lease)))
         await record("put", work=write, value=str(lease), lock=fence)
-        release = await record("release", work=session.call(lambda: {"found": lock.release()}), lock=request)
+        release = await record("release", work=session.call(lambda: {"held": lock.release()}), lock=request)
         if release.type != "ok":
             raise TenfoldError(Code.UNAVAILABLE)
 

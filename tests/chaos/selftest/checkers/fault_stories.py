@@ -15,7 +15,7 @@ def history_with_faults(operations, story, **options):
         span, f, *target = step.split()
         *start_ns, end_ns = (int(float(time_s) * SECOND_NS) for time_s in span.split("-"))
         if f == "stall":
-            lags.append(Event(0, end_ns, "watch", "info", "lag", version=(end_ns - start_ns[0]) // 10**6))
+            lags.append(Event(0, end_ns, "watch", "info", "lag", lag_ms=(end_ns - start_ns[0]) // 10**6))
             continue
         faults += [Event(0, time_ns, "nemesis", "invoke", f, node=target[0]) for time_ns in start_ns]
         faults.append(Event(0, end_ns, "nemesis", "ok", f, node=target[0]))

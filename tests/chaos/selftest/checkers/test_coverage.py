@@ -105,6 +105,6 @@ def test_timeouts_are_blamed_on_the_machine_only_if_it_lagged_for_most_of_the_ru
         for process in range(1, 31):  # These take 60 ms.
             recorder.record(process, "invoke", "put", key="k", value=f"v{process}", shard=1)
             recorder.record(process, "info", "put", key="k", shard=1, error="DEADLINE_EXCEEDED")
-        recorder.record("watch", "info", "lag", version=lag_ms)
+        recorder.record("watch", "info", "lag", lag_ms=lag_ms)
     (line,) = unexplained_errors(read_history(path))
     assert line.startswith("30 of 30") and ("too busy" in line) == is_blamed

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from tenfold.chaos.selftest.history import Event, History, Operation, make_header
+from tenfold.chaos.selftest.history import Event, History, LockFacts, Operation, make_header
 from tenfold.chaos.selftest.workloads.cache.jobs.checker import QUEUES, check
 
 SECOND = 1_000_000_000
@@ -15,8 +15,8 @@ def operation(name, key, value, start_s, end_s=None, outcome="ok", **fields):
     return Operation(0, name, key, outcome, 0, 0, start_ns, end_ns, value, **fields)
 
 
-def grant(token, start_s, end_s=None, key="lock-1", found=True, outcome="ok"):
-    return operation("acquire", key, token, start_s, end_s, outcome, found=found, hidden_ms=6000)
+def grant(token, start_s, end_s=None, key="lock-1", held=True, outcome="ok"):
+    return operation("acquire", key, token, start_s, end_s, outcome, held=held, lock_request=LockFacts(ttl_ms=6000))
 
 
 def release(token, at_s, outcome="ok"):
@@ -67,10 +67,10 @@ def test_a_job_that_runs_again_is_allowed_and_counted_once():
         pytest.param([grant("a", 1), release("a", 2, "info"), grant("b", 4)], id="granted after a release in doubt"),
         pytest.param([grant("a", 1, 3), grant("b", 7)], id="the timeout counts from the request"),
         pytest.param([grant("a", 1, 9), grant("b", 8)], id="a grant arrives after its timeout"),
-        pytest.param([grant("a", 1), grant("b", 2, found=False)], id="refused"),
-        pytest.param([grant("a", 1, found=None, outcome="info"), grant("b", 2)], id="a request in doubt"),
+        pytest.param([grant("a", 1), grant("b", 2, held=False)], id="refused"),
+        pytest.param([grant("a", 1, held=None, outcome="info"), grant("b", 2)], id="a request in doubt"),
         pytest.param([grant("a", 1), grant("b", 2, key="lock-3")], id="another lock"),
-        pytest.param([grant("a", 1), operation("owned", "lock-1", "a", 5, 8, found=False)], id="expired when asked"),
+        pytest.param([grant("a", 1), operation("owned", "lock-1", "a", 5, 8, held=False)], id="expired when asked"),
     ],
 )
 def test_allowed_behaviour_is_ok(extra):
@@ -88,7 +88,7 @@ def test_allowed_behaviour_is_ok(extra):
         ([grant("a", 1), grant("b", 6.5)], "lock-1 was granted to b at 6.510 s while a held it", 0, 1),
         ([grant("a", 1), grant("b", 2), release("a", 3)], "while a held it from 1.010 s to 3.000 s", 0, 1),
         ([grant("a", 1), grant("b", 2), release("b", 3), grant("c", 5)], "granted to c at 5.010 s while a", 0, 2),
-        ([grant("a", 1), operation("owned", "lock-1", "a", 3, found=False)], "a no longer owned lock-1", 0, 0),
+        ([grant("a", 1), operation("owned", "lock-1", "a", 3, held=False)], "a no longer owned lock-1", 0, 0),
     ],
 )
 def test_violations_are_reported(extra, message, lost, overlaps):

@@ -9,8 +9,8 @@ enqueue   a producer's call; `ok` is the acknowledgement
 receive   a Celery worker registers a popped message as unacknowledged
 run       a worker executes the job
 drain     the final check of a queue, after recovery; `found` if it still holds jobs
-acquire   one attempt at a lock with a timeout of `hidden_ms`; `found` if it was granted
-owned     the holder asks whether it still has the lock; `found` if so
+acquire   one attempt at a lock with a timeout of `lock.ttl_ms`; `held` if it was granted
+owned     the holder asks whether it still has the lock; `held` if so
 release   the holder gives the lock up
 """
 
@@ -186,8 +186,8 @@ def _reconstruct_holds(operations: Operations) -> list[Hold]:
     released_ns = {release.value: release.invoked_ns for release in operations["release"]}
     holds = []
     for acquire in operations["acquire"]:
-        if acquire.type == "ok" and acquire.found:
-            timeout_ns = (acquire.hidden_ms or 0) * 1_000_000
+        if acquire.type == "ok" and acquire.held:
+            timeout_ns = acquire.lock_request.ttl_ms * 1_000_000
             expiry_ns = acquire.invoked_ns + int(timeout_ns * (1 - CLOCK_DRIFT))
             end_ns = min(expiry_ns, released_ns.get(acquire.value, NEVER_NS))
             if acquire.done_ns < end_ns:
@@ -213,7 +213,7 @@ def _find_overlaps(holds: Sequence[Hold]) -> Iterator[Witness]:
 
 def _find_vanished_locks(holds: Sequence[Hold], operations: Operations) -> Iterator[Witness]:
     """Report holders that learned during their hold that they did not own the lock."""
-    denials = {query.value: query for query in operations["owned"] if query.type == "ok" and not query.found}
+    denials = {query.value: query for query in operations["owned"] if query.type == "ok" and not query.held}
     for hold in holds:
         denial = denials.get(hold.token)
         if denial is not None and denial.done_ns <= hold.end_ns:

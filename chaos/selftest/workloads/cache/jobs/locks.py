@@ -13,6 +13,7 @@ from random import Random
 from redis import Redis, RedisError
 from redis.exceptions import LockNotOwnedError
 
+from tenfold.chaos.selftest.history import LockFacts
 from tenfold.chaos.selftest.workloads.cache.jobs.journal import Journal
 from tenfold.chaos.selftest.workloads.cache.jobs.plan import LOCK_TIMEOUT_MS, LOCKS
 
@@ -26,8 +27,7 @@ ABANDONED_SHARE = 0.05
 def contend(redis: Redis, journal: Journal, name: str, random: Random) -> None:
     """Take, hold and release locks until the process exits.
 
-    Each attempt uses the unique token `NAME.NUMBER`, made from this contender's `name`. In the history, `hidden_ms` is
-    the timeout of the lock, and `found` says whether the lock was granted or is still owned.
+    Each attempt uses the unique token `NAME.NUMBER`, made from this contender's `name`.
     """
     attempt = 0
     while True:
@@ -41,14 +41,14 @@ def _try_lock(redis: Redis, journal: Journal, token: str, random: Random) -> Non
     """Try once to acquire a random lock. If that succeeds, hold it for a while and usually release it."""
     key = random.choice(LOCKS)
     lock = redis.lock(key, timeout=LOCK_TIMEOUT_MS / 1000)
-    with journal.operation("acquire", key, value=token, hidden_ms=LOCK_TIMEOUT_MS) as reply:
+    with journal.operation("acquire", key, value=token, lock=LockFacts(ttl_ms=LOCK_TIMEOUT_MS)) as reply:
         acquired = lock.acquire(blocking=False, token=token)
-        reply["found"] = acquired
+        reply["held"] = acquired
     if not acquired or random.random() < ABANDONED_SHARE:
         return
     time.sleep(random.choice(HOLD_DURATIONS_S))
     with journal.operation("owned", key, value=token) as reply:
-        reply["found"] = lock.owned()
+        reply["held"] = lock.owned()
     # A release that redis-py resent may find the lock already released.
     with journal.operation("release", key, value=token), suppress(LockNotOwnedError):
         lock.release()

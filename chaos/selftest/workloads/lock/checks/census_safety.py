@@ -91,7 +91,7 @@ def _check_not_released(evidence: Evidence, census: Census, claim: Claim, call: 
         return
     for release in (*evidence.abandonments_of(call, 0), *evidence.forced_releases[claim.name]):
         # The request that breaks a deadlock leaves a holder alone. Its reply is recorded without a log index.
-        is_only_for_waiter = release.f == "release" and not release.found and not release.lock_reply.index
+        is_only_for_waiter = release.f == "release" and not release.held and not release.lock_reply.index
         is_in_between = call.done_ns < release.invoked_ns and release.done_ns < census.started_ns
         if release.type == "ok" and is_in_between and not is_only_for_waiter:
             text = "still held the lock after its release was acknowledged"

@@ -16,7 +16,7 @@ changes of holder. A `believe` operation is a holder's own note of until when it
 To give up a lock is to release it, end its lease, confirm with a last write, or learn that it is lost. A forced release
 is an operator's removal of a holder. A lock-delay keeps a lock unavailable for a while after a lease has expired.
 
-In an operation, `f` is its name, the `type` `info` means an unknown outcome, and `found` says whether a release removed
+In an operation, `f` is its name, the `type` `info` means an unknown outcome, and `held` says whether a release removed
 anything. `invoked_ns` and `done_ns` are its start and end, and NEVER_NS is later than any time or index. The `version`
 of a `gap` event is the log index up to which the feed was discarded.
 """
@@ -37,7 +37,7 @@ from tenfold.chaos.selftest.workloads.lock.holds import (
     GIVE_UP_OPERATIONS,
     LEASE_OPERATIONS,
     RESEND,
-    SAME_SHARD_MODES,
+    SAME_SHARD_FENCES,
     UNKNOWN_LOWER_BOUND,
     AttemptId,
     Hold,
@@ -187,11 +187,11 @@ class Evidence:
         if operation.f in LEASE_OPERATIONS or operation.f == RESEND:
             expires_ns = operation.invoked_ns + request.ttl_ms * 1_000_000
             self.renewals[lease_in_shard].append(Renewal(operation, self._trusted_until_ns(operation), expires_ns))
-        if operation.f in GIVE_UP_OPERATIONS or (operation.f == "put" and request.mode == CONFIRM):
+        if operation.f in GIVE_UP_OPERATIONS or (operation.f == "put" and request.fence == CONFIRM):
             self.give_ups[lease_in_shard].append(operation)
         if operation.f == "force" and operation.type != "fail":
             self.forced_releases[operation.key].append(operation)
-        if operation.f == "put" and request.mode in SAME_SHARD_MODES:
+        if operation.f == "put" and request.fence in SAME_SHARD_FENCES:
             self.same_shard_writes[request.name, request.token].append(operation)
 
     def _trusted_until_ns(self, operation: Operation) -> int:
@@ -215,11 +215,11 @@ class Evidence:
         For a shared lock, an event names one holder, not always the newest.
         """
         shard = event.shard or 0
+        index = event.lock.index if event.lock else 0
         if event.f == "gap":
-            self.feed_gap_index[shard] = max(event.version or 0, self.feed_gap_index[shard])
+            self.feed_gap_index[shard] = max(index, self.feed_gap_index[shard])
             return
         assert event.lock is not None and event.key is not None
-        index = event.lock.index
         changes = self.feed[event.key]
         if changes and index <= changes[-1].log_index:
             self.report(
@@ -451,4 +451,4 @@ def _release_index(give_up: Operation) -> int:
         return 0
     if give_up.f == "put":
         return give_up.version or 0
-    return give_up.lock_reply.index if give_up.found else 0
+    return give_up.lock_reply.index if give_up.held else 0

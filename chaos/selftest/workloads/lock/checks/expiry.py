@@ -106,7 +106,7 @@ def check_handovers(evidence: Evidence, history: History) -> None:
         if former.token == holder.token or not calls or evidence.may_be_given_up(calls[0], event.time):
             continue
         request = calls[0].lock_request
-        gap_ms = holder.since_ms - (former.since_ms + former.ttl_ms)  # Any renewal makes the true gap shorter.
+        gap_ms = holder.since_ms - (former.since_ms + former.remaining_ms)  # Any renewal makes the true gap shorter.
         if request.mode == EXCLUSIVE and gap_ms < 0:
             text = f"token {holder.token} was granted {-gap_ms} ms before the lease of token {former.token} ended"
             evidence.report(Invariant.EARLY, name, text, calls[0])

@@ -48,7 +48,7 @@ def _check_lapse(evidence: Evidence, hold: Hold, lapse: Operation) -> None:
 def _check_revocation_noticed(evidence: Evidence, hold: Hold, reliance: Operation) -> None:
     """Check that a holder does not go on relying on a lock long after a forced release."""
     for force in evidence.forced_releases[hold.name]:
-        if force.found and force.invoked_ns > hold.call.done_ns:
+        if force.held and force.invoked_ns > hold.call.done_ns:
             served = evidence.censuses_between(hold.shard, force.done_ns, reliance.invoked_ns)
             if len(served) > PATIENT_CENSUSES_MAX and reliance.lock_reply.until_ns > reliance.invoked_ns:
                 text = f"the holder of {hold} did not learn of a forced release"

@@ -11,7 +11,7 @@ A check reports only what the history proves. Where information is missing, it a
 - The feed is a shard's stream of changes of holder. It has a gap where the shard has discarded events.
 - A lock-delay keeps a lock unavailable for a while after its holder's lease has expired.
 
-In an operation, `f` is its name, and `found` says whether a release removed anything. `invoked_ns` and `done_ns` are
+In an operation, `f` is its name, and `held` says whether a release removed anything. `invoked_ns` and `done_ns` are
 its start and end as times, and `invoked` and `completed` as positions in the history. `lacks_renewals` is set only in
 histories of version 0.1, which do not record the client's renewals.
 """
@@ -28,7 +28,7 @@ from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.holds import (
     EXCLUSIVE,
     LOST,
-    SAME_SHARD_MODES,
+    SAME_SHARD_FENCES,
     SEMAPHORE,
     UNKNOWN_LOWER_BOUND,
     AttemptId,
@@ -114,7 +114,7 @@ def check_leases(evidence: Evidence) -> None:
         if operation.type == "fail" and reports_expiry:
             _check_expiry_report(evidence, operation)
         was_requested = (request.lease, request.attempt) in evidence.acquires.get(operation.key, ())
-        if operation.f == "release" and operation.type == "ok" and operation.found and not was_requested:
+        if operation.f == "release" and operation.type == "ok" and operation.held and not was_requested:
             text = f"attempt {request.attempt} of lease {request.lease:x} released a lock that it never requested"
             evidence.report(Invariant.LOG, operation.key, text, operation)
 
@@ -146,7 +146,7 @@ def check_remote_fences(evidence: Evidence) -> int:
     writes_by_fence: dict[tuple[int, str], list[Operation]] = defaultdict(list)  # by shard and lock name
     for operation in evidence.operations:
         request = operation.lock_request
-        if operation.f == "put" and request.token and request.mode not in SAME_SHARD_MODES:
+        if operation.f == "put" and request.token and request.fence not in SAME_SHARD_FENCES:
             writes_by_fence[operation.shard or 0, request.name].append(operation)
     stale_writes = 0
     for (_, name), writes in writes_by_fence.items():
@@ -444,6 +444,6 @@ def _latest_end_of_hold_ns(evidence: Evidence, acquire: Operation) -> int:
     releases = (
         give_up.done_ns
         for give_up in evidence.abandonments_of(acquire, acquire.done_ns)
-        if give_up.type == "ok" and give_up.f != LOST and (give_up.found or not acquire.lock_request.lacks_renewals)
+        if give_up.type == "ok" and give_up.f != LOST and (give_up.held or not acquire.lock_request.lacks_renewals)
     )
     return min(releases, default=NEVER_NS)

@@ -25,7 +25,7 @@ LATE_ERRORS = ("DEADLINE_PASSED", "DEADLINE_EXCEEDED", "UNKNOWN_LEASE")
 def check_renewing_holders(evidence: Evidence, history: History) -> None:
     """Report each hold that ran out although its holder renewed it. Lag that may be the cause leaves it undecided."""
     lags_of = cache(partial(lag_intervals, history))
-    all_lags = [lag for process in {event.node for event in history.watch} for lag in lags_of(process)]
+    all_lags = [lag for process in {event.worker for event in history.watch} for lag in lags_of(process)]
     for hold in evidence.all_holds():
         renewals = evidence.renewals[hold.request.lease, hold.shard]
         lapsed_ns = _first_lapse_ns(hold, renewals)

@@ -110,7 +110,7 @@ class RecordingLockCalls(LockCalls):
         """Send and record a request. The workload records an acquire itself, so only its repetitions are added.
 
         `kind` names the request, such as `acquire`, `renew` or `release`, and `fields` are its arguments. In the
-        recorded completion, `found` says whether the request released anything.
+        recorded completion, `held` says whether the request released anything.
         """
         if kind == "acquire":
             return self._send_acquire(shard, fields, deadline_s)
@@ -145,7 +145,7 @@ class RecordingLockCalls(LockCalls):
         except TenfoldError as error:
             complete("fail" if error.definite else "info", error=error.code.name)
             raise
-        complete("ok", found=result.released)
+        complete("ok", held=result.released)
         return result
 
     def pop_first_reply(self, name: str, history_attempt: int) -> LockFacts:
@@ -199,7 +199,7 @@ def _record_outcome(complete: RecordCompletion, future: asyncio.Future[Reply | T
         complete("fail" if outcome.definite else "info", error=outcome.code.name)
     else:
         result, index = outcome
-        complete("ok", found=result.released, lock=LockFacts(index=index))
+        complete("ok", held=result.released, lock=LockFacts(index=index))
 
 
 class FeedRecorder:
@@ -226,7 +226,7 @@ class FeedRecorder:
                 if error.code is Code.COMPACTED:  # the events up to `floor` are gone
                     floor = int(str(error.details["floor"]))
                     self._positions[shard] = FeedPosition(after=floor, skip=0)
-                    self._recorder.record(FEED, "info", "gap", shard=shard, version=floor)
+                    self._recorder.record(FEED, "info", "gap", shard=shard, lock=LockFacts(index=floor))
             await asyncio.sleep(RECONNECT_PAUSE_S)
 
     async def _read_feed(self, shard: int) -> None:
@@ -258,5 +258,5 @@ class FeedRecorder:
             facts.attempt = int(event.holder.metadata)
             facts.token = event.holder.token
             facts.since_ms = event.holder.since_ms
-            facts.ttl_ms = event.holder.remaining_ms
+            facts.remaining_ms = event.holder.remaining_ms
         self._recorder.record(FEED, "ok", "holder" if facts.lease else "free", key=event.name, shard=shard, lock=facts)

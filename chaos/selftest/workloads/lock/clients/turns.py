@@ -409,16 +409,16 @@ class Turn:
     ) -> None:
         """Write a unique value to one of the lock's registers. With `confirm`, the write also releases the lock.
 
-        The history gets the write's mode: CONFIRM, HOLDER for any other write in the lock's own shard, or REMOTE. A
+        The history gets the write's fence: CONFIRM, HOLDER for any other write in the lock's own shard, or REMOTE. A
         failure is recorded and not raised.
         """
         key, shard = register
-        mode = HOLDER if shard == resource.shard else REMOTE
+        kind = HOLDER if shard == resource.shard else REMOTE
         if confirm:
-            mode = CONFIRM
+            kind = CONFIRM
         name = resource.lock_name
         token = acquired.held.tokens[name]
-        request = LockFacts(name=name, lease=self._lease_id, attempt=acquired.request.attempt, token=token, mode=mode)
+        request = LockFacts(name=name, lease=self._lease_id, attempt=acquired.request.attempt, token=token, fence=kind)
         value = f"{self._clients.number}.{next(self._clients.unique_numbers)}"
 
         async def put() -> Mapping[str, int]:

@@ -14,7 +14,7 @@ from tenfold.chaos.selftest.history import Event, Operation
 from tenfold.chaos.selftest.workloads.lock.checks.evidence import Evidence
 from tenfold.chaos.selftest.workloads.lock.checks.killed_holders import holder_process_of
 from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEE_OF
-from tenfold.chaos.selftest.workloads.lock.holds import INVARIANTS, SAME_SHARD_MODES, Hold, Invariant, Violation
+from tenfold.chaos.selftest.workloads.lock.holds import INVARIANTS, SAME_SHARD_FENCES, Hold, Invariant, Violation
 
 FAULT_CLAUSES = {"pause-holder": "was paused", "cut-holder": "was partitioned from the cluster"}
 
@@ -41,7 +41,7 @@ def _tell_stale_write(witness: Witness, evidence: Evidence, faults: Sequence[Eve
     if first is None or not first.is_exclusive:
         return witness
     newer_writes = [write for write in witness.operations[:-1] if write.f == "put"]
-    if stale_write.lock_request.mode in SAME_SHARD_MODES:  # The write's version is an index of the lock's own log.
+    if stale_write.lock_request.fence in SAME_SHARD_FENCES:  # The write's version is an index of the lock's own log.
         # The feed also has the grants of which a killed or partitioned holder never learned.
         version = stale_write.version or 0
         changes = [change for change in evidence.feed.get(name, []) if first.grant_index < change.log_index < version]

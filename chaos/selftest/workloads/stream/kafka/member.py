@@ -246,7 +246,7 @@ class Reader:
     def commit_polled(self) -> None:
         """Record the polled items in the history, and commit their offsets.
 
-        The commit is recorded as an acknowledgement, whose `found` is false if the commit was definitely refused. The
+        The commit is recorded as an acknowledgement, whose `held` is false if the commit was definitely refused. The
         next receive then begins.
         """
         messages = self._polled
@@ -263,7 +263,7 @@ class Reader:
             if outcome == "info":
                 complete("info", error=error)
             else:
-                complete("ok", found=outcome == "ok")
+                complete("ok", held=outcome == "ok")
         self._begin_poll()
 
     def _commit(self, messages: list[PolledMessage], offsets: list[TopicPartition]) -> CommitResult:

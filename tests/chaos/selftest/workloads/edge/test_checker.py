@@ -22,7 +22,7 @@ def interrupted(f, key, at_s, **fields):
 
 
 def successful_get(start_s, end_s, service, tries):
-    return ("get", "1", start_s, end_s, "ok", {"value": f"service-{service}", "version": tries})
+    return ("get", "1", start_s, end_s, "ok", {"value": f"service-{service}", "tries": tries})
 
 
 def route_change(at_s, type, services):
@@ -54,8 +54,11 @@ SERVED = ("serve", "1", 1.5, 1.5, "ok", {})
         ([POST, SERVED, SERVED], "POST 1 was served 2 times"),
         ([interrupted("socket", "n1", 12, value="service-1")], ""),
         ([interrupted("socket", "n2", 20.5, value="service-2")], ""),
-        ([interrupted("socket", "n2", 25, value="service-2", version=19 * SECOND_NS)], ""),
-        ([interrupted("socket", "n2", 25, value="service-2", version=24 * SECOND_NS)], "socket n2 at service-2 failed"),
+        ([interrupted("socket", "n2", 25, value="service-2", open_at_ns=19 * SECOND_NS)], ""),
+        (
+            [interrupted("socket", "n2", 25, value="service-2", open_at_ns=24 * SECOND_NS)],
+            "socket n2 at service-2 failed",
+        ),
         ([interrupted("socket", "n2", 12, value="service-1")], "socket n2 at service-1 failed"),
         ([interrupted("socket", "n2", 20.5, value="service-3")], "socket n2 at service-3 failed"),
     ],
@@ -92,7 +95,7 @@ def test_a_fault_that_is_over_or_unrelated_excuses_nothing(faults):
 
 
 def broken_socket(answered_s, sent_s, noticed_s, service="service-2"):
-    times = {"version": answered_s * SECOND_NS, "unanswered_ns": sent_s * SECOND_NS}
+    times = {"open_at_ns": answered_s * SECOND_NS, "unanswered_ns": sent_s * SECOND_NS}
     return ("socket", "n2", 0, noticed_s, "info", {"value": service, "error": "closed", **times})
 
 

@@ -33,7 +33,7 @@ def parse_story(story):
         start, _, end = span.partition("-")
         operation = Operation(process, f, "lane/1", "info", int(start), None, int(start) * 10**6, None)
         operation.value = None if items == "-" else items.replace("+", " ")
-        operation.found = "late" not in flags
+        operation.held = "late" not in flags
         operation.final = "final" in flags
         operation.hidden_ms = None if "loose" in flags else 20
         if end:
@@ -159,7 +159,7 @@ def test_a_hundred_thousand_messages_are_checked_in_seconds():
         for offset, f in enumerate(("send", "take", "done")):
             step = 3 * number + offset
             operation = Operation(
-                1, f, "lane/1", "ok", 2 * step, 2 * step + 1, 2 * step, 2 * step + 1, names, found=True, hidden_ms=20
+                1, f, "lane/1", "ok", 2 * step, 2 * step + 1, 2 * step, 2 * step + 1, names, held=True, hidden_ms=20
             )
             operations.append(operation)
     end = Operation(1, "take", "lane/1", "ok", 10**6, 10**6 + 1, 10**6, 10**6 + 1, final=True)

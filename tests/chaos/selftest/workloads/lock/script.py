@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from tenfold.chaos.selftest.history import FEED, NEMESIS, WATCH, LockFacts, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.history import FEED, WATCH, LockFacts, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.workloads.lock.checks.findings import Findings, check_invariants
 from tenfold.chaos.selftest.workloads.lock.clients.census import Census, Claim
 
@@ -79,12 +79,12 @@ class Script:
         self.held(lease, token)
         self.granted(call, token, self.now_ms + 900)
 
-    def release(self, lease: int, index: int, found: int = 1, **facts: Any) -> None:
-        self.done(self.invoke("release", lease=lease, **{"attempt": 1} | facts), found=bool(found), index=index)
+    def release(self, lease: int, index: int, held: int = 1, **facts: Any) -> None:
+        self.done(self.invoke("release", lease=lease, **{"attempt": 1} | facts), held=bool(held), index=index)
 
     def force(self, index: int) -> None:
         """Record a forced release, after which the lock is free."""
-        self.done(self.invoke("force"), found=True, index=index)
+        self.done(self.invoke("force"), held=True, index=index)
         self.free(index)
 
     def renew(self, lease: int, error: str = "") -> None:
@@ -99,7 +99,7 @@ class Script:
 
         With a `mode`, the register is in the lock's own shard.
         """
-        call = self.invoke("put", "register", value=f"{token}.{version}", name=NAME, token=token, mode=mode, **facts)
+        call = self.invoke("put", "register", value=f"{token}.{version}", name=NAME, token=token, fence=mode, **facts)
         self.now_ms = max(self.now_ms, until_ms)
         self.done(call, **{"version": version} if version else {"type": "fail", "error": "STALE_TOKEN"})
 
@@ -121,10 +121,10 @@ class Script:
 
     def gap(self, index: int) -> None:
         """Record that the feed may lack events up to `index`."""
-        self.record(FEED, "info", "gap", version=index)
+        self.record(FEED, "info", "gap", index=index)
 
-    def fault(self, type: str, f: str, node: str, note: str | None = None) -> None:
-        self.record(NEMESIS, type, f, node=node, note=note)
+    def fault(self, type: str, f: str, node: str, note: str | None = None, **fields: Any) -> None:
+        self._recorder.record_fault(type, f, node=node, note=note, **fields)
 
     def injected(self, f: str, node: str) -> None:
         self.fault("invoke", f, node)
@@ -132,7 +132,15 @@ class Script:
 
     def leads(self, node: str, term: int, before: str = "", seen_ms: int = 0) -> None:
         """Record a new leader. The previous one, `before`, was last seen leading at `seen_ms`."""
-        self.record(WATCH, "ok", "leads", node=node, version=term, note=before or None, until_ns=seen_ms * 1_000_000)
+        self.record(
+            WATCH,
+            "ok",
+            "leads",
+            node=node,
+            term=term,
+            predecessor=before or None,
+            predecessor_seen_ns=seen_ms * 1_000_000,
+        )
 
     def census(self, *claims: str, time_ms: int = 0, leader: str = "n1", final: bool = False) -> None:
         """Record a listing. The claim `A/5/300` is lease A with token 5, or 0 if it waits, and 300 ms left."""
@@ -151,7 +159,7 @@ class Script:
         self.record(WATCH, "ok", "heard", node=node)
 
     def lag(self, ms: int, worker: str | None = None) -> None:
-        self.record(WATCH, "info", "lag", version=ms, node=worker)
+        self.record(WATCH, "info", "lag", lag_ms=ms, worker=worker)
 
     def to_bytes(self) -> bytes:
         self._recorder.flush()

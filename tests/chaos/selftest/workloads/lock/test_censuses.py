@@ -10,7 +10,7 @@ READER = "100 take A 5 mode=shared; 200 census A/5/900;"
 WAITING = f"{HELD} ask B; 300 census A/5/800 B/0/4900/200/6;"
 PERMIT = "mode=semaphore capacity=2"
 CANCELLED = "100 b:ask B; done b fail error=LEFT; 200 renew B; renew B; renew B;"
-HANDOVER = """ask A delay_ms=500; record feed ok holder lease=A attempt=1 token=5 index=5 since_ms=100 ttl_ms=1000
+HANDOVER = """ask A delay_ms=500; record feed ok holder lease=A attempt=1 token=5 index=5 since_ms=100 remaining_ms=1000
     9000 record feed ok holder lease=B attempt=1 token=7 index=7 since_ms={}"""
 CASES = {
     "a reader expires": (READER + "1100 censuses {} A/5/0", "3", "4", "late"),

@@ -12,7 +12,7 @@ WAITERS = "take A 5; 10 b:ask B; c:ask C; 100 release A 8;"
 OLD_CLIENT_HOLDS = "a:ask A lacks_renewals=yes; held A 5; done a token=5 until_ns=900000000;"
 FULL_SEMAPHORE = "take A 5 mode=semaphore capacity=2; 10 take B 6 mode=semaphore capacity=2;"
 UNNOTICED_GRANT = "take A 5; 10 b:ask B; renew B; 20 release A 8; held B 8;"
-SLOW_END_OF_LEASE = "e:invoke end lease/a lease=A; take B 8; done e found=yes index=9"
+SLOW_END_OF_LEASE = "e:invoke end lease/a lease=A; take B 8; done e held=yes index=9"
 GOOD = "take A 5; 100 renew A; write 5 6; 200 release A 8; free 8; 300 take B 9; write 9 10; write 5 0"
 
 # Each case is a title, a story, and the invariants that it violates.
@@ -30,7 +30,7 @@ HOLDS = [
     (
         "grant before the previous release in the log",
         "take A 5; 100 r:invoke release lease=A attempt=1; held B 7; 150 b:ask B; granted b 7 1000; "
-        "200 done r found=yes index=9",
+        "200 done r held=yes index=9",
         "log",
     ),
     ("release of a lock that was never requested", "take A 5; 1000 release B 9", "log"),
@@ -98,13 +98,13 @@ FORCED_RELEASES = [
     ),
     (
         "end of a lease is applied after a forced release",
-        "take A 5; 50 e:invoke end lease/a lease=A; 100 force 8; 110 take B 9; 120 done e found=yes index=12",
+        "take A 5; 50 e:invoke end lease/a lease=A; 100 force 8; 110 take B 9; 120 done e held=yes index=12",
         "",
     ),
     (
         "release comes before the end of the lease",
         "take A 5; 5 force 6; 10 a:ask A attempt=2 reentrant=yes; held A 7 attempt=2; granted a 7; "
-        "release A 8 attempt=2; free 8; 20 e:invoke end lease/a lease=A; done e found=yes index=9",
+        "release A 8 attempt=2; free 8; 20 e:invoke end lease/a lease=A; done e held=yes index=9",
         "",
     ),
 ]

@@ -216,11 +216,11 @@ def test_a_stalled_leader_delays_an_expiry_only_while_the_fault_lasts(fault, und
 
 @pytest.mark.parametrize("fault", ["slow-disk", "latency"])
 @pytest.mark.parametrize("nodes", [["n1"], ["n2", "n3"]])
-@pytest.mark.parametrize(("note", "allowed_ms"), [("by 100ms, jitter 50ms", 1400), (None, 3200)])
-def test_a_slow_leader_or_majority_is_allowed_a_multiple_of_its_delay(fault, nodes, note, allowed_ms) -> None:
+@pytest.mark.parametrize(("delay_ms", "allowed_ms"), [(150, 1400), (None, 3200)])
+def test_a_slow_leader_or_majority_is_allowed_a_multiple_of_its_delay(fault, nodes, delay_ms, allowed_ms) -> None:
     script = Script(("n1", "n2", "n3")).play(KILLED)
     for node in nodes:
-        script.fault("invoke", fault, node, note)
+        script.fault("invoke", fault, node, delay_ms=delay_ms)
     (orphan,) = script.play("9400 free 9").check().orphaned_locks
     assert (orphan.allowed_ms, script.violated_invariants()) == (allowed_ms, "late")
 

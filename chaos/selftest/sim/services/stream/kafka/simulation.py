@@ -330,7 +330,7 @@ class PipelineWorkload(BaseWorkload):
         complete("ok", value=items or None)
         if items:
             complete = process.begin(ACKNOWLEDGE, lane, value=items, shard=shard, final=True)
-            complete("ok", found=True)
+            complete("ok", held=True)
             complete = process.begin(RECEIVE, lane, shard=shard, final=True)
             complete("ok")  # an empty final receive shows the checker that the lane is drained
 
