@@ -74,7 +74,7 @@ class PresetGroup(Group):
         return super().parse_args(context, arguments)
 
     def advise(self, word: str) -> str:
-        from tenfold.chaos.programs.runtime.experiment_file import SUFFIXES
+        from tenfold.chaos.nemesis.file_format import SUFFIXES
 
         if not word.lower().endswith(SUFFIXES):
             return ""

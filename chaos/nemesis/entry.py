@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from enum import StrEnum
+from itertools import count
+from typing import Self
 
 from tenfold.cluster.faults.parameters import Direction
 
@@ -49,3 +52,15 @@ class Entry:
     def label(self) -> str:
         """The fault as `--faults` names it, such as `kill:leader`."""
         return f"{self.kind}:{'+'.join(self.targets)}" if self.target else self.kind
+
+    @property
+    def restarts_at_once(self) -> bool:
+        """Whether this kills a process without keeping it down. A node always stays down until its fault ends."""
+        return False
+
+    def aimed_at(self, targets: Sequence[str]) -> Self:
+        return replace(self, target=targets[0], further_targets=tuple(targets[1:]))
+
+    def times_s(self) -> Iterator[float]:
+        """Yield the times at which a timeline entry is due. One that repeats has no last time."""
+        return count(self.at_s, self.every_s) if self.every_s else iter([self.at_s])

@@ -102,6 +102,9 @@ class RealTarget:
                 (wiped / layout.log_path(node).name).rename(layout.log_path(node))
         await asyncio.to_thread(shutil.rmtree, trash, ignore_errors=True)
 
+    def check_damage(self, nodes: Sequence[str]) -> None:
+        """Allow any damage. The run reports the shards that it destroys."""
+
     def _mark_killed(self, nodes: Sequence[str]) -> None:
         self.killed.update(nodes)
         self.paused.difference_update(nodes)

@@ -50,6 +50,9 @@ class Target(Protocol):
     async def wipe(self, nodes: Sequence[str]) -> None:
         """Kill the nodes, and delete their data."""
 
+    def check_damage(self, nodes: Sequence[str]) -> None:
+        """Raise a TenfoldError if the files of these nodes must not be damaged now."""
+
     async def start(self, nodes: Sequence[str]) -> None:
         """Start those of the nodes that are down."""
 

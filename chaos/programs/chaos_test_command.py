@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Ports, parse_isolation
 from tenfold.chaos.programs.runtime.shared_options import (
     Against,
@@ -33,8 +34,8 @@ Faults = Annotated[
     str | None,
     typer.Option(
         metavar="NAMES",
-        help=f"Inject these comma-separated faults, or none: kill, pause, {', '.join(Kind)}. Add a target "
-        "as in lose-reply:sqs or kill:worker. Default: kill,partition,lose-reply.",
+        help=f"Inject these comma-separated faults, or none: {', '.join(dict.fromkeys([*NODE_FAULTS, *Kind]))}. "
+        "Add a target as in lose-reply:sqs or kill:worker. Default: kill,partition,lose-reply.",
     ),
 ]
 Timeout = Annotated[

@@ -140,7 +140,9 @@ class Heading(NamedTuple):
 class Page:
     """Collects the charts of a report and writes the file. All charts share one time axis and the faults' bands."""
 
-    def __init__(self, duration_s: float, bands: Sequence[Span]) -> None:
+    def __init__(self, duration_s: float, bands: Sequence[Span], *, start_s: float = 0.0) -> None:
+        """The axis runs from `start_s`, which is negative if something precedes a timeline, to `duration_s`."""
+        self._start_s = start_s
         self.duration_s = duration_s
         self._bands = bands[:BANDS_MAX]
         self._charts: list[LineChart | CurveChart | LaneChart] = []
@@ -160,7 +162,13 @@ class Page:
         """Write the whole page to `path`, with its styles, its script and the data of the charts in `sections`."""
         # `sections` may be lazy and call `chart` only now, so the body is rendered before the charts are read.
         body = render(element("main", _render_heading(heading), sections))
-        data = {"duration": self.duration_s, "bands": self._bands, "charts": self._charts, "widgets": self._widgets}
+        data = {
+            "start": self._start_s,
+            "duration": self.duration_s,
+            "bands": self._bands,
+            "charts": self._charts,
+            "widgets": self._widgets,
+        }
         # Without any `<`, the data can neither close its script element nor open a comment.
         data_text = json.dumps(msgspec.to_builtins(data), separators=(",", ":")).replace("<", "\\u003c")
         script = _read_asset("client", "ui/static/charts.js") + _read_asset("chaos.base", "report/static/report.js")

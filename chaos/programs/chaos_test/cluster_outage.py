@@ -17,7 +17,7 @@ from tenfold.cluster.types import META_SHARD
 
 class ClusterOutage(NamedTuple):
     start_s: float
-    """Since the start of the run."""
+    """Since the origin of the report's clock."""
     duration_s: float
     shard: int
     is_total: bool

@@ -4,8 +4,8 @@ An experiment describes one run of `tenfold chaos test`. Its `faults` are inject
 its `timeline` at fixed times. "The program" means the user's commands and processes, and a replica is one running copy
 of such a process.
 
-Every fault outside `SIGNAL_FAULTS` is a rule, which the cluster applies until the rule is removed or expires. An
-endpoint fault is a rule that affects the client requests to a service, and a hit is a client request that it affected.
+`chaos/nemesis` defines the faults of nodes. An endpoint fault is a rule that affects the client requests to a service,
+until it is removed or expires. A hit is a client request that it affected.
 
 Many methods take two `Fault`s. `requested` is the fault as the user wrote it in `faults` or `timeline`. `fault` or
 `entry` is one concrete injection of it, for which the seed may have chosen the target, the duration and the client
@@ -15,7 +15,6 @@ requests to hit.
 from __future__ import annotations
 
 import asyncio
-import itertools
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
@@ -24,18 +23,22 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.nemesis.aiming import NodeChooser, create_fault, random_for, shuffled_cycle
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.entry import NodeChoice
+from tenfold.chaos.nemesis.fault import EXPIRY_MARGIN_S
+from tenfold.chaos.nemesis.real_target import RealTarget
+from tenfold.chaos.nemesis.schedules.timeline import Occurrence, due_times
 from tenfold.chaos.programs.chaos_test import schedule
 from tenfold.chaos.programs.chaos_test.connections import count_connections, has_tcp_connection
-from tenfold.chaos.programs.chaos_test.crashes import take_down
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog
 from tenfold.chaos.programs.chaos_test.work import Evidence, WorkLog
 from tenfold.chaos.programs.dependencies.proxy import Proxy
-from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE, SIGNAL_FAULTS, Experiment, Fault, NodeChoice, Scope
+from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE, Experiment, Fault, Scope
 from tenfold.chaos.programs.runtime.processes import Replica
 from tenfold.chaos.programs.runtime.program import Program
 from tenfold.client.clusters import create_client
-from tenfold.client.node_roles import find_node, is_role
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.faults.kinds import Kind
@@ -45,8 +48,6 @@ from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.security.addresses import split_address
 
-EXPIRY_MARGIN_S = 30.0
-"""How long a rule lasts beyond its planned end unless it is removed. It covers the start-up of the program."""
 OPENING_STEP_S = 0.25
 """How long a partition or a pause lasts before the next fault joins it; see `Injector._inject_opening`."""
 POLL_S = 0.02
@@ -100,6 +101,10 @@ class FaultRecord:
         return self.start_s, self.end_s or self.start_s
 
     @property
+    def occurrence(self) -> Occurrence:
+        return Occurrence(self.entry.kind, self.nodes, self.entry.peers, *self.period)
+
+    @property
     def active_periods(self) -> list[tuple[float, float]]:
         """When it acted on the program. A fault that waits for certain requests does nothing until they come."""
         times_s = sorted(hit.time for hit in self.hits)
@@ -136,6 +141,8 @@ class Injector:
         self.problems: list[str] = []
         """Why faults could not be injected."""
         self.work = WorkLog()
+        self.timeline_start_s: float | None = None
+        """The Unix time at which the timeline's clock started, if there is a timeline."""
         self._experiment = experiment
         self._cluster = cluster
         self._program = program
@@ -146,9 +153,8 @@ class Injector:
         self._tasks: list[asyncio.Task[None]] = []
         # A deck yields its items in random order without end, each once before any comes again.
         self._replica_decks: dict[str, Iterator[Replica]] = {}
-        self._random_nodes = schedule.shuffled_cycle(
-            cluster.nodes, schedule.random_for(experiment.seed, "random nodes")
-        )
+        self._target = RealTarget(cluster)
+        self._chooser = NodeChooser(self._target, experiment.seed, self._nodes_by_connections)
 
     def _requested_faults(self, scope: Scope) -> list[Fault]:
         """Return the entries of the experiment's `faults` that aim at `scope`."""
@@ -173,6 +179,7 @@ class Injector:
     def start(self) -> None:
         """Start the clock, the timeline and the random faults."""
         self._clock_start_s = time.monotonic()
+        self.timeline_start_s = time.time() if self._experiment.timeline else None
         work = [self._follow_entry(entry) for entry in self._experiment.timeline]
         work += [self._disarm_later(injected, handle) for injected, handle in self._armed]
         work.append(self._disturb_nodes(self._requested_faults(Scope.NODE)))
@@ -238,16 +245,9 @@ class Injector:
     # -- the timeline --------------------------------------------------------------------------------------------------
 
     async def _follow_entry(self, entry: Fault) -> None:
-        """Inject a timeline entry at each of its times.
-
-        A time is skipped if `arm` has covered it, or if the following one is due already.
-        """
-        times_s = itertools.count(entry.at_s, entry.every_s) if entry.every_s else [entry.at_s]
-        for at_s in times_s:
-            was_armed = at_s == 0 and _is_armed_early(entry)
-            is_overtaken = entry.every_s is not None and self._elapsed_s() > at_s + entry.every_s
-            if not was_armed and not is_overtaken:
-                await asyncio.sleep(at_s - self._elapsed_s())
+        """Inject a timeline entry at each of its times, except the one that `arm` has covered."""
+        async for at_s in due_times(entry, self._elapsed_s):
+            if at_s > 0 or not _is_armed_early(entry):
                 await self._inject(replace(entry, at_s=at_s), requested=entry)
 
     async def _disarm_later(self, injected: FaultRecord, handle: Handle) -> None:
@@ -267,7 +267,7 @@ class Injector:
             elif fault.scope is Scope.PROCESS:
                 await self._inject_into_process(fault, requested)
             else:
-                async with self._node_fault(fault, requested, await self._choose_targets(fault)):
+                async with self._node_fault(fault, requested, await self._chooser.choose(fault)):
                     await asyncio.sleep(fault.for_s or self._experiment.duration_s)
 
     @contextmanager
@@ -285,9 +285,9 @@ class Injector:
         self.injected.append(injected)
         return injected
 
-    def _expiry_s(self, fault: Fault) -> float:
-        """Return the lifetime for a fault's rule: its duration, or else the rest of the run, plus a margin."""
-        return (fault.for_s or max(0.0, self._experiment.duration_s - self._elapsed_s())) + EXPIRY_MARGIN_S
+    def _length_s(self, fault: Fault) -> float:
+        """Return a fault's duration, or else the rest of the run."""
+        return fault.for_s or max(0.0, self._experiment.duration_s - self._elapsed_s())
 
     # -- services ------------------------------------------------------------------------------------------------------
 
@@ -298,8 +298,9 @@ class Injector:
         """
         rules: list[tuple[FaultRecord, Handle]] = []
         dependencies = self._experiment.dependencies
+        expiry_s = self._length_s(fault) + EXPIRY_MARGIN_S  # The margin also covers the start of the program.
         for service in fault.services(dependencies):
-            rule = fault.to_service_rule(service, dependencies, self._expiry_s(fault), self._experiment.seed)
+            rule = fault.to_service_rule(service, dependencies, expiry_s, self._experiment.seed)
             try:
                 rule_id, handle = await self._add_rule(service, rule)
             except TenfoldError:  # The run continues after this error, so the fault must not stay.
@@ -337,11 +338,11 @@ class Injector:
 
         The faults are added one after another to the busiest node, which stalls the program, and they end together.
         """
-        drawn_hold_s = schedule.draw_node_fault_s(schedule.random_for(self._experiment.seed, "opening"))
+        drawn_hold_s = schedule.draw_node_fault_s(random_for(self._experiment.seed, "opening"))
         hold_s = max(requested.for_s or drawn_hold_s for requested in requested_faults)
         faults = [replace(requested, target=NodeChoice.BUSIEST.value, for_s=hold_s) for requested in requested_faults]
         with self._noting_problem(requested_faults[0]):
-            targets = await self._choose_targets(faults[0])
+            targets = await self._chooser.choose(faults[0])
             async with AsyncExitStack() as stack:
                 for number, (fault, requested) in enumerate(zip(faults, requested_faults, strict=True), 1):
                     await stack.enter_async_context(self._node_fault(fault, requested, targets))
@@ -363,68 +364,38 @@ class Injector:
 
         If the block is cancelled, the fault stays in place until the cluster is healed at the end of the run.
         """
-        nodes = self._cluster.check_node_names(targets)
+        injection = create_fault(self._target, replace(fault, for_s=self._length_s(fault)), targets)
+        nodes = injection.nodes
         connections = await self._connections_by_node()
 
         def record() -> FaultRecord:
             injected = self._record(fault, requested, ", ".join(targets))
-            injected.nodes = tuple(nodes)
+            injected.nodes = nodes
             if requested not in self._experiment.faults:  # A random fault is not due at any time.
                 injected.lateness_s = injected.entry.at_s - fault.at_s
             injected.connections = sum((connections.get(name, Counter()) for name in nodes), Counter())
             injected.has_unknown_connections = not isinstance(self._cluster, LocalCluster)
             return injected
 
-        handle: Handle
-        if fault.kind in SIGNAL_FAULTS:
+        if injection.effects & Effect.STOPS:
             if isinstance(self._cluster, LocalCluster):
                 self._cluster.launcher.require_processes(nodes)
-            # The program may exit as soon as the signal is sent, so the record comes first.
-            injected = record()
-            handle = await take_down(self._cluster, fault.kind, nodes)
+            injected = record()  # The program may exit as soon as the signal is sent, so the record comes first.
+            await injection.inject()
         else:
-            rule = fault.to_rule(targets[0], self._expiry_s(fault))
-            handle = await self._cluster.faults.add(replace(rule, nodes=tuple(targets)))
+            await injection.inject()
             injected = record()
         try:
             yield
         except TenfoldError:  # The run continues after this error, so the fault must not stay.
             injected.end_s = time.time()
-            await handle.remove()
+            await injection.undo()
             raise
         injected.end_s = time.time()
-        await handle.remove()
+        await injection.undo()
         if fault.kind == Kind.DISK_FULL and isinstance(self._cluster, LocalCluster):
             # A node may exit when its disk is full.
             await self._cluster.launcher.start(nodes)
-
-    async def _choose_targets(self, fault: Fault) -> list[str]:
-        """Return the nodes or zones that a fault hits. Each `NodeChoice` adds a node that no other target names."""
-        choices = [target for target in fault.targets if not target or target in tuple(NodeChoice)]
-        named = [target for target in fault.targets if target not in choices]
-        chosen = [await find_node(self._cluster, target) if is_role(target) else target for target in named]
-        for choice in choices:
-            chosen.append(await self._choose_node(choice, fault.peers, chosen))
-        return list(dict.fromkeys(chosen))
-
-    async def _choose_node(self, choice: str, peers: Sequence[str], chosen: Sequence[str]) -> str:
-        """Choose a node that is neither among a fault's peers nor already chosen.
-
-        `busiest` is the node with the most connections from the program. Without any, it means the same as `leader`:
-        the node that leads the most shards. A random node is the last resort.
-        """
-        preferences: list[str] = []
-        if choice == NodeChoice.BUSIEST:
-            preferences = await self._nodes_by_connections()
-        if choice in (NodeChoice.BUSIEST, NodeChoice.LEADER) and not preferences:
-            leaders = await self._cluster.leaders()
-            preferences = [node for node, _ in Counter(leaders.values()).most_common()]
-        excluded = self._cluster.check_node_names([*peers, *chosen])
-        if len(excluded) == len(self._cluster.nodes):
-            if chosen:
-                raise invalid("target", f"no node is left for {choice}")
-            raise invalid("peers", "no node is left for the other side")
-        return next(node for node in itertools.chain(preferences, self._random_nodes) if node not in excluded)
 
     async def _nodes_by_connections(self) -> list[str]:
         """Return the nodes to which the user's commands have TCP connections, the one with the most first."""
@@ -492,8 +463,8 @@ class Injector:
             return next(replica for replica in replicas if replica.name == fault.target)
         if all(replica.has_ended for replica in replicas):
             return None
-        generator = schedule.random_for(self._experiment.seed, f"replicas of {name}")
-        deck = self._replica_decks.setdefault(name, schedule.shuffled_cycle(replicas, generator))
+        generator = random_for(self._experiment.seed, f"replicas of {name}")
+        deck = self._replica_decks.setdefault(name, shuffled_cycle(replicas, generator))
         return next(replica for replica in deck if not replica.has_ended)
 
 

@@ -56,6 +56,13 @@ class Outcome:
     """The nodes that were the Postgres primary, in order. It is empty if Postgres did not run."""
     has_started: bool = True
     """False if the run ended before the program was ready for faults."""
+    timeline_start_s: float | None = None
+    """When the timeline's clock started, or None if there is no timeline."""
+
+    @property
+    def origin_s(self) -> float:
+        """The time that reports show as zero, so that `at: 3s` is reported as 3 s."""
+        return self.timeline_start_s or self.started_s
 
     @property
     def primary_changes(self) -> int:
@@ -70,7 +77,7 @@ class Outcome:
     @cached_property
     def longest_outage(self) -> ClusterOutage | None:
         periods = [injected.period for injected in self.injected if injected.entry.scope is Scope.NODE]
-        return find_longest_outage(self.samples, self.started_s, periods)
+        return find_longest_outage(self.samples, self.origin_s, periods)
 
     @property
     def has_spared_program(self) -> bool:

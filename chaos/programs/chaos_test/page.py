@@ -77,17 +77,17 @@ FAULT = LegendEntry("fault", "warning")
 
 def write_user_test_report(path: Path, test: UserTest) -> None:
     """Write the report of a test to `path`."""
-    timeline = ClusterTimeline(test.started_s)
+    timeline = ClusterTimeline(test.origin_s)
     for sample in test.samples:
         timeline.add(sample)
     bands = [
-        Span(fault.start_s - test.started_s, fault.end_s - test.started_s, f"{fault.kind} {fault.target}")
+        Span(fault.start_s - test.origin_s, fault.end_s - test.origin_s, f"{fault.kind} {fault.target}")
         for fault in test.faults
     ]
-    page = Page(test.ended_s - test.started_s, bands)
+    page = Page(test.ended_s - test.origin_s, bands, start_s=test.started_s - test.origin_s)
     failed_run = next((run for run in reversed(test.processes) if run.name == test.failed_step), None)
     ids_to_highlight = shared_identifiers(test, _shorten_output(failed_run.output) if failed_run else "")
-    throughput, latency = traffic_series(test.samples, test.started_s)
+    throughput, latency = traffic_series(test.samples, test.origin_s)
     sections = [
         _failure_section(failed_run, ids_to_highlight) if failed_run else None,
         http_section(page, test, test.http) if test.http and test.http.records else None,
@@ -186,7 +186,7 @@ def _processes_section(page: Page, test: UserTest, ids_to_highlight: Set[str]) -
         rows.append(
             [
                 element("strong", run.name),
-                element("span.time", format_time(run.start_s - test.started_s)),
+                element("span.time", format_time(run.start_s - test.origin_s)),
                 element("span.time", format_duration(run.end_s - run.start_s)),
                 badge(_describe_ending(run), "bad" if _has_failed(run) else "muted"),
                 details(summary, command, _render_output(run, ids_to_highlight, characters_max)),
@@ -203,7 +203,7 @@ def _processes_section(page: Page, test: UserTest, ids_to_highlight: Set[str]) -
 
 def _processes_chart(test: UserTest, runs: Sequence[ProcessRun]) -> LaneChart:
     """Return a chart with a lane for each process and each fault, and a mark for each request that a fault hit."""
-    origin_s = test.started_s
+    origin_s = test.origin_s
     spans: defaultdict[str, list[Span]] = defaultdict(list)
     legend = {}
     for run in runs:

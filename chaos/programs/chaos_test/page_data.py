@@ -4,7 +4,7 @@ That command runs the user's own program against a cluster while it injects faul
 experiment file, which lists the commands, the background processes and the faults. A replica here is one of several
 copies of such a process, not a Raft replica.
 
-All times are Unix times in seconds (`time.time()`). The report shows them relative to `UserTest.started_s`.
+All times are Unix times in seconds (`time.time()`). The report shows them relative to `UserTest.origin_s`.
 """
 
 from __future__ import annotations
@@ -120,3 +120,9 @@ class UserTest:
     """Labels and values, such as ("cluster", "3 nodes, 3 shards")."""
     experiment: str = ""
     """The text of an experiment file with the schedule that ran, if there is one."""
+    timeline_start_s: float | None = None
+
+    @property
+    def origin_s(self) -> float:
+        """The time that the report shows as zero."""
+        return self.timeline_start_s or self.started_s

@@ -40,7 +40,7 @@ OUTAGES_MAX = 500
 
 
 def http_section(page: Page, test: UserTest, http: HttpResult) -> Html:
-    steps = _Steps(http.records, test.started_s)
+    steps = _Steps(http.records, test.origin_s)
     is_alone = len(http.measurements) == 1
     answered, failed, latency = [], [], []
     for position, measured in enumerate(http.measurements):
@@ -104,7 +104,7 @@ class _Steps:
 
 def _outages_chart(page: Page, test: UserTest, measurements: Sequence[Measurement]) -> Content:
     """Chart the outages of each server above the terms of the Postgres primaries."""
-    origin_s = test.started_s
+    origin_s = test.origin_s
     lanes = []
     for measured in measurements:
         spans = []

@@ -36,7 +36,7 @@ def sequences_section(test: UserTest, ids_to_highlight: Set[str]) -> Html | None
     if not hits:
         return None
     figures = [
-        _draw(hit, select_requests(hit, requests, ids_to_highlight), test.started_s, ids_to_highlight)
+        _draw(hit, select_requests(hit, requests, ids_to_highlight), test.origin_s, ids_to_highlight)
         for hit in hits[:DIAGRAMS_MAX]
     ]
     introduction = f"The writes around each fault that have a name from the output of {test.failed_step}."

@@ -18,6 +18,7 @@ from typing import Literal
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.programs.chaos_test.impact import POSTGRES, Impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
@@ -39,8 +40,6 @@ from tenfold.cluster.faults.hits import Hit
 from tenfold.cluster.formats.counts import format_count
 
 HTML_REPORT = "report.html"
-LATE_FAULT_S = 1.0
-"""A fault waits until its target has been found, which takes less than this unless the host or the cluster is busy."""
 ACKNOWLEDGED_PATH = f"$TENFOLD_SCRATCH/{ACKNOWLEDGED_FILE}"
 HTML_VERDICTS: dict[Verdict, Literal["passed", "failed", "inconclusive"]] = {
     Verdict.OK: "passed",
@@ -121,11 +120,16 @@ class Report:
     def _notes(self) -> list[str]:
         outcome = self._outcome
         notes = [*outcome.notes, *(outcome.http.notes() if outcome.http else ())]
+        occurrences = [fault.occurrence for fault in outcome.injected]
         for fault in outcome.injected:
-            if fault.lateness_s > LATE_FAULT_S:
+            if fault.lateness_s > LATE_S:
                 notes.append(
                     f"{fault.request.label} came {format_duration(fault.lateness_s)} later than in the timeline"
                 )
+            if fault.request in outcome.experiment.timeline and (
+                reason := fault.occurrence.explain_no_effect(occurrences)
+            ):
+                notes.append(f"{fault.request.label} at {self._shown_s(fault.start_s):.1f} s had no effect: {reason}")
         if outcome.http and outcome.http.shortfall and outcome.http.shortfall not in outcome.reason:
             notes.insert(0, outcome.http.shortfall)
         if outcome.has_spared_program and outcome.verdict is not Verdict.UNKNOWN:
@@ -140,17 +144,21 @@ class Report:
             return ""
         if len(primaries) == 1:
             return f"the Postgres primary stayed on {primaries[0].node}"
-        changes = (f"to {term.node} at {self._since_start(term.since_s):.1f} s" for term in primaries[1:])
+        changes = (f"to {term.node} at {self._shown_s(term.since_s):.1f} s" for term in primaries[1:])
         return f"the Postgres primary moved from {primaries[0].node} {', '.join(changes)}"
 
     def _since_start(self, time_s: float) -> float:
         """Convert a Unix time to seconds since the start of the run, rounded to milliseconds."""
         return round(time_s - self._outcome.started_s, 3)
 
+    def _shown_s(self, time_s: float) -> float:
+        """Convert a Unix time to the clock of the text: the timeline's if there is one, and otherwise the run's."""
+        return time_s - self._outcome.origin_s
+
     # -- JSON ----------------------------------------------------------------------------------------------------------
 
     def document(self) -> JsonObject:
-        """Return what `--json` prints. Times are seconds since the start of the run."""
+        """Return what `--json` prints. Times are seconds since the start of the run, except a fault's `at_s`."""
         outcome = self._outcome
         return {
             "verdict": outcome.verdict.value,
@@ -180,6 +188,7 @@ class Report:
         return {
             "kind": injected.entry.kind,
             "target": injected.target,
+            "at_s": round(self._shown_s(injected.start_s), 3),
             "start_s": self._since_start(injected.start_s),
             "end_s": self._since_start(injected.period[1]),
             "disturbed": list(impact.disturbed),
@@ -283,7 +292,7 @@ class Report:
             return f"{name} hit {format_count(len(injected.hits), 'request')}:"
         if injected.immune_reads:
             return f"{name} did not apply to the program's {format_count(injected.immune_reads, 'read')}"
-        start = f"{name} at {self._since_start(injected.start_s):.1f} s"
+        start = f"{name} at {self._shown_s(injected.start_s):.1f} s"
         if injected.was_early:
             return f"{start}, before it had begun its work"
         if injected.entry.restarts_at_once:
@@ -294,7 +303,7 @@ class Report:
         """Return one line with the time, the operation and the content of a request that a fault hit."""
         operation = f"{hit.operation} #{hit.position}" if hit.position else hit.operation
         request = " ".join(filter(None, (operation, hit.resource, hit.request)))
-        return f"{self._since_start(hit.time):.2f} s  {request}"
+        return f"{self._shown_s(hit.time):.2f} s  {request}"
 
     # -- HTML ----------------------------------------------------------------------------------------------------------
 
@@ -312,6 +321,7 @@ class Report:
             reason=f"{self._capitalised(outcome.reason)}.",
             seed=outcome.experiment.seed,
             started_s=outcome.started_s,
+            timeline_start_s=outcome.timeline_start_s,
             ended_s=outcome.ended_s,
             repeat_command=self._repeat_command,
             failed_step=outcome.failures[0].run.name if outcome.failures else "",

@@ -86,6 +86,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         injected=faults,
         http=clients.result([period for fault in faults for period in fault.active_periods]),
         primaries=primaries,
+        timeline_start_s=run.injector.timeline_start_s,
         has_started=run.has_started,
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,

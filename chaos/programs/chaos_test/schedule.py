@@ -12,12 +12,12 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
-from tenfold.chaos.programs.runtime.experiment import KILL, NO_DEPENDENCIES, PAUSE, Dependencies, Fault, NodeChoice
+from tenfold.chaos.nemesis.aiming import random_for, shuffled_cycle
+from tenfold.chaos.nemesis.entry import NodeChoice
+from tenfold.chaos.programs.runtime.experiment import KILL, NO_DEPENDENCIES, PAUSE, Dependencies, Fault
 from tenfold.cluster.faults.kinds import Kind
-
-T = TypeVar("T")
 
 POSITIONS_PER_RUN = 200
 """Enough for about 200,000 requests of one operation."""
@@ -51,17 +51,6 @@ class ScheduledFault(NamedTuple):
     fault: Fault
     request: Fault
     """The requested fault that `fault` came from."""
-
-
-def random_for(seed: int, purpose: str) -> random.Random:
-    """Return a generator of its own for each purpose, so that timing cannot change which numbers each one gets."""
-    return random.Random(f"{seed} {purpose}")
-
-
-def shuffled_cycle(choices: Sequence[T], generator: random.Random) -> Iterator[T]:
-    """Yield the choices in random order, over and over. Each comes once before any comes again."""
-    while choices:
-        yield from generator.sample(choices, len(choices))
 
 
 def draw_positions(generator: random.Random) -> list[int]:

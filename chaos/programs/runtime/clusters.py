@@ -10,9 +10,11 @@ from pathlib import Path
 import msgspec
 
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.programs.isolation.cluster_ports import reachable_fallback, serve_further_ports
 from tenfold.chaos.programs.isolation.namespace import has_standard_ports
-from tenfold.chaos.programs.runtime.experiment import POWER, Experiment
+from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
@@ -51,7 +53,7 @@ async def temporary_cluster(
     serve_further_ports(cluster.launcher, experiment.isolation.further_ports)
     if spares_nodes and experiment.nodes == 1:
         make_disposable(cluster.launcher)
-    if POWER in experiment.fault_kinds and not spares_nodes:
+    if any(has_effect(kind, Effect.LOSES_UNSYNCED_DATA) for kind in experiment.fault_kinds) and not spares_nodes:
         prepare_for_power_cuts(cluster.launcher)
     if aws_fallback:
         note(f"{await empty_fallback(aws_fallback)}; only your own checks see its data")

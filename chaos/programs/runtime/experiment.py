@@ -18,55 +18,37 @@ from pathlib import Path
 from types import MappingProxyType
 
 from tenfold.chaos.base.suggestions import describe_unknown
+from tenfold.chaos.nemesis.aiming import check_entry, is_node_target
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.fault import amount_or_default_s
+from tenfold.chaos.nemesis.faults.process import Kill, Pause
+from tenfold.chaos.nemesis.file_format import DEFAULT_DURATION_S, DEFAULT_NODES, DEFAULT_SHARDS
 from tenfold.chaos.programs.dependencies.dependency import CATALOGUE, TCP_KINDS, TCP_OPERATION, Dependency
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.isolation.options import Isolation
 from tenfold.chaos.programs.runtime.load import Expectations, Load
-from tenfold.client.node_roles import PRIMARY, ROLE_FORMS, is_role
+from tenfold.client.node_roles import PRIMARY
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
-from tenfold.cluster.faults.durations import to_seconds
-from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction, Kind
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, REQUEST_FILTER, Parameter
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import TARGETS, operations_for
-from tenfold.cluster.ring.zones import ZONE_PREFIX
 
 Command = str | tuple[str, ...]
 """Text for the shell, or words that are executed without one."""
 Dependencies = Mapping[str, Dependency]
 NO_DEPENDENCIES: Dependencies = MappingProxyType({})
 
-KILL = "kill"
-PAUSE = "pause"
-POWER = "power"
-WIPE = "wipe"
-DESTRUCTIVE_FAULTS = (POWER, WIPE)
-"""These delete data, so only a temporary cluster gets them."""
-SIGNAL_FAULTS = (KILL, PAUSE, *DESTRUCTIVE_FAULTS)
-"""These send a signal to a process. All others are rules."""
-FAULT_NAMES = (*SIGNAL_FAULTS, *(kind.value for kind in Kind))
-
-DEFAULT_NODES = 3
-DEFAULT_SHARDS = 3
-DEFAULT_DURATION_S = 30.0
+KILL = Kill.name
+PAUSE = Pause.name
+FAULT_NAMES = (*NODE_FAULTS, *(kind.value for kind in Kind if kind in ENDPOINT_KINDS))
 DEFAULT_TIMEOUT_S = 60.0
-DURATION_S_MAX = 12 * 3600.0
 
 PORT_VARIABLE = "PORT"
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 NAME_LENGTH_MAX = 60
-NODE_NAME = re.compile(r"n[1-9][0-9]*")
-
-
-class NodeChoice(StrEnum):
-    """A target that stands for a node, which is chosen when the fault starts."""
-
-    RANDOM = "random"
-    LEADER = "leader"
-    """The node that leads the most shards."""
-    BUSIEST = "busiest"
-    """The node to which the user's commands have the most TCP connections."""
 
 
 class Scope(StrEnum):
@@ -87,23 +69,9 @@ class StopCondition(StrEnum):
 
 
 @dataclass(frozen=True)
-class Fault:
-    """An entry of `faults` or `timeline`. docs/reference/experiment-files.md describes the fields."""
+class Fault(Entry):
+    """An entry that may also aim at one of the user's processes, or at a service. Without a target, at all services."""
 
-    kind: str
-    target: str = ""
-    """A node, a role, a `NodeChoice`, a process or a copy of it, or a service. If empty, any node or every service."""
-    at_s: float = 0.0
-    for_s: float | None = None
-    """How long the fault lasts. With None, the seed decides, or a timeline entry lasts until the faults end."""
-    every_s: float | None = None
-    """The interval at which a timeline entry repeats, or None if it happens once."""
-    peers: tuple[str, ...] = ()
-    """The nodes on the other side of a network fault. If empty, all other nodes."""
-    direction: Direction = Direction.BOTH
-    amount_s: float | None = None
-    """The delay, staleness or clock skew, which a file gives as `by` or `skew`. None selects the default."""
-    jitter_s: float = 0.0
     op: str = ""
     """The operation that an endpoint fault matches, such as SendMessage. If empty, any operation."""
     resource: str = ""
@@ -117,18 +85,11 @@ class Fault:
     positions: tuple[int, ...] = ()
     """Exactly which requests of each operation get the fault, counted from 1. Replaces `rate`, `first` and `skip`."""
     writes_only: bool = False
-    clock_rate: float = 1.0
     code: str = ""
     applied: bool = False
     mode: str = ""
     names_process: bool = False
     """Set if the target is a process that the user has called `primary`, which then hides the role of that name."""
-    further_targets: tuple[str, ...] = ()
-    """The nodes, zones, roles or choices that a fault of nodes hits together with `target`."""
-
-    @property
-    def targets(self) -> tuple[str, ...]:
-        return (self.target, *self.further_targets)
 
     def among(self, processes: Mapping[str, Process]) -> Fault:
         """Return the fault as it is meant in an experiment with these processes."""
@@ -147,10 +108,7 @@ class Fault:
     @property
     def effective_amount_s(self) -> float:
         """`amount_s`, or else the default for this kind of fault. It is 0 for a kind that has no amount."""
-        amounts = [parameter for parameter in parameters_of(self.kind) if parameter.field == "amount_s"]
-        if self.amount_s is None and amounts:
-            return to_seconds(amounts[0].name, amounts[0].typical)
-        return self.amount_s or 0.0
+        return amount_or_default_s(self, parameters_of(self.kind))
 
     @property
     def restarts_at_once(self) -> bool:
@@ -160,8 +118,7 @@ class Fault:
     @property
     def label(self) -> str:
         """The fault as `--faults` names it, followed by its operation and resource."""
-        name = f"{self.kind}:{'+'.join(self.targets)}" if self.target else self.kind
-        return " ".join(filter(None, (name, self.op, self.resource)))
+        return " ".join(filter(None, (super().label, self.op, self.resource)))
 
     def services(self, dependencies: Dependencies = NO_DEPENDENCIES) -> list[str]:
         """Return the services that an endpoint fault aims at. Without a target, those are all that support it."""
@@ -192,18 +149,16 @@ class Fault:
         return (self if is_http else replace(self, op="")).to_rule(CATALOGUE, duration_s, seed)
 
     def to_rule(self, target: str, duration_s: float, seed: int = 0) -> Rule:
-        """Return the rule that applies this fault to one node or service. Raises InvalidArgument.
+        """Return the rule that applies this fault to one service. Raises InvalidArgument.
 
         The rule expires after `duration_s`. `seed` selects the requests to hit if `rate` is below 1.
         """
         kind = Kind(self.kind)
-        is_endpoint = kind in ENDPOINT_KINDS
         settings = {parameter.field: getattr(self, parameter.field) for parameter in parameters_of(kind)}
         settings["amount_s"] = self.effective_amount_s
         return Rule(
             kind,
-            nodes=() if is_endpoint else (target,),
-            protocol=target if is_endpoint else "",
+            protocol=target,
             positions=self.positions,
             seed=seed if self.rate < 1 else None,
             duration_s=duration_s,
@@ -329,16 +284,9 @@ class Experiment:
 
 def parameters_of(kind: str) -> tuple[Parameter, ...]:
     """Return the settings that an experiment can give a kind of fault. A kill and a pause have none."""
-    if kind not in tuple(Kind):
-        return ()
-    spec = Kind(kind).spec
-    return (*spec.parameters, *REQUEST_FILTER, *REQUEST_CHOICE) if spec.at_endpoint else spec.parameters
-
-
-def is_node_target(target: str) -> bool:
-    """Return whether a target is a node's name, such as `n2`, a zone, a role or a `NodeChoice`."""
-    is_chosen_later = target in tuple(NodeChoice) or is_role(target)
-    return is_chosen_later or target.startswith(ZONE_PREFIX) or NODE_NAME.fullmatch(target) is not None
+    if kind in ENDPOINT_KINDS:
+        return (*Kind(kind).spec.parameters, *REQUEST_FILTER, *REQUEST_CHOICE)
+    return NODE_FAULTS[kind].parameters if kind in NODE_FAULTS else ()
 
 
 def parse_fault_name(text: str) -> Fault:
@@ -360,9 +308,8 @@ def check_fault(
     if fault.scope is Scope.SERVICE:
         _check_endpoint_fault(fault, dependencies)
         return
-    _check_target_and_peers(fault, [*nodes, *(ZONE_PREFIX + zone for zone in dict.fromkeys(zones))], processes)
-    if fault.kind not in SIGNAL_FAULTS:
-        _check_node_rule(fault, nodes)
+    names = [target for name, process in processes.items() for target in (name, *process.replica_names(name))]
+    check_entry(fault, nodes, zones, names if fault.kind in (KILL, PAUSE) else ())
 
 
 def _check_endpoint_fault(fault: Fault, dependencies: Dependencies) -> None:
@@ -371,31 +318,6 @@ def _check_endpoint_fault(fault: Fault, dependencies: Dependencies) -> None:
         raise invalid("op", f"no service has a {fault.kind} fault for {fault.op!r}; add a target to learn why")
     for service in fault.services(dependencies):
         fault.to_service_rule(service, dependencies, DEFAULT_DURATION_S)  # A rule validates itself.
-
-
-def _check_target_and_peers(fault: Fault, nodes: list[str], processes: Mapping[str, Process]) -> None:
-    """Raise InvalidArgument unless the target and the peers exist. Only a kill or a pause may aim at a process."""
-    targets = [*nodes, *NodeChoice, *ROLE_FORMS]
-    if fault.kind in (KILL, PAUSE):
-        for name, process in processes.items():
-            targets += [name, *process.replica_names(name)]
-    for target in fault.targets:
-        if target and target not in targets and not is_role(target):
-            raise invalid("target", describe_unknown(target, f"a target of {fault.kind}", targets))
-    if unknown := [peer for peer in fault.peers if peer not in nodes]:
-        raise invalid("peers", describe_unknown(unknown[0], "a node", nodes))
-
-
-def _check_node_rule(fault: Fault, nodes: list[str]) -> None:
-    """Raise InvalidArgument unless the cluster has enough nodes for the fault, and its rule is valid."""
-    other_nodes = [node for node in nodes if node not in fault.peers]
-    needs_two_nodes = fault.kind in (Kind.PARTITION, Kind.LATENCY)
-    is_one_sided = len(nodes) == 1 or (fault.kind == Kind.PARTITION and len(fault.targets) >= len(nodes))
-    if not other_nodes or (needs_two_nodes and is_one_sided):
-        raise invalid("fault", f"{fault.kind} needs a node on each side, and the cluster has too few")
-    for target in fault.targets:
-        example_target = target if target in nodes else other_nodes[0]
-        fault.to_rule(example_target, DEFAULT_DURATION_S)  # A rule validates itself.
 
 
 def check_servers(experiment: Experiment) -> None:
@@ -409,13 +331,6 @@ def check_servers(experiment: Experiment) -> None:
         if PORT_VARIABLE in process.env or PORT_VARIABLE in experiment.env:
             raise invalid("env", f"{PORT_VARIABLE} is chosen for each replica of {name}, which has `serves`; remove it")
         owners[process.serves] = f"the process {name}"
-
-
-def check_duration(name: str, seconds: float) -> float:
-    """Return `seconds` if it is a usable length of time. Raises InvalidArgument for the field `name`."""
-    if not 0 < seconds <= DURATION_S_MAX:
-        raise invalid(name, f"{seconds:g} s, must be above 0 and at most {DURATION_S_MAX / 3600:g} hours")
-    return seconds
 
 
 def check_variable(name: str, value: str) -> None:

@@ -13,33 +13,40 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import yaml
 
 from tenfold.chaos.base.yaml_fields import BOOLEANS, Value, read_yaml
+from tenfold.chaos.nemesis.aiming import is_node_target
+from tenfold.chaos.nemesis.file_format import (
+    TIMING_KEYS,
+    WORKLOAD_KEYS,
+    name_of_fault,
+    read_cluster,
+    read_duration,
+    read_parameters,
+    read_targets,
+    read_timeline,
+    read_timing,
+)
 from tenfold.chaos.programs.isolation.options import Isolation, parse_further_ports
 from tenfold.chaos.programs.runtime.dependencies_file import NAME, dependencies_document, read_dependencies
 from tenfold.chaos.programs.runtime.experiment import (
-    DEFAULT_DURATION_S,
-    DEFAULT_NODES,
-    DEFAULT_SHARDS,
     DEFAULT_TIMEOUT_S,
-    DURATION_S_MAX,
     FAULT_NAMES,
     VARIABLE_NAME,
     Command,
     Experiment,
     Fault,
-    NodeChoice,
     Process,
     Scope,
     StopCondition,
-    check_duration,
     check_fault,
     check_variable,
-    is_node_target,
     parameters_of,
     parse_fault_name,
 )
@@ -48,13 +55,11 @@ from tenfold.chaos.programs.runtime.plan_file import planned_fault_document, rea
 from tenfold.client.node_roles import PRIMARY
 from tenfold.cluster.faults.commands import TEST, describe_other_commands
 from tenfold.cluster.faults.durations import format_seconds
-from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Direction
-from tenfold.cluster.faults.parameters import REQUEST_CHOICE, Parameter, ValueType
+from tenfold.cluster.faults.kinds import ENDPOINT_KINDS
+from tenfold.cluster.faults.parameters import REQUEST_CHOICE, ValueType
 from tenfold.cluster.faults.rule import INTEGER_MAX
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
-from tenfold.cluster.local.cluster_file import check_settings
 
-SUFFIXES = (".yaml", ".yml")
 STEP_KEYS = ("setup", "command", "drain", "check")
 EXPERIMENT_KEYS = (
     *("name", "cluster", "env", "arguments", "directory", *STEP_KEYS, "invariant", "processes", "dependencies"),
@@ -62,17 +67,10 @@ EXPERIMENT_KEYS = (
     *("aws_fallback", "isolate", "ports", "load", "expect"),
 )
 PROCESS_KEYS = ("command", "replicas", "env", "ready", "wait", "serves")
-TIMING_KEYS = ("at", "every")
 REQUEST_KEYS = (*(parameter.name for parameter in REQUEST_CHOICE), "positions")
-"""The keys that select requests. Like TIMING_KEYS, they are valid only in `timeline`; in `faults` the seed decides."""
+"""The keys that select requests. They are valid only in `timeline`; in `faults` the seed decides."""
 REPLICAS_MAX = 64
 """The most copies of one of the user's processes."""
-INTERVAL_S_MIN = 0.05
-"""The shortest interval at which a timeline entry may repeat."""
-OPEN_ENDED_FAULT_S_MIN = 1.0
-"""The default duration of a run leaves a timeline entry without `for` at least this long."""
-DEFAULT_REPLICAS = 3
-"""The replication factor of a cluster that has at least this many nodes."""
 LINE_WIDTH = 1000
 """Wide enough that the YAML writer does not fold commands and timeline entries."""
 
@@ -96,6 +94,8 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
     `default_seed` applies if the file has no `seed`. The values of `overrides` win over the file's.
     """
     document = read_yaml(path)
+    for key in document.entries().keys() & WORKLOAD_KEYS:
+        raise document.entries()[key].error(f"built-in workloads run with `tenfold chaos run {quote(str(path))}`")
     fields = document.fields("an experiment", EXPERIMENT_KEYS)
     processes = _read_processes(fields["processes"]) if "processes" in fields else {}
     if "command" not in fields and not processes:
@@ -117,7 +117,7 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
         until=StopCondition(fields["until"].choice("an end of the faults", StopCondition))
         if "until" in fields
         else StopCondition.DURATION,
-        timeout_s=_read_duration(fields["timeout"]) if "timeout" in fields else DEFAULT_TIMEOUT_S,
+        timeout_s=read_duration(fields["timeout"]) if "timeout" in fields else DEFAULT_TIMEOUT_S,
         standard_ports="standard_ports" in fields and fields["standard_ports"].boolean(),
         isolation=_read_isolation(fields),
     )
@@ -125,7 +125,7 @@ def read_experiment(path: Path, default_seed: int, overrides: Overrides) -> Expe
         with fields["aws_fallback"].locating_errors():
             experiment = replace(experiment, aws_fallback=parse_aws_fallback(fields["aws_fallback"].text()))
     if "cluster" in fields:
-        experiment = _read_cluster(fields["cluster"], experiment)
+        experiment = replace(experiment, **read_cluster(fields["cluster"])._asdict())
     if overrides.nodes is not None:
         experiment = replace(experiment, nodes=overrides.nodes)
     experiment = _read_schedule(fields, read_exploration(fields, experiment), overrides)
@@ -168,13 +168,6 @@ def _read_command(value: Value) -> Command:
     return command
 
 
-def _read_duration(value: Value) -> float:
-    """Read a positive duration of at most `DURATION_S_MAX`, and return it in seconds."""
-    seconds = value.seconds()
-    with value.locating_errors():
-        return check_duration(value.key, seconds)
-
-
 def _read_env(value: Value | None) -> dict[str, str]:
     """Read a mapping of environment variables. None gives an empty one."""
     variables = {}
@@ -183,18 +176,6 @@ def _read_env(value: Value | None) -> dict[str, str]:
         with entry.locating_errors():
             check_variable(name, variables[name])
     return variables
-
-
-def _read_cluster(value: Value, experiment: Experiment) -> Experiment:
-    """Return the experiment with the counts and zones of a `cluster` mapping."""
-    fields = value.fields("the cluster", ("nodes", "shards", "replicas", "zones"))
-    zones = tuple(zone.text() for zone in fields.pop("zones").words()) if "zones" in fields else ()
-    counts = {key: count.integer(1, INTEGER_MAX) for key, count in fields.items()}
-    nodes = counts.get("nodes", DEFAULT_NODES)
-    shards = counts.get("shards", DEFAULT_SHARDS)
-    with value.locating_errors():
-        check_settings(nodes, counts.get("replicas", min(nodes, DEFAULT_REPLICAS)), shards, zones)
-    return replace(experiment, nodes=nodes, shards=shards, replicas=counts.get("replicas"), zones=zones)
 
 
 def _read_processes(value: Value) -> dict[str, Process]:
@@ -232,11 +213,7 @@ def _read_served_variable(value: Value) -> str:
 
 
 def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, overrides: Overrides) -> Experiment:
-    """Return the experiment with its random faults, its timeline and its duration.
-
-    The duration comes from `overrides`, or else from the file. Without either it is `DEFAULT_DURATION_S`, extended to
-    the end of the timeline. Raises InvalidArgument if a fault is invalid or would start after the duration.
-    """
+    """Return the experiment with its random faults, its timeline and its duration."""
     nodes = overrides.node_names or experiment.node_names
 
     def read_checked(entry: Value, is_timed: bool) -> list[Fault]:
@@ -248,19 +225,8 @@ def _read_schedule(fields: Mapping[str, Value], experiment: Experiment, override
         return faults
 
     random_entries = fields["faults"].words() if "faults" in fields else []
-    timed_entries = fields["timeline"].items() if "timeline" in fields else []
     faults = tuple(fault for entry in random_entries for fault in read_checked(entry, is_timed=False))
-    timed = [(entry, fault) for entry in timed_entries for fault in read_checked(entry, is_timed=True)]
-    timeline = tuple(fault for _, fault in timed)
-    if "duration" in fields:
-        file_duration_s = _read_duration(fields["duration"])
-    else:
-        ends_s = [fault.at_s + (fault.for_s or OPEN_ENDED_FAULT_S_MIN) for fault in timeline]
-        file_duration_s = max([DEFAULT_DURATION_S, *ends_s])
-    duration_s = min(overrides.duration_s or file_duration_s, DURATION_S_MAX)
-    for entry, fault in timed:
-        if fault.at_s >= duration_s:
-            raise entry.error(f"at {fault.at_s:g} s is not within the duration of {duration_s:g} s")
+    timeline, duration_s = read_timeline(fields, partial(read_checked, is_timed=True), overrides.duration_s)
     return replace(experiment, faults=faults, timeline=timeline, duration_s=duration_s)
 
 
@@ -274,89 +240,36 @@ def _read_faults(value: Value, is_timed: bool, processes: Mapping[str, Process])
         name = value.text()
         with value.locating_errors():
             return [parse_fault_name(name).among(processes)]
-    entries = value.entries()
-    if "fault" not in entries:
-        raise value.error("the entry needs the key `fault`, as in {fault: kill, target: n1}")
-    if advice := describe_other_commands(entries["fault"].text(), TEST):
-        raise entries["fault"].error(advice)
-    kind = entries["fault"].choice("a fault", FAULT_NAMES)
-    fields = value.fields(f"a {kind} fault", _keys_of_fault(kind, is_timed, entries))
-    settings = {
-        parameter.field: _read_setting(parameter, fields[parameter.name])
-        for parameter in parameters_of(kind)
-        if parameter.name in fields
-    }
-    fault = Fault(kind, **settings)
+    written_kind = name_of_fault(value)
+    if written_kind.text() not in FAULT_NAMES and (advice := describe_other_commands(written_kind.text(), TEST)):
+        raise written_kind.error(advice)
+    kind = written_kind.choice("a fault", FAULT_NAMES)
+    fields = value.entries()
+    parameters = [parameter for parameter in parameters_of(kind) if is_timed or parameter not in REQUEST_CHOICE]
+    fault = Fault(kind, **read_parameters(value, parameters, _other_keys(kind, is_timed, fields)))
     if "positions" in fields:
         fault = replace(fault, positions=tuple(word.integer(1, INTEGER_MAX) for word in fields["positions"].words()))
-    targets = _read_targets(fields["target"]) if "target" in fields else [""]
-    aimed = [_read_timing(fields, replace(fault, target=target).among(processes)) for target in targets]
+    targets = read_targets(fields["target"]) if "target" in fields else [""]
+    aimed = [read_timing(fields, replace(fault, target=target).among(processes)) for target in targets]
     of_nodes = [fault for fault in aimed if fault.scope is Scope.NODE]
     others = [fault for fault in aimed if fault.scope is not Scope.NODE]
     if not of_nodes:
         return others
-    return [replace(of_nodes[0], further_targets=tuple(fault.target for fault in of_nodes[1:])), *others]
+    return [of_nodes[0].aimed_at([fault.target for fault in of_nodes]), *others]
 
 
-def _read_targets(value: Value) -> list[str]:
-    """Read one target or a list of them. Only a `NodeChoice` may be repeated, and then stands for another node."""
-    if not value.is_list:
-        return [value.text()]
-    targets = [item.text() for item in value.items()]
-    if not targets or not all(targets):
-        raise value.error("a list of targets needs at least one, and none may be empty")
-    if repeated := [target for target in targets if targets.count(target) > 1 and target not in tuple(NodeChoice)]:
-        raise value.error(f"{repeated[0]} is listed twice")
-    return targets
-
-
-def _read_setting(parameter: Parameter, value: Value) -> Any:
-    """Read the value of one of a fault's parameters."""
-    readers: dict[ValueType, Callable[[], object]] = {
-        ValueType.DURATION: value.seconds,
-        ValueType.NODES: lambda: tuple(node.text() for node in value.words()),
-        ValueType.DIRECTION: lambda: Direction(value.choice("a direction", Direction)),
-        ValueType.NAME: value.text,
-        ValueType.NUMBER: value.number,
-        ValueType.INTEGER: lambda: value.integer(0, INTEGER_MAX),
-        ValueType.FLAG: value.boolean,
-    }
-    return readers[parameter.type]()
-
-
-def _keys_of_fault(kind: str, is_timed: bool, entries: Mapping[str, Value]) -> list[str]:
-    """Return the keys that an entry for this kind of fault may have. `entries` are the keys and values that it has.
+def _other_keys(kind: str, is_timed: bool, entries: Mapping[str, Value]) -> list[str]:
+    """Return the keys that an entry may have besides its fault's parameters. `entries` are those that it has.
 
     Raises InvalidArgument if the entry is a random fault and has a key that is valid only in the timeline.
     """
-    keys = ["fault", "target"]
-    keys += [parameter.name for parameter in parameters_of(kind) if parameter not in REQUEST_CHOICE]
-    timeline_keys = [*TIMING_KEYS]
-    if kind in ENDPOINT_KINDS:  # A random endpoint fault lasts for the whole run, so it has no `for`.
-        timeline_keys += ["for", *REQUEST_KEYS]
-    else:
-        keys.append("for")
+    is_endpoint_fault = kind in ENDPOINT_KINDS  # A random one lasts for the whole run, so it has no `for`.
+    timeline_keys = [*TIMING_KEYS, *REQUEST_KEYS] if is_endpoint_fault else ["at", "every"]
     if is_timed:
-        return keys + timeline_keys
+        return [*TIMING_KEYS, *timeline_keys]
     if misplaced := [key for key in timeline_keys if key in entries]:
         raise entries[misplaced[0]].error("the seed decides this for a random fault; move the entry to `timeline`")
-    return keys
-
-
-def _read_timing(fields: Mapping[str, Value], fault: Fault) -> Fault:
-    """Return the fault with its `at`, `for` and `every`. Raises InvalidArgument if they are inconsistent."""
-    at_s = fields["at"].seconds() if "at" in fields else 0.0
-    if at_s < 0:
-        raise fields["at"].error("must not be negative")
-    for_s = _read_duration(fields["for"]) if "for" in fields else None
-    every_s = _read_duration(fields["every"]) if "every" in fields else None
-    fault = replace(fault, at_s=at_s, for_s=for_s, every_s=every_s)
-    if every_s is not None:
-        if for_s is None and not fault.restarts_at_once:
-            raise fields["every"].error("a fault that repeats needs `for`")
-        if every_s < max(INTERVAL_S_MIN, for_s or 0.0):
-            raise fields["every"].error(f"must be at least {format_seconds(INTERVAL_S_MIN)}, and at least `for`")
-    return fault
+    return [] if is_endpoint_fault else ["for"]
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------

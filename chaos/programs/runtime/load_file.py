@@ -7,7 +7,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from tenfold.chaos.base.yaml_fields import Value
-from tenfold.chaos.programs.runtime.experiment import Experiment, StopCondition, check_duration
+from tenfold.chaos.nemesis.file_format import check_duration
+from tenfold.chaos.programs.runtime.experiment import Experiment, StopCondition
 from tenfold.chaos.programs.runtime.load import (
     DEFAULT_REQUEST_TIMEOUT_S,
     ROUND_PLACEHOLDER,

@@ -14,22 +14,26 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from tenfold.chaos.nemesis.file_format import (
+    DEFAULT_DURATION_S,
+    DEFAULT_NODES,
+    DEFAULT_REPLICAS,
+    SUFFIXES,
+    check_duration,
+)
 from tenfold.chaos.programs.isolation.options import Isolation
 from tenfold.chaos.programs.runtime.commands import search_path
 from tenfold.chaos.programs.runtime.experiment import (
-    DEFAULT_DURATION_S,
-    DEFAULT_NODES,
     KILL,
     Experiment,
     Fault,
     Process,
-    check_duration,
     check_fault,
     check_servers,
     check_variable,
     parse_fault_name,
 )
-from tenfold.chaos.programs.runtime.experiment_file import DEFAULT_REPLICAS, SUFFIXES, Overrides, read_experiment
+from tenfold.chaos.programs.runtime.experiment_file import Overrides, read_experiment
 from tenfold.chaos.programs.runtime.load import Expectations
 from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.durations import to_seconds

@@ -8,9 +8,11 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.chaos.base.suggestions import describe_unknown
+from tenfold.chaos.nemesis.aiming import NODE_NAME
+from tenfold.chaos.nemesis.entry import NodeChoice
 from tenfold.chaos.programs.gating.plan import CRASHES, REQUEST_RACES, GateFault, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request
-from tenfold.chaos.programs.runtime.experiment import KILL, NODE_NAME, PAUSE, NodeChoice
+from tenfold.chaos.programs.runtime.experiment import KILL, PAUSE
 from tenfold.chaos.programs.runtime.redelivery import Redelivery, parse_redelivery
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import EXPLORE, TEST, describe_other_commands

@@ -5,11 +5,12 @@
 const CURVE_MARGIN_SHARE = 0.08;
 
 const report = JSON.parse(document.getElementById("data").textContent);
+const wholeRun = { start: report.start, end: report.duration, bands: report.bands };
 
 function drawLines(container, chart) {
   const scale = chart.isLatency ? { formatValue: formatDuration, logarithmic: true } : {};
   const options = { label: chart.label, height: 190, empty: "No request was answered", ...scale };
-  new TimeChart(container, options).update({ start: 0, end: report.duration, bands: report.bands, series: chart.series });
+  new TimeChart(container, options).update({ ...wholeRun, series: chart.series });
 }
 
 /** Lines over the values of a setting, with a dot for each measurement. Further data: `ticks: [[position, label]]`. */
@@ -55,7 +56,7 @@ function drawCurves(container, chart) {
 
 function drawLanes(container, chart) {
   const options = { label: chart.label, laneHeight: 22, markLegend: chart.markLegend };
-  const data = { start: 0, end: report.duration, bands: report.bands, ...chart };
+  const data = { ...wholeRun, ...chart };
   if (chart.stepTimes) {
     options.laneHeight = 34;
     options.formatTime = (step) => (step in chart.stepTimes ? formatElapsed(chart.stepTimes[step]) : "");

@@ -9,6 +9,7 @@ from unittest.mock import AsyncMock, Mock
 
 import psutil
 
+from tenfold.chaos.nemesis import real_target
 from tenfold.chaos.programs.chaos_test import connections, injector
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import Report
@@ -31,7 +32,7 @@ def test_the_connections_of_all_processes_come_from_one_reading_of_the_table(mon
 async def test_a_fault_that_waited_for_its_target_is_reported_as_late(tmp_path, monkeypatch):
     timeline = (Fault("kill", "n2", for_s=60), Fault("kill", "primary", at_s=0.01, for_s=60))
     experiment = Experiment("test", Path(), 1, timeline=timeline)
-    cluster = SimpleNamespace(nodes=["n1", "n2"], check_node_names=list, faults=AsyncMock())
+    cluster = SimpleNamespace(nodes=["n1", "n2"], check_node_names=list, kill=AsyncMock())
     subject = injector.Injector(experiment, cluster, SimpleNamespace(replicas_by_name={}), {})
     elapsed_s = [0.0]
 
@@ -39,7 +40,7 @@ async def test_a_fault_that_waited_for_its_target_is_reported_as_late(tmp_path, 
         elapsed_s[0] = 2.51
         return "n1"
 
-    monkeypatch.setattr(injector, "find_node", find_slowly)
+    monkeypatch.setattr(real_target, "find_node", find_slowly)
     monkeypatch.setattr(subject, "_elapsed_s", lambda: elapsed_s[0])
     subject.start()
     async with asyncio.timeout(10):
