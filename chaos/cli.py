@@ -19,12 +19,11 @@ import inspect
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from shlex import quote
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
 import typer
 
-from tenfold.chaos.base.run_directory import create_run_directory
+from tenfold.chaos.base.run_directory import create_run_directory, to_directory_name
 from tenfold.chaos.nemesis.catalog import FAULTS, fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
@@ -68,19 +67,13 @@ class PresetGroup(Group):
     """The `chaos run` group. Options without the name of a preset go to the preset `any`."""
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
-        """Parse the command line, after inserting `any` if it starts with an option other than --help."""
-        if arguments and arguments[0].startswith("--") and arguments[0] != "--help":
-            arguments = ["any", *arguments]
-        return super().parse_args(context, arguments)
-
-    def advise(self, word: str) -> str:
+        """Parse the command line, after inserting `any` if it starts with a file, or an option other than --help."""
         from tenfold.chaos.nemesis.file_format import SUFFIXES
 
-        if not word.lower().endswith(SUFFIXES):
-            return ""
-        return (
-            f"`tenfold chaos run` tests Tenfold itself; run an experiment file with `tenfold chaos test {quote(word)}`"
-        )
+        first = arguments[0] if arguments else ""
+        if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
+            arguments = ["any", *arguments]
+        return super().parse_args(context, arguments)
 
     def format_help(self, context: Any, formatter: Any) -> None:
         """List the presets, and then the options of `any`."""
@@ -97,7 +90,7 @@ RUN_HELP = (
     "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
     "it injects faults, heals the cluster, and checks the recorded history. "
-    "Name one of the preset experiments, or pass the options of `any` directly.\n\n"
+    "Name one of the preset experiments, or pass an experiment file or the options of `any` directly.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
 )
@@ -123,6 +116,10 @@ def _list_faults(*, in_rounds: bool) -> str:
 
 Duration = Annotated[
     str, typer.Option(help="Inject faults for this long, such as 60s or 5m. A round that has started is finished.")
+]
+File = Annotated[
+    Path | None,
+    typer.Argument(help="An experiment file in YAML, with a timeline of faults. Options replace its values."),
 ]
 Workloads = Annotated[
     str, typer.Option("--workload", metavar="NAMES", help=f"Run these comma-separated workloads: {WORKLOAD_NAMES}.")
@@ -261,6 +258,7 @@ async def run(
     output: Output,
     context: typer.Context,
     name: str = "",
+    file: File = None,
     load: Workloads = DEFAULT_WORKLOAD,
     faults: Faults = "kill",
     nodes: Annotated[int, typer.Option(help="Start this many nodes.")] = 5,
@@ -289,7 +287,7 @@ async def run(
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
     check_settings(nodes, replicas, shards, zone_names)
-    kinds = _parse_faults(faults)
+    kinds = _parse_faults(faults) if faults or file is None else ()
     if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
     if "replicas" in kinds and replicas == nodes:
@@ -312,9 +310,11 @@ async def run(
         require=_parse_required(require, workloads),
         bug=_parse_bug(bug),
         sync=sync,
+        file=str(file or ""),
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     if directory is None and not target_in_environment():
+        options = _with_timeline(options, [f"n{number}" for number in range(1, nodes + 1)], zone_names[:nodes])
         results = create_run_directory(out, run_name)
         with _reporting_if_aborted(results, output):
             outcome = await experiment.run(options, results, note)
@@ -332,6 +332,36 @@ async def run(
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
             return Exit.NEVER_HEALED
     return code
+
+
+def _arguments_from_file(path: Path, context: typer.Context) -> dict[str, object]:
+    """Return the arguments of `run` that an experiment file sets, except those that the user passed as options."""
+    from tenfold.chaos.selftest.experiment_file import ExperimentFile
+
+    file = ExperimentFile(path, RUN)
+    arguments = {
+        **file.cluster._asdict(),
+        "zones": ",".join(file.cluster.zones) or None,
+        "name": to_directory_name(file.name),
+        "load": ",".join(file.workloads(lambda name: parse_names("workload", name, workloads_with("workload")))),
+        "faults": ",".join(file.faults),
+        "duration": f"{file.duration_s:f}s",
+        "seed": file.seed,
+    }
+    return {name: value for name, value in arguments.items() if not was_passed(context, name)}
+
+
+def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> Options:
+    """Add the timeline of the experiment file, if there is one. Raises InvalidArgument unless it suits the cluster."""
+    import msgspec
+
+    from tenfold.chaos.selftest.experiment_file import ExperimentFile
+
+    if not options.file:
+        return options
+    file = ExperimentFile(Path(options.file), RUN)
+    file.replace_faults(options.faults)
+    return msgspec.structs.replace(options, timeline=file.timeline(nodes, zones, options.duration_s, options.seed))
 
 
 async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, context: typer.Context) -> Options:
@@ -357,8 +387,9 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
         if was_passed(context, size_option):
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
     faults = options.faults
+    are_defaults = not was_passed(context, "faults") and not options.file
     joint_faults = (KillAll.name, PowerCut.name)
-    if not was_passed(context, "faults") and set(joint_faults) <= set(faults):
+    if are_defaults and set(joint_faults) <= set(faults):
         note(f"{' and '.join(joint_faults)} are left out, because they need a temporary cluster")
         faults = tuple(fault for fault in faults if fault not in joint_faults)
     if round_faults := [fault for fault in faults if fault_named(fault).rounds]:
@@ -366,10 +397,11 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
         raise invalid("faults", f"{name} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
     non_process_faults = tuple(fault for fault in faults if not has_effect(fault, Effect.STOPS))
     has_both_kinds = bool(non_process_faults) and non_process_faults != faults
-    if has_both_kinds and not cluster.controls_processes and not was_passed(context, "faults"):
+    if has_both_kinds and not cluster.controls_processes and are_defaults:
         note(f"no node is killed or paused: {NO_CONTROL_MESSAGE}")
         faults = non_process_faults
-    require_injectable(cluster, faults)
+    options = _with_timeline(options, cluster.nodes, cluster.faults.zones().values())
+    require_injectable(cluster, [*faults, *(entry.kind for entry in options.timeline)])
     await running_cluster.claim_empty_cluster(cluster)
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
@@ -472,10 +504,14 @@ def _register_preset(preset: Preset) -> None:
     """Add a command that calls `run` with the preset's defaults and offers only its visible options."""
     defaults: dict[str, Any] = {"name": "" if preset.name == "any" else preset.name, **dict(preset.defaults)}
     hidden = {"name", *preset.hidden_options.split()}
+    if preset.name != "any":
+        hidden.add("file")
     if "fencing" in hidden:  # Both concern only locks.
         hidden.add("strict_timing")
 
     async def run_preset(**arguments: Any) -> int:
+        if file := arguments.get("file"):
+            arguments |= _arguments_from_file(file, arguments["context"])
         return await run(**(defaults | arguments))
 
     parameters = [
@@ -509,6 +545,8 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
 
     document = msgspec.to_builtins(findings.result)
     document["guarantees"] = msgspec.to_builtins(findings.guarantees)
+    if findings.timeline:
+        document["timeline"] = msgspec.to_builtins(findings.timeline)
     if findings.faults_not_run:
         document["faults_not_run"] = findings.faults_not_run
     output.result(document, summary.format_summary(findings, report_path))

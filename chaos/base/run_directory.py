@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 RUNS = Path("build/chaos")
 """The default parent of a run's directory."""
+NAME_LENGTH_MAX = 60
+
+
+def to_directory_name(name: str) -> str:
+    """Return the name of an experiment in a form that can be part of a path."""
+    return re.sub(r"[^\w.-]+", "-", name)[:NAME_LENGTH_MAX]
 
 
 def create_run_directory(out: Path | None, name: str) -> Path:

@@ -39,11 +39,13 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
 from tenfold.chaos.nemesis.catalog import fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.outages import PowerCuts
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
+from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
@@ -130,10 +132,18 @@ class Options(msgspec.Struct, frozen=True):
     """The planted bug with which the nodes and the clients of this process run."""
     sync: bool = True
     """Whether the nodes sync their logs before they acknowledge a write."""
+    file: str = ""
+    """The experiment file, if there is one."""
+    timeline: tuple[Entry, ...] = ()
+
+    @property
+    def all_faults(self) -> list[str]:
+        """The names of the random faults and of those in the timeline."""
+        return [*self.faults, *(entry.kind for entry in self.timeline)]
 
     def has_effect(self, effects: Effect) -> bool:
         """Return whether a requested fault of nodes has any of these effects."""
-        return any(has_effect(name, effects) for name in self.faults)
+        return any(has_effect(name, effects) for name in self.all_faults)
 
 
 class Outcome(NamedTuple):
@@ -223,7 +233,7 @@ def _repair_after_s(options: Options) -> float | None:
     """Return how long a node may be away before its replicas are rebuilt elsewhere, or None to use the default."""
     if "members" not in options.faults:
         return None
-    return REPAIR_AFTER_S if options.faults == ("members",) else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+    return REPAIR_AFTER_S if options.all_faults == ["members"] else REPAIR_AFTER_S_WITH_OTHER_FAULTS
 
 
 class _Experiment:
@@ -248,7 +258,7 @@ class _Experiment:
         processes are merged even if the run fails.
         """
         header = await self._make_header()
-        fault_names = ", ".join(map(standard_fault_name, self._options.faults)) or "none"
+        fault_names = ", ".join(dict.fromkeys(map(standard_fault_name, self._options.all_faults))) or "none"
         self._progress(f"workload: {', '.join(self._options.workloads)}; faults: {fault_names}")
         try:
             async with AsyncExitStack() as stack:
@@ -274,7 +284,7 @@ class _Experiment:
     async def _make_header(self) -> Header:
         """Return the history's header: the options and the cluster's layout."""
         options = msgspec.to_builtins(self._options)
-        options["lying_clocks"] = self._clocks is not None  # whether the nodes' clocks are skewed throughout
+        options["lying_clocks"] = self._options.has_effect(Effect.SKEWS_CLOCK)
         return make_header(self._options.seed, options, await describe_cluster(self._cluster))
 
     async def _open_workload(
@@ -314,9 +324,14 @@ class _Experiment:
             for probe in probes:
                 recorder.record(PROBE, "info", probe.name, note=advice)
             return None
+        if options.timeline and not options.faults:  # A probe would have to change the faults and their times.
+            for probe in probes:
+                advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
+                recorder.record(PROBE, "info", probe.name, note=advice)
+            return None
         new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
         runner = ProbeRunner(
-            recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.faults
+            recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.all_faults
         )
         stack.push_async_callback(runner.close)
         return runner
@@ -345,17 +360,13 @@ class _Experiment:
         options = self._options
         all_rounds = [fault.rounds for fault in map(fault_named, options.faults) if fault.rounds]
         # Without any fault, an empty schedule takes the time.
-        has_schedule = len(all_rounds) < len(options.faults) or not all_rounds
+        has_schedule = len(all_rounds) < len(options.faults) or not all_rounds or bool(options.timeline)
         total_weight = sum(rounds.weight for rounds in all_rounds) + (1 if has_schedule else 0)
         phase_s = options.duration_s / total_weight
         if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:
             await asyncio.sleep(WARM_UP_S)
         if has_schedule:
-            schedule = RandomSchedule(nemesis, clocks=self._clocks, probes=self._probes)
-            await schedule.start()
-            await schedule.run(plan_faults(options.seed, phase_s, options.faults), phase_s)
-            await schedule.settle()
-            await schedule.repeat_missed_failovers()
+            await self._run_schedules(nemesis, options.duration_s if options.timeline else phase_s)
         for create_rounds in all_rounds:
             assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
@@ -368,6 +379,23 @@ class _Experiment:
             await rounds.run(rounds.weight * phase_s, options.rounds)
         if self._clocks is not None:
             await self._clocks.reset()
+
+    async def _run_schedules(self, nemesis: Nemesis, duration_s: float) -> None:
+        """Run the timeline and the random faults side by side, and wait until their nodes have caught up."""
+        options = self._options
+        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed)
+        schedule = RandomSchedule(
+            nemesis, clocks=self._clocks, probes=self._probes, must_wait=timeline.takes_node_down_soon
+        )
+        await schedule.start()
+        await run_together(
+            [timeline.run(), schedule.run(plan_faults(options.seed, duration_s, options.faults), duration_s)]
+        )
+        await schedule.settle()
+        if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
+            await wait_until_converged(self._cluster, HEAL_TIMEOUT_S)
+            await timeline.settle()
+        await schedule.repeat_missed_failovers()
 
 
 async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:

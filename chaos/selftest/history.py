@@ -260,7 +260,7 @@ class History(msgspec.Struct):
     @property
     def has_only_rolling_restarts(self) -> bool:
         """Whether rolling restarts were the only kind of fault requested, so that clients must notice nothing."""
-        return list(self.header.options.get("faults", ())) == ["rolling"]
+        return list(self.header.options.get("faults", ())) == ["rolling"] and not self.header.options.get("timeline")
 
     def for_workload(self, workload: str) -> History:
         """Return the operations and events of one workload, together with all faults and the observer's lag."""

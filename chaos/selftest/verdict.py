@@ -33,6 +33,7 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
+from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, entries_of, find_timed_faults
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.holds import missed_short_deadline
@@ -80,6 +81,9 @@ def check_history(history: History, path: Path) -> CheckResult:
     undecided += recovery_problems(history)
     not_run = faults_not_run(history)
     undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
+    entries = entries_of(history)
+    timeline = find_timed_faults(history, entries)
+    undecided += describe_ineffective(entries, timeline)
     undecided += unexplained_errors(history)
     undecided += _unmet_requirements(check, history.header.options.get("require", ()))
     verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
@@ -90,6 +94,7 @@ def check_history(history: History, path: Path) -> CheckResult:
         violations=[*check.violations, *violations],
         undecided=[*undecided, *check.undecided],
         explanation=explain_loss(history, check.result.acknowledged_lost),
+        timeline=timeline,
         faults_not_run=list(not_run),
         ended_early=bool(recovery_problems(history)),
     )

@@ -7,12 +7,14 @@ its entry. A fault that cannot be injected when it is due, such as the kill of a
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
+from itertools import takewhile
 from math import inf
+from random import Random
 from typing import NamedTuple
 
-from tenfold.chaos.nemesis.aiming import NodeChooser, create_fault
+from tenfold.chaos.nemesis.aiming import NodeChooser, create_fault, random_for, shuffled_cycle
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
@@ -28,6 +30,9 @@ LATE_S = 1.0
 """A fault waits until its target has been found, which takes less than this unless the host or the cluster is busy."""
 SAME_TIME_S = 0.2
 """Faults that are due together begin within about this time of each other."""
+LENGTH_S = (1.0, 2.5)
+RECOVERY_S = 2.0
+"""The time in which a node usually restarts and catches up."""
 CLEARANCE_S = 5.0
 """A random fault that begins this long before a fault of the timeline is usually over in time."""
 
@@ -40,6 +45,32 @@ async def due_times(entry: Entry, elapsed_s: Callable[[], float], until_s: float
         if entry.every_s is None or elapsed_s() <= at_s + entry.every_s:
             await asyncio.sleep(at_s - elapsed_s())
             yield at_s
+
+
+def draw_times(requested: Sequence[Entry], timeline: Sequence[Entry], duration_s: float, seed: int) -> Iterator[Entry]:
+    """Yield the requested faults in turn at random times, clear of each other and of the timeline's outages."""
+    generator = random_for(seed, "times")
+    outages = sorted(
+        (at_s, at_s + (entry.for_s or inf))
+        for entry in timeline
+        if has_effect(entry.kind, Effect.TAKES_DOWN)
+        for at_s in takewhile(lambda at_s: at_s < duration_s, entry.times_s())
+    )
+    at_s = generator.random()
+    for entry in shuffled_cycle(requested, generator):
+        for_s = entry.for_s or draw_length_s(generator)
+        for start_s, end_s in outages:
+            if start_s - RECOVERY_S - for_s < at_s < end_s + RECOVERY_S:
+                at_s = end_s + RECOVERY_S
+        if round(at_s, 2) >= duration_s:
+            return
+        yield replace(entry, at_s=round(at_s, 2), for_s=for_s)
+        at_s += for_s + RECOVERY_S * (1 + generator.random())
+
+
+def draw_length_s(generator: Random) -> float:
+    """Draw how long a random fault lasts: long enough for an election, and well below a request's timeout."""
+    return round(generator.uniform(*LENGTH_S), 2)
 
 
 class Timeline:

@@ -28,7 +28,7 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import NodeChoice
 from tenfold.chaos.nemesis.fault import EXPIRY_MARGIN_S
 from tenfold.chaos.nemesis.real_target import RealTarget
-from tenfold.chaos.nemesis.schedules.timeline import Occurrence, due_times
+from tenfold.chaos.nemesis.schedules.timeline import Occurrence, draw_length_s, due_times
 from tenfold.chaos.programs.chaos_test import schedule
 from tenfold.chaos.programs.chaos_test.connections import count_connections, has_tcp_connection
 from tenfold.chaos.programs.chaos_test.sampling import SampleLog
@@ -338,7 +338,7 @@ class Injector:
 
         The faults are added one after another to the busiest node, which stalls the program, and they end together.
         """
-        drawn_hold_s = schedule.draw_node_fault_s(random_for(self._experiment.seed, "opening"))
+        drawn_hold_s = draw_length_s(random_for(self._experiment.seed, "opening"))
         hold_s = max(requested.for_s or drawn_hold_s for requested in requested_faults)
         faults = [replace(requested, target=NodeChoice.BUSIEST.value, for_s=hold_s) for requested in requested_faults]
         with self._noting_problem(requested_faults[0]):

@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.nemesis.aiming import random_for, shuffled_cycle
 from tenfold.chaos.nemesis.entry import NodeChoice
+from tenfold.chaos.nemesis.schedules.timeline import draw_length_s
 from tenfold.chaos.programs.runtime.experiment import KILL, NO_DEPENDENCIES, PAUSE, Dependencies, Fault
 from tenfold.cluster.faults.kinds import Kind
 
@@ -37,8 +38,6 @@ SQS_WRITES = ("SendMessage", "SendMessageBatch", "DeleteMessage", "DeleteMessage
 """Losing the reply to ReceiveMessage would hide messages for their visibility timeout, which may outlast the run."""
 
 # Each pair is the range from which a time is drawn. A gap is the wait before a fault.
-NODE_HOLD_S = (1.0, 2.5)
-"""The duration of a node's fault: long enough for an election, and well below an endpoint's request timeout."""
 NODE_GAP_S = (0.2, 1.0)
 PROCESS_PAUSE_S = (1.0, 3.0)
 PROCESS_GAP_S = (0.02, 0.3)
@@ -143,13 +142,8 @@ def node_fault_schedule(requested_faults: Sequence[Fault], seed: int) -> Iterato
             gap_s = generator.uniform(*NODE_GAP_S)
             requested = next(deck)
         target = requested.target or generator.choice(tuple(NodeChoice)).value
-        for_s = requested.for_s or draw_node_fault_s(generator)
+        for_s = requested.for_s or draw_length_s(generator)
         yield ScheduledFault(gap_s, replace(requested, target=target, for_s=for_s), requested)
-
-
-def draw_node_fault_s(generator: random.Random) -> float:
-    """Draw the duration of a node's fault, in seconds."""
-    return round(generator.uniform(*NODE_HOLD_S), 2)
 
 
 def process_fault_schedule(requested_faults: Sequence[Fault], seed: int, process: str) -> Iterator[ScheduledFault]:

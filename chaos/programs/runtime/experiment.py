@@ -17,6 +17,7 @@ from enum import StrEnum
 from pathlib import Path
 from types import MappingProxyType
 
+from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.suggestions import describe_unknown
 from tenfold.chaos.nemesis.aiming import check_entry, is_node_target
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
@@ -48,7 +49,6 @@ DEFAULT_TIMEOUT_S = 60.0
 
 PORT_VARIABLE = "PORT"
 VARIABLE_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
-NAME_LENGTH_MAX = 60
 
 
 class Scope(StrEnum):
@@ -264,7 +264,7 @@ class Experiment:
     @property
     def file_name(self) -> str:
         """The name in a form that can be part of a path."""
-        return re.sub(r"[^\w.-]+", "-", self.name)[:NAME_LENGTH_MAX]
+        return to_directory_name(self.name)
 
     @property
     def fault_kinds(self) -> set[str]:

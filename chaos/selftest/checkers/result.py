@@ -23,6 +23,7 @@ from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
 
@@ -127,6 +128,7 @@ class CheckResult:
     """Returns the violations with their operations. Only a report calls it, because it may be slow."""
     guarantees: Sequence[Assessment] = ()
     """The result of each guarantee of the workload."""
+    timeline: Sequence[TimedFault] = ()
     ended_early: bool = False
     """Whether the run was interrupted, or its cluster did not recover."""
     lost_writes: Sequence[Operation] = ()

@@ -37,6 +37,7 @@ from tenfold.chaos.selftest.history import Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
+from tenfold.chaos.selftest.report.timeline_table import timeline_section
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.cluster.renamed import standard_fault_name
@@ -64,6 +65,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     witnesses = _one_of_each_kind(check.witnesses())
     sections = [
         guarantees_section(check.guarantees),
+        timeline_section(history, check.timeline),
         lost_writes_section(page, check.lost_writes, faults),
         _violations_section(page, check, witnesses, faults),
         *check.page_sections(page),
@@ -251,7 +253,8 @@ def _run_section(header: Header, check: CheckResult) -> Html:
 def _repeat_command(header: Header) -> str:
     """Return the `tenfold chaos run` command line for the options and the seed in a history's header."""
     options = header.options
-    words = ["tenfold", "chaos", "run", "--workload", ",".join(workload_names(header))]
+    file = [options["file"]] if options.get("file") else []
+    words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(workload_names(header))]
     if options.get("faults"):
         words += ["--faults", ",".join(map(standard_fault_name, options["faults"]))]
     for name in ("nodes", "replicas", "shards", "rounds"):

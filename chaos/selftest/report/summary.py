@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.chaos.selftest.report.guarantee_table import COLUMNS, guarantee_lines, guarantee_rows
+from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
@@ -40,6 +41,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
             f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
             *(f"  {line}" for line in guarantee_lines(check.guarantees)),
             "",
+            *timeline_lines(check.timeline),
             *([f"  {check.explanation}"] if check.explanation else []),
             *(f"  {line}" for line in _story_lines(check)),
             *(f"  {label:<23} {value}" for label, value in check.figures),
@@ -97,6 +99,7 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     for kind, reason in history.header.options.get("skipped", {}).items():
         yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
     yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
+    yield from timeline_markdown(history, check.timeline)
     yield from ["", "## Findings", ""]
     findings = [f"* {markdown_text(line)}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)]
     yield from findings or ["None."]

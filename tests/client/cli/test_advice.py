@@ -61,7 +61,6 @@ def test_a_command_that_runs_another_program_passes_the_short_help_option_on():
     [
         ("start", "use `tenfold up`"),
         ("partition n1", "use `tenfold fault partition`"),
-        ("chaos run jobs.yaml", "`tenfold chaos test jobs.yaml`"),
         ("fault kill n1", "cannot inject kill; use `tenfold kill` or"),
         ("chaos run --faults seesaw", "use `tenfold sim run --faults seesaw`"),
         ("sim run --faults lose-reply", "`tenfold chaos test --faults lose-reply`"),

@@ -1,0 +1,89 @@
+"""Finds what became of each entry of a run's timeline. An entry that never had an effect has tested nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import msgspec
+
+from tenfold.chaos.nemesis.catalog import step_named
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.schedules.timeline import SKIPPED, TIMELINE_START, Occurrence
+from tenfold.chaos.selftest.history import History, HistoryError
+
+
+class TimedFault(msgspec.Struct):
+    """One time that an entry was due, as `--json` prints it. The times are on the timeline's clock."""
+
+    entry: int
+    kind: str
+    target: str
+    """As the entry names it."""
+    nodes: list[str]
+    """Empty if the fault was not injected."""
+    start_s: float
+    end_s: float
+    note: str = ""
+    no_effect: str = ""
+    """Why it could have no effect, or "" if it could."""
+
+
+def entries_of(history: History) -> list[Entry]:
+    """Return the timeline in the header of a history. Raises HistoryError if it is malformed."""
+    try:
+        return msgspec.convert(history.header.options.get("timeline", []), list[Entry])
+    except msgspec.ValidationError as error:
+        raise HistoryError(1, f"timeline: {error}") from None
+
+
+def timeline_start_ns(history: History) -> int:
+    """Return when the timeline's clock showed zero, or 0 if there is no timeline."""
+    return next((event.time for event in history.faults if event.f == TIMELINE_START), 0)
+
+
+def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedFault]:
+    """Return the faults of the timeline in the order in which they began."""
+    start_ns = timeline_start_ns(history)
+    faults: list[TimedFault] = []
+    lasting: dict[int, TimedFault] = {}  # by entry
+
+    def on_clock(time_ns: int) -> float:
+        return round((time_ns - start_ns) / 1e9, 3)
+
+    for event in history.faults:
+        if event.entry is None or event.entry not in range(len(entries)):
+            continue
+        entry = entries[event.entry]
+        now_s = on_clock(event.time)
+        fault = TimedFault(event.entry, entry.kind, "+".join(entry.targets), [], now_s, now_s)
+        if event.f == SKIPPED:
+            fault.no_effect = event.note or ""
+            faults.append(fault)
+        elif event.type == "invoke" and step_named(event.f).noun:  # There is one such event for each node.
+            if event.entry not in lasting:
+                fault.note = event.note or ""
+                fault.end_s = on_clock(history.end_ns)
+                lasting[event.entry] = fault
+                faults.append(fault)
+            lasting[event.entry].nodes.append(event.node or "")
+        elif event.type == "invoke" and event.entry in lasting:
+            lasting.pop(event.entry).end_s = now_s
+    occurrences = [
+        Occurrence(fault.kind, fault.nodes, entries[fault.entry].peers, fault.start_s, fault.end_s) for fault in faults
+    ]
+    for fault, occurrence in zip(faults, occurrences, strict=True):
+        fault.no_effect = fault.no_effect or occurrence.explain_no_effect(occurrences)
+    return faults
+
+
+def describe_ineffective(entries: Sequence[Entry], faults: Iterable[TimedFault]) -> list[str]:
+    """Return a line for each entry of which no fault could have an effect."""
+    reasons = dict.fromkeys(range(len(entries)), "the run ended before its turn")
+    for fault in faults:
+        if reasons[fault.entry]:
+            reasons[fault.entry] = fault.no_effect
+    return [
+        f"{entry.label} at {entry.at_s:g} s had no effect: {reason}"
+        for entry, reason in zip(entries, reasons.values(), strict=True)
+        if reason
+    ]

@@ -1,0 +1,125 @@
+"""Reads the experiment files of `chaos run` and `sim run`, which name built-in workloads instead of commands."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Sequence
+from pathlib import Path
+from shlex import quote
+
+from tenfold.chaos.base.suggestions import describe_unknown
+from tenfold.chaos.base.yaml_fields import Value, read_yaml
+from tenfold.chaos.nemesis.aiming import check_entry
+from tenfold.chaos.nemesis.catalog import FAULTS, NODE_FAULTS
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.file_format import (
+    TIMING_KEYS,
+    WORKLOAD_KEYS,
+    ClusterSize,
+    name_of_fault,
+    read_cluster,
+    read_parameters,
+    read_targets,
+    read_timeline,
+    read_timing,
+)
+from tenfold.chaos.nemesis.schedules.timeline import draw_times
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
+from tenfold.cluster.faults.commands import describe_other_commands
+from tenfold.cluster.faults.rule import INTEGER_MAX
+from tenfold.cluster.renamed import standard_fault_name
+
+KEYS = ("name", "cluster", *WORKLOAD_KEYS, "duration", "seed", "faults", "timeline")
+PROGRAM_KEYS = ("command", "processes")
+
+
+class ExperimentFile:
+    """A parsed file. Reading and checking it raise InvalidArgument with the line of the first mistake."""
+
+    def __init__(self, path: Path, command: str, fault_names: Collection[str] = FAULTS) -> None:
+        """Read the file for a command, such as `tenfold sim run`, whose `--faults` accepts `fault_names`."""
+        self._command = command
+        self._fault_names = fault_names
+        self._sources: dict[Entry, Value] = {}
+        document = read_yaml(path)
+        for key, value in document.entries().items():
+            if key in PROGRAM_KEYS:
+                raise value.error(
+                    f"`{command}` has built-in workloads; run yours with `tenfold chaos test {quote(str(path))}`"
+                )
+        self.fields = fields = document.fields("an experiment with built-in workloads", KEYS)
+        self.name = fields["name"].text() if "name" in fields else path.stem
+        self.cluster = read_cluster(fields["cluster"]) if "cluster" in fields else ClusterSize()
+        self.seed = fields["seed"].integer(0, INTEGER_MAX) if "seed" in fields else None
+        self.faults: list[str] = []
+        """The random faults that are only named. They mean the same as in `--faults`."""
+        self.detailed_faults: list[Entry] = []
+        """The random faults that have a target, a length or a parameter. The seed adds them to the timeline."""
+        for value in fields["faults"].words() if "faults" in fields else ():
+            self._add_random_fault(value)
+        _, self.duration_s = read_timeline(fields, self._read_timed_entry, None)
+
+    def workloads(self, check: Callable[[str], object]) -> list[str]:
+        """Return the workloads. `check` raises InvalidArgument for a name that the command does not have."""
+        keys = [key for key in WORKLOAD_KEYS if key in self.fields]
+        if not keys:
+            return [DEFAULT_WORKLOAD]
+        values = [value for key in keys for value in self.fields[key].words()]
+        if not values:
+            raise self.fields[keys[0]].error("the list is empty; name a workload, such as kv")
+        for value in values:
+            name = value.text()
+            with value.locating_errors():
+                check(name)
+        return list(dict.fromkeys(value.text() for value in values))
+
+    def replace_faults(self, names: Iterable[str]) -> None:
+        """Use the value of `--faults` instead of all random faults, unless it only repeats the file's own names."""
+        names = list(map(standard_fault_name, names))
+        if set(names) != set(self.faults):
+            self.faults, self.detailed_faults = names, []
+
+    def check_entries(self, check: Callable[[Entry], None]) -> None:
+        """Call `check` for each entry, and add the line to its error."""
+        for entry, value in self._sources.items():
+            with value.locating_errors():
+                check(entry)
+
+    def timeline(self, nodes: Sequence[str], zones: Iterable[str], duration_s: float, seed: int) -> tuple[Entry, ...]:
+        """Return the timeline for one run, in which options may have replaced the file's cluster and duration."""
+        self.check_entries(lambda entry: check_entry(entry, nodes, zones))
+        written, _ = read_timeline(self.fields, self._read_timed_entry, duration_s)
+        drawn = list(draw_times(self.detailed_faults, written, duration_s, seed))
+        if len(drawn) < len(self.detailed_faults):
+            raise self.fields["faults"].error(f"{duration_s:g} s leave no time for each of these; raise `duration`")
+        return (*written, *drawn)
+
+    def _add_random_fault(self, value: Value) -> None:
+        if value.is_mapping and value.entries().keys() != {"fault"}:
+            if misplaced := [field for key, field in value.entries().items() if key in ("at", "every")]:
+                raise misplaced[0].error("the seed decides this for a random fault; move the entry to `timeline`")
+            self.detailed_faults += self._read_timed_entry(value)
+            return
+        name, _, target = (name_of_fault(value) if value.is_mapping else value).text().partition(":")
+        if target:
+            entry = Entry(self._check_name(name, value, NODE_FAULTS), target.strip())
+            self._sources[entry] = value
+            self.detailed_faults.append(entry)
+        elif name != "none":
+            self.faults.append(self._check_name(name, value, self._fault_names))
+
+    def _read_timed_entry(self, value: Value) -> list[Entry]:
+        kind = self._check_name(name_of_fault(value).text(), name_of_fault(value), NODE_FAULTS)
+        entry = Entry(kind, **read_parameters(value, NODE_FAULTS[kind].parameters, TIMING_KEYS))
+        fields = value.entries()
+        entry = read_timing(fields, entry.aimed_at(read_targets(fields["target"])) if "target" in fields else entry)
+        self._sources[entry] = value
+        return [entry]
+
+    def _check_name(self, written: str, value: Value, choices: Collection[str]) -> str:
+        """Return the standard name of a fault that is among `choices`."""
+        name = standard_fault_name(written)
+        if name in choices:
+            return name
+        if name in self._fault_names:
+            raise value.error(f"{name} chooses its own times and nodes; list only its name, under `faults`")
+        raise value.error(describe_other_commands(name, self._command) or describe_unknown(name, "a fault", choices))

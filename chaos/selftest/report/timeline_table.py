@@ -1,0 +1,70 @@
+"""The faults of a run's timeline, on its own clock, for the terminal and both reports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from tenfold.chaos.base.report.markup import Html, format_time, section, table
+from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
+from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
+from tenfold.chaos.selftest.history import History
+
+COLUMNS = ("at", "for", "fault", "note", "time of the run")
+TERMINAL_FAULTS_MAX = 20
+
+
+def timeline_lines(faults: Sequence[TimedFault]) -> Iterator[str]:
+    """Yield the lines for a terminal, ending with an empty one, or nothing if there is no fault."""
+    if not faults:
+        return
+    yield "  timeline"
+    for fault in faults[:TERMINAL_FAULTS_MAX]:
+        length = f" for {_length(fault)}" if fault.nodes else ""
+        yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}: {_remark(fault)}")
+    if len(faults) > TERMINAL_FAULTS_MAX:
+        yield f"    and {len(faults) - TERMINAL_FAULTS_MAX} more"
+    yield ""
+
+
+def timeline_markdown(history: History, faults: Sequence[TimedFault]) -> Iterator[str]:
+    if faults:
+        yield from [
+            "",
+            "## Timeline",
+            "",
+            _explain_clocks(history),
+            "",
+            *markdown_table(COLUMNS, _rows(history, faults)),
+        ]
+
+
+def timeline_section(history: History, faults: Sequence[TimedFault]) -> Html | None:
+    return section("Timeline", _explain_clocks(history), table(COLUMNS, _rows(history, faults))) if faults else None
+
+
+def _explain_clocks(history: History) -> str:
+    start = format_time(timeline_start_ns(history) / 1e9)
+    return f"The timeline began when the clients were ready, {start} into the run. Other sections show the run's time."
+
+
+def _rows(history: History, faults: Sequence[TimedFault]) -> list[list[str]]:
+    start_s = timeline_start_ns(history) / 1e9
+    return [
+        [f"{fault.start_s:.1f} s", _length(fault), _label(fault), _remark(fault), format_time(start_s + fault.start_s)]
+        for fault in faults
+    ]
+
+
+def _label(fault: TimedFault) -> str:
+    """Return the fault with its nodes, and the role that stood for them, as in `kill n2 (key:x)`."""
+    nodes = "+".join(fault.nodes) or fault.target
+    role = f" ({fault.target})" if fault.target not in ("", nodes) else ""
+    return f"{fault.kind} {nodes}{role}".strip()
+
+
+def _length(fault: TimedFault) -> str:
+    return f"{fault.end_s - fault.start_s:.1f} s"
+
+
+def _remark(fault: TimedFault) -> str:
+    return f"no effect, because {fault.no_effect}" if fault.no_effect else fault.note
