@@ -112,8 +112,8 @@ class RaftCore(State):
         """Handle one message from a peer.
 
         Messages addressed to another replica and replies from non-members are dropped. Requests are accepted from
-        anyone, because this replica's configuration may be outdated (thesis, section 4.1). Raises AssertionError if the
-        message violates an invariant of Raft.
+        anyone, because this replica's configuration may be outdated (thesis, section 4.1). Raises Contradiction if the
+        message shows that a replica has lost durable state.
         """
         kind = message.kind
         if message.receiver != self.replica:
@@ -284,6 +284,10 @@ class RaftCore(State):
         if self.role is LEADER and replica in self.progress and replica != self.replica:
             quiescence.wake(self)
             replication.probe_after_reconnect(self, replica)
+
+    def peer_committed(self, index: int, term: int) -> None:
+        """Handle the hint that a peer has committed this entry. This replica will not become leader without it."""
+        self.committed_elsewhere = max(self.committed_elsewhere, (term, index))
 
     def commit_overdue(self, index: int) -> None:
         """Handle the hint that the entry at `index` should be committed by now.

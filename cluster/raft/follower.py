@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tenfold.cluster.raft import contradictions
 from tenfold.cluster.raft.configurations import CONFIG, Configurations
-from tenfold.cluster.raft.messages import NOBODY, Entry, Message, SnapshotPoint
+from tenfold.cluster.raft.messages import Entry, Message, SnapshotPoint
 from tenfold.cluster.raft.state import (
     APPEND_REPLY,
     FOLLOWER,
     HEARTBEAT_REPLY,
-    LEADER,
     State,
     activate_configuration,
     become_follower,
@@ -25,8 +25,8 @@ def follow_leader(state: State, message: Message) -> None:
     The promise is to support no candidate for the minimum election timeout (see `election.py`).
     """
     sender = message.sender
-    assert state.role is not LEADER, f"two leaders in term {state.term}: {state.replica} and {sender}"
-    assert state.leader in (NOBODY, sender), f"two leaders in term {state.term}: {state.leader} and {sender}"
+    if state.leader != sender and contradictions.is_from_second_leader(state, message):
+        raise contradictions.second_leader(state)
     if state.role is not FOLLOWER:
         become_follower(state, state.term, sender)
     else:
@@ -44,10 +44,12 @@ def on_append(state: State, message: Message) -> None:
     log = state.log
     previous_index = message.index
     if previous_index < state.commit_index:
-        # A stale append. Committed entries match by definition, and may already be compacted.
+        # A stale append. The committed entries may already be compacted.
+        contradictions.check_committed_prefix(state, message)
         _accept(state, message, state.commit_index)
         return
     if log.term_at(previous_index) != message.log_term:
+        contradictions.check_committed_prefix(state, message)
         _refuse(state, message)
         return
     entries = message.entries
@@ -120,7 +122,7 @@ def on_heartbeat(state: State, message: Message) -> None:
     follow_leader(state, message)
     commit = message.commit
     last = state.log.last_index
-    assert commit <= last, f"{message!r} commits what {state.log!r} has lost"
+    contradictions.check_heartbeat(state, message)
     if commit > state.commit_index:
         state.commit_index = commit
     if message.flag and commit == state.commit_index == last:  # `flag` is the request to quiesce
@@ -133,6 +135,8 @@ def wants_snapshot(state: State, message: Message) -> bool:
     """Return whether the snapshot is for this replica, is from a current leader and has entries that the log lacks."""
     if message.receiver != state.replica or message.sender == state.replica or message.term < state.term:
         return False
+    if contradictions.is_from_second_leader(state, message):
+        return False
     return message.index > state.commit_index and state.log.term_at(message.index) != message.log_term
 
 
@@ -143,6 +147,7 @@ def on_snapshot(state: State, message: Message) -> None:
     section 7).
     """
     follow_leader(state, message)
+    contradictions.check_committed_prefix(state, message)
     index = message.index
     if wants_snapshot(state, message):
         state.log.reset(index, message.log_term)

@@ -77,6 +77,7 @@ class State:
     applying_index: int = 0  # the last entry handed to the driver to apply
     kept_bytes: int = 0  # the size of the applied entries after the base
     votes: dict[int, bool] = field(default_factory=dict)
+    committed_elsewhere: tuple[int, int] = (0, 0)  # term and index of the last entry that a peer reported as committed
     quiescent: bool = False  # the shard is idle and ignores ticks (see `quiescence.py`)
     # Ticks.
     election_elapsed: int = 0

@@ -12,6 +12,7 @@ replica's state is its applied data.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -20,6 +21,7 @@ import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.lost_shards import LOG_MISSING
+from tenfold.cluster.ports import DiskFull
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, HardState
 from tenfold.cluster.ring.shard_map import FIRST_EPOCH, LEAVING
@@ -28,11 +30,11 @@ from tenfold.cluster.types import META_SHARD
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.join import LossRecord
 from tenfold.node.replication.open_replica import ReplicaOpener
-from tenfold.node.replication.ready_loop import ReadyLoop
+from tenfold.node.replication.ready_loop import DISK_FULL_RETRY_S, ReadyLoop
 from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.log import Log, RecoveredShard
 from tenfold.node.storage.view import NodeState
-from tenfold.proto.gen import meta_pb2, node_pb2
+from tenfold.proto.gen import meta_pb2, node_pb2, peer_pb2
 
 log = structlog.get_logger("shards")
 
@@ -196,7 +198,7 @@ class LocalShards:
         """
         opened = self._opener.open(recovered_shard)
         if isinstance(opened, str):
-            self._quarantine(recovered_shard, opened)
+            self._record_quarantine(recovered_shard.shard, recovered_shard.replica, opened)
             return
         if row is not None:
             opened.follow(row)
@@ -206,17 +208,33 @@ class LocalShards:
         opened.mark_dirty()
         opened.campaign_if_new_shard()
 
-    def _quarantine(self, recovered_shard: RecoveredShard, reason: str) -> None:
+    def quarantine(self, shard: int, reason: str) -> None:
+        """Stop a running replica and quarantine it. The caller, which is in the ready loop, must then write the log."""
+        replica = self.replicas[shard]
+        self._record_quarantine(shard, replica.core.replica, reason)
+        self._stop(replica)
+
+    async def quarantine_all(self, reason: str) -> None:
+        """Treat the disk as lost: quarantine every replica, and create none until the node has rejoined."""
+
+        async def job() -> None:
+            for shard in list(self.replicas):
+                self.quarantine(shard, reason)
+            await self._ready_loop.write_log()
+            self._loss.epoch = None
+
+        await self._ready_loop.run_between_rounds(job)
+        while True:
+            try:
+                return await self._loss.record_loss()
+            except DiskFull:
+                await asyncio.sleep(DISK_FULL_RETRY_S)
+
+    def _record_quarantine(self, shard: int, replica: int, reason: str) -> None:
         """Keep a replica from voting and serving, also after a restart."""
-        log.error(
-            "replica quarantined",
-            category=Category.STORAGE,
-            shard=recovered_shard.shard,
-            replica=recovered_shard.replica,
-            reason=reason,
-        )
-        self.quarantined[recovered_shard.shard] = QuarantinedReplica(recovered_shard.replica, reason)
-        self._log.quarantine(recovered_shard.shard, reason)
+        log.error("replica quarantined", category=Category.STORAGE, shard=shard, replica=replica, reason=reason)
+        self.quarantined[shard] = QuarantinedReplica(replica, reason)
+        self._log.quarantine(shard, reason)
 
     def _close(self, shard: int) -> None:
         """Stop a replica and fail the requests that wait on it. The caller deletes its state."""
@@ -226,10 +244,13 @@ class LocalShards:
             log.info("quarantined replica dropped", shard=shard, replica=quarantined.replica)
         if replica is not None:
             log.info("replica dropped", category=Category.MEMBERSHIP, shard=shard, replica=replica.core.replica)
-            self._ready_loop.remove(replica)
-            replica.close(Code.NOT_LEADER)
-            for callback in self.on_closed:
-                callback(replica)
+            self._stop(replica)
+
+    def _stop(self, replica: Replica) -> None:
+        self._ready_loop.remove(replica)
+        replica.close(Code.NOT_LEADER)
+        for callback in self.on_closed:
+            callback(replica)
 
     def lookup(self, shard: int, version: int) -> Replica:
         """Return the healthy local replica for a request that was routed by placement `version`.
@@ -274,6 +295,14 @@ class LocalShards:
     def led_replicas(self) -> list[Replica]:
         """Return the local replicas that lead their shard."""
         return [replica for replica in self.replicas.values() if replica.leading]
+
+    def committed_entries(self) -> list[peer_pb2.CommittedEntry]:
+        """Return the last entry that each healthy replica knows to be committed."""
+        cores = {shard: replica.core for shard, replica in self.replicas.items()}
+        return [
+            peer_pb2.CommittedEntry(shard=shard, index=core.commit_index, term=core.log.term_at(core.commit_index))
+            for shard, core in cores.items()
+        ]
 
     def status(self, *, digests: bool) -> list[node_pb2.ReplicaStatus]:
         """Return the status of every local replica, ordered by shard. `digests` adds a checksum of each state."""

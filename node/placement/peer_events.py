@@ -10,7 +10,8 @@ After changing a replica's Raft core, this module calls `mark_dirty`, so that th
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -33,6 +34,7 @@ class PeerEvents:
         self.heartbeats: dict[str, peer_pb2.NodeHeartbeat] = {}
         """The last heartbeat of each peer whose connection is open."""
         self._suspected: set[str] = set()
+        self._outdated_folder: asyncio.Future[str] | None = None
 
     def connect(
         self, shards: LocalShards, installer: SnapshotInstaller, schedule_map_fetch: Callable[[str], None]
@@ -77,6 +79,22 @@ class PeerEvents:
     def on_newer_map(self, address: str) -> None:
         """Schedule fetching the shard map from the node at `address`, which has a newer one."""
         self._schedule_map_fetch(address)
+
+    def on_committed(self, entries: Sequence[peer_pb2.CommittedEntry]) -> None:
+        """Keep the local replicas from leading without the entries that a peer has committed."""
+        for entry in entries:
+            if (replica := self._shards.replicas.get(entry.shard)) is not None:
+                replica.core.peer_committed(entry.index, entry.term)
+
+    def on_outdated_folder(self, witness: str, evidence: str) -> None:
+        """End `wait_for_outdated_folder`. Nothing waits while the node is already rejoining."""
+        if self._outdated_folder is not None and not self._outdated_folder.done():
+            self._outdated_folder.set_result(f"the node's folder is older than what {witness} has seen ({evidence})")
+
+    async def wait_for_outdated_folder(self) -> str:
+        """Wait until a peer shows that this node has started on an older copy of its data, and return the reason."""
+        self._outdated_folder = asyncio.get_running_loop().create_future()
+        return await self._outdated_folder
 
     def on_heartbeat(self, node: str, heartbeat: peer_pb2.NodeHeartbeat) -> None:
         """Count a node heartbeat for every shard that the peer leads, and fetch the peer's map if it is newer.

@@ -12,6 +12,7 @@ then the directory is synced.
 from __future__ import annotations
 
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from zlib import crc32
@@ -109,16 +110,18 @@ class MirroredFile:
         self._path = path
         self._copies = (path, f"{path}.twin")
 
-    def read(self, identity: Identity) -> bytes | None:
+    def read(self, identity: Identity, version: Callable[[bytes], int] = lambda _: 0) -> bytes | None:
         """Return the value, or None if the file does not exist.
 
         A damaged, missing or outdated copy is rewritten, without a sync because the other copy is durable. Raises
         ForeignFile, or StorageFailed if no copy is intact.
+
+        The newest copy is the one whose value has the higher `version`, or else the first, which is written first.
         """
         bodies = self._intact_copies(identity)
         if not bodies:
             return None
-        body = next(iter(bodies.values()))  # the first copy is written first, so it is the newest
+        body = max(bodies.values(), key=version)
         for path in self._copies:
             if bodies.get(path) != body:
                 with suppress(StorageFailed):

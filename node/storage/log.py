@@ -148,6 +148,10 @@ class Log:
         """The duration of the last sync in seconds, or 0.0 if the disk does not measure it."""
         return float(getattr(self._disk, "last_sync_s", 0.0))
 
+    def synced_round(self) -> int:
+        """Return the number of the last synced round. It never decreases, even across restarts, unless data is lost."""
+        return self._mark.position
+
     @property
     def disk_bytes(self) -> int:
         """The total size of all segments."""

@@ -14,8 +14,8 @@ from tenfold.cluster.raft.messages import Message
 from tenfold.node.transport.codec import fill_wire_message, size_upper_bound
 from tenfold.proto.gen import peer_pb2
 
-HEARTBEAT_BYTES_MAX = 64
-"""Space reserved in every frame for the node's heartbeat."""
+HEARTBEAT_BYTES_MAX = 80
+"""Space reserved in every frame for the node's heartbeat and its last synced round."""
 
 
 class Outbox:

@@ -15,6 +15,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.transport.context import Context
 from tenfold.node.transport.peers import Peers
+from tenfold.node.transport.sighting import Sighting
 from tenfold.proto.gen import peer_pb2
 
 KeyT = TypeVar("KeyT")
@@ -47,17 +48,19 @@ class PeerService:
         Raises TenfoldError if the hello is missing or refused, or the peer is later removed from the cluster.
         """
         node = ""  # empty until the hello has been accepted
+        sighting: Sighting | None = None
         try:
             async for frame in requests:
-                if node:
+                if sighting is not None:
+                    sighting.observe(frame)
                     self._peers.receive(node, frame)
                     continue
                 if not frame.HasField("hello"):
                     raise invalid("hello", "missing in the first frame")
-                self._peers.admit(frame.hello)
+                sighting = self._peers.admit(frame.hello)
                 node = frame.hello.node
                 _replace_stream(self._streams, node, context)
-                context.set_interceptor(partial(self._intercept_frame, node))
+                context.set_interceptor(partial(self._intercept_frame, node, sighting))
                 yield peer_pb2.Frame(hello=self._peers.identity.hello())
         finally:
             # The end of a stream that has been replaced does not mean that the peer is down.
@@ -65,13 +68,14 @@ class PeerService:
                 del self._streams[node]
                 self._peers.link_down(node)
 
-    def _intercept_frame(self, node: str, frame: peer_pb2.Frame) -> bool:
+    def _intercept_frame(self, node: str, sighting: Sighting, frame: peer_pb2.Frame) -> bool:
         """Deliver a frame without waking the stream's task.
 
         Waking the task would cost more than handling the frame. Return whether the frame was delivered.
         """
         if not self._peers.is_peer(node):
             return False
+        sighting.observe(frame)
         self._peers.receive(node, frame)
         return True
 

@@ -50,6 +50,9 @@ class Hello(_message.Message):
     EPOCH_FIELD_NUMBER: _builtins.int
     DOORS_FIELD_NUMBER: _builtins.int
     KNOWS_FIELD_NUMBER: _builtins.int
+    START_ID_FIELD_NUMBER: _builtins.int
+    RECOVERED_ROUND_FIELD_NUMBER: _builtins.int
+    COMMITTED_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     node: _builtins.str
     incarnation: _builtins.int
@@ -58,6 +61,12 @@ class Hello(_message.Message):
     protocol: _builtins.int
     epoch: _builtins.int
     """the epoch of the sender's shard map"""
+    start_id: _builtins.int
+    """These expose an older copy of a node's folder (node/transport/sighting.py). Releases up to 0.7.0 send none.
+    tells the node's processes apart
+    """
+    recovered_round: _builtins.int
+    """the last synced round of the log when the process started"""
     @_builtins.property
     def doors(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """ports by protocol, on the host of `address`"""
@@ -65,6 +74,10 @@ class Hello(_message.Message):
     @_builtins.property
     def knows(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """supported services; empty in releases that have only kv, lock and meta"""
+
+    @_builtins.property
+    def committed(self) -> _containers.RepeatedCompositeFieldContainer[Global___CommittedEntry]:
+        """of each replica"""
 
     def __init__(
         self,
@@ -77,14 +90,44 @@ class Hello(_message.Message):
         epoch: _builtins.int = ...,
         doors: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         knows: _abc.Iterable[_builtins.str] | None = ...,
+        start_id: _builtins.int = ...,
+        recovered_round: _builtins.int = ...,
+        committed: _abc.Iterable[Global___CommittedEntry] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "doors", b"doors", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "committed", b"committed", "doors", b"doors", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol", "recovered_round", b"recovered_round", "start_id", b"start_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Hello: _TypeAlias = Hello  # noqa: Y015
+
+@_typing.final
+class CommittedEntry(_message.Message):
+    """The last entry that a replica knows to be committed."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SHARD_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
+    TERM_FIELD_NUMBER: _builtins.int
+    shard: _builtins.int
+    index: _builtins.int
+    term: _builtins.int
+    def __init__(
+        self,
+        *,
+        shard: _builtins.int = ...,
+        index: _builtins.int = ...,
+        term: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "shard", b"shard", "term", b"term"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CommittedEntry: _TypeAlias = CommittedEntry  # noqa: Y015
 
 @_typing.final
 class NodeHeartbeat(_message.Message):
@@ -232,6 +275,7 @@ class Frame(_message.Message):
     SENT_US_FIELD_NUMBER: _builtins.int
     ECHO_US_FIELD_NUMBER: _builtins.int
     LARGE_FRAME_FOLLOWS_FIELD_NUMBER: _builtins.int
+    SYNCED_ROUND_FIELD_NUMBER: _builtins.int
     sent_us: _builtins.int
     """With a heartbeat, to measure round trips (node/metrics/round_trips.py). 0 means none.
     the sender's monotonic clock
@@ -240,6 +284,8 @@ class Frame(_message.Message):
     """the receiver's last `sent_us`, plus the time since it arrived"""
     large_frame_follows: _builtins.bool
     """the next frame with messages is large, so the silence until then is no failure"""
+    synced_round: _builtins.int
+    """the last synced round of the sender's log"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -255,10 +301,11 @@ class Frame(_message.Message):
         sent_us: _builtins.int = ...,
         echo_us: _builtins.int = ...,
         large_frame_follows: _builtins.bool = ...,
+        synced_round: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us", "synced_round", b"synced_round"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -131,9 +131,10 @@ async def test_an_old_copy_of_a_disk_is_rejected_after_a_data_loss(world):
     world.disks["n3"], world.states["n3"] = copy
     with structlog.testing.capture_logs() as logs:
         node = await world.start("n3", born=True)
-        await world.advance_time(2)  # it tries again and again
+        outdated = node.incarnation
+        await world.until(lambda: node.incarnation > outdated, "it has rejoined")
     refusals = {line["why"] for line in logs if line["event"] == "peer refused"}
-    assert node.peers.up() == [] and refusals == {f"incarnation: {node.incarnation} of n3 has been superseded"}
+    assert not node.shards.replicas and refusals == {f"incarnation: {outdated} of n3 has been superseded"}
     await world.check()
 
 

@@ -65,6 +65,12 @@ class Recorder:
         self.downs.append(node)
         self.changed.set()
 
+    def on_committed(self, entries):
+        pass
+
+    def on_outdated_folder(self, witness, evidence):
+        pass
+
     def on_newer_map(self, address):
         self.newer_maps.append(address)
         self.changed.set()
