@@ -32,7 +32,9 @@ class RoundTrips:
         now_us = self._now_us()
         offset_us = self._offsets_us.pop(peer, None)
         echo_us = 0 if offset_us is None else (offset_us + now_us)
-        return peer_pb2.Frame(heartbeat=heartbeat.heartbeat, sent_us=now_us, echo_us=echo_us)
+        return peer_pb2.Frame(
+            heartbeat=heartbeat.heartbeat, synced_round=heartbeat.synced_round, sent_us=now_us, echo_us=echo_us
+        )
 
     def receive(self, peer: str, frame: peer_pb2.Frame) -> None:
         """Keep a heartbeat's timestamp for the next echo, and record a round-trip time if it carries an echo.

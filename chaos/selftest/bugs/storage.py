@@ -21,11 +21,14 @@ from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.snapshot_sender import FrozenSnapshot, SnapshotSender
 from tenfold.node.storage import log as log_module
 from tenfold.node.storage import record, recovery, segment, snapshot
+from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.log import Log
 from tenfold.node.storage.record import Record
 from tenfold.node.storage.recovery import Recovery
 from tenfold.node.storage.shard_log import ReplicaPosition
 from tenfold.node.storage.view import NodeState, ShardState
+from tenfold.node.transport.sighting import Sighting
+from tenfold.proto.gen import peer_pb2
 
 ORIGINAL_RELEASE = Log.release
 ORIGINAL_READ_RECORD = record.read_record
@@ -127,6 +130,18 @@ def torn_tail_accepted(body: bytes, at: int, sequence: int) -> Record | None:
     if decoded is not None:
         decoded.intact = True
     return decoded
+
+
+@plant(recovery, "read_sync_mark", faults="corrupt")
+def lost_end_accepted(disk: Disk, path: str, identity: Identity) -> int:
+    """Recovery takes any missing end of the log for a torn write."""
+    return 0
+
+
+@plant(Sighting, "find_regression", faults="older-folder")
+def older_folder_accepted(sighting: Sighting, hello: peer_pb2.Hello) -> str:
+    """Peers accept a node that has started on an older copy of its folder."""
+    return ""
 
 
 @plant(ShardState, "set_applied")

@@ -5,8 +5,8 @@ restarted and again holds every replica that the shard map and the voters' confi
 The shard map is the cluster's record of which node holds which replica. Blob files hold the data of S3-style objects,
 and are copied between nodes outside the Raft log.
 
-The end of the log is never damaged. After a power cut, damage there would look like a torn write, which
-recovery discards. The settled bytes of a log file are those before that end, which may be damaged.
+These faults spare the end of the log, because a power cut may follow and take the sync mark with it. The settled bytes
+of a log file are those before that end. `stopped_files.py` damages the end and the mark.
 
 Each handler returns a description of the damage, or "" if it did none; see `toolkit.py`.
 
@@ -25,6 +25,7 @@ from tenfold.chaos.selftest.sim.faults.toolkit import FaultToolkit, NoTarget, pi
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import LOG_PREFIX
 from tenfold.node.replication.replica import Replica
+from tenfold.node.storage.sync_mark import LOG_MARK_PATH
 
 BLOCK_BYTES = (64, 512, 4096)
 """The block sizes from which `lose_log_write` chooses."""
@@ -57,6 +58,8 @@ def _is_repaired(cluster: SimCluster, name: str, host: Host) -> bool:
     """Return whether a damaged node has restarted and everything that it lost has been copied again."""
     node = host.node
     if node is None or host.damaged_incarnation is None or host.incarnation <= host.damaged_incarnation:
+        return False
+    if name in cluster.oracles.outdated_hosts:
         return False
     # The node has a corrupt replica, has not rejoined after losing its data, or has a sidecar that still copies data.
     if node.shards.quarantined or node.shards.lost or host.is_catching_up():
@@ -116,13 +119,13 @@ def _intact_blob_copies(cluster: SimCluster) -> dict[str, set[str]]:
     return copies
 
 
-def _pick_victim(toolkit: FaultToolkit, fault: Fault) -> Host:
+def pick_victim(toolkit: FaultToolkit, fault: Fault) -> Host:
     """Choose a node that the budget allows to be damaged. Raises NoTarget if there is none."""
     candidates = [name for name in toolkit.cluster.hosts if can_damage(toolkit.cluster, name)]
     return toolkit.host(pick(candidates, fault.draws[0]))
 
 
-def _mark_damaged(toolkit: FaultToolkit, host: Host) -> None:
+def mark_damaged(toolkit: FaultToolkit, host: Host) -> None:
     """Count the host against the budget, and tell the invariant checks that it may report corrupt replicas."""
     host.damaged_incarnation = host.incarnation
     host.blobs_at_damage = host.storage.blob_paths()
@@ -134,7 +137,7 @@ def _mark_damaged(toolkit: FaultToolkit, host: Host) -> None:
 
 def flip_data_bit(toolkit: FaultToolkit, fault: Fault) -> str:
     """Flip one bit of the log, or one bit of every blob file."""
-    host = _pick_victim(toolkit, fault)
+    host = pick_victim(toolkit, fault)
     rng = rng_for(fault)
     if (blobs := host.storage.blob_paths()) and rng.random() < BLOB_SHARE:
         for path in blobs:
@@ -150,10 +153,10 @@ def flip_metadata_bit(toolkit: FaultToolkit, fault: Fault) -> str:
 
     Nothing is done if there is no such file, or if the chosen node has never served.
     """
-    host = _pick_victim(toolkit, fault)
+    host = pick_victim(toolkit, fault)
     rng = rng_for(fault)
     names = host.storage.disk.names
-    paths = [path for path in sorted(names) if "/" not in path and names[path].data]
+    paths = [path for path in sorted(names) if "/" not in path and path != LOG_MARK_PATH and names[path].data]
     if not paths or not host.has_served:
         return ""
     path = rng.choice(paths)
@@ -172,7 +175,7 @@ def lose_log_write(toolkit: FaultToolkit, fault: Fault) -> str:
     Nothing is done if the block reaches into the part of the log that a power cut could still tear, or if those bytes
     are zeros already.
     """
-    host = _pick_victim(toolkit, fault)
+    host = pick_victim(toolkit, fault)
     rng = rng_for(fault)
     size = rng.choice(BLOCK_BYTES)
     path, offset = _pick_log_offset(host, rng, size)
@@ -206,7 +209,7 @@ def _finish_damage(toolkit: FaultToolkit, fault: Fault, host: Host, description:
 
     Return `description`, extended with the host's name and any crash.
     """
-    _mark_damaged(toolkit, host)
+    mark_damaged(toolkit, host)
     if host.process is not None and fault.draws[1] < CRASH_SHARE:
         how = Termination.POWER if fault.draws[2] < POWER_CUT_SHARE else Termination.KILL
         description += f"; {toolkit.crash(host.name, how, fault.for_s)}"
@@ -218,12 +221,12 @@ def wipe_disk(toolkit: FaultToolkit, fault: Fault) -> str:
 
     The node's configuration file still says that it has served before, so it can tell that it has lost its data.
     """
-    host = _pick_victim(toolkit, fault)
+    host = pick_victim(toolkit, fault)
     if not host.has_served:
         return ""
     crash_description = "while it is down"
     if host.process is not None:
         crash_description = toolkit.crash(host.name, Termination.POWER, fault.for_s)
-    _mark_damaged(toolkit, host)
+    mark_damaged(toolkit, host)
     host.storage.wipe()
     return f"the disk of {host.name} is wiped; {crash_description}"

@@ -10,7 +10,15 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 
-from tenfold.chaos.selftest.sim.faults import basic, damage, membership, reconfiguration, replication, traps
+from tenfold.chaos.selftest.sim.faults import (
+    basic,
+    damage,
+    membership,
+    reconfiguration,
+    replication,
+    stopped_files,
+    traps,
+)
 from tenfold.chaos.selftest.sim.faults.schedule import Fault
 from tenfold.chaos.selftest.sim.faults.toolkit import FaultScript, FaultToolkit, NoTarget
 
@@ -48,6 +56,8 @@ HANDLERS: Mapping[str, FaultHandler] = MappingProxyType(
         "flip-sealed": damage.flip_metadata_bit,
         "stale-block": damage.lose_log_write,
         "wipe": damage.wipe_disk,
+        "corrupt": stopped_files.corrupt_file,
+        "older-folder": stopped_files.restore_older_folder,
         "join": membership.join_node,
         "drain": membership.drain_node,
         "replicas": membership.change_replication_factor,

@@ -81,6 +81,11 @@ DAMAGE_KINDS = (
     FaultKind("wipe", 2.0, (0.05, 3.0)),
 )
 """Faults that destroy data; see `damage.py`."""
+STOPPED_FILE_KINDS = (
+    FaultKind("corrupt", 3.0, (1.0, 3.0)),
+    FaultKind("older-folder", 1.0, (0.5, 2.0)),
+)
+"""Damage to the files of a stopped node; see `stopped_files.py`."""
 MEMBERSHIP_KINDS = (
     FaultKind("join", 3.0, (0.0, 0.0)),
     FaultKind("drain", 2.0, (0.0, 0.0)),
@@ -114,16 +119,20 @@ PAUSE_EXPONENTS = (-0.4, 0.0)
 RARE_FAULTS = (
     RareFaults(MEMBERSHIP_KINDS, latest_first_s=2.0, mean_pause_s=6.0),
     RareFaults((AT_CHANGE,), latest_first_s=2.0, mean_pause_s=2.0),
+    RareFaults(STOPPED_FILE_KINDS, latest_first_s=4.0, mean_pause_s=4.0),
     RareFaults((REPLICAS,), latest_first_s=2.0, mean_pause_s=4.0),
     RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
 )
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
 GROUPS = MappingProxyType(
     {
-        "all": (*USUAL_KINDS, *(kind.name for kind in (*DAMAGE_KINDS, *MEMBERSHIP_KINDS, AT_CHANGE))),
+        "all": (
+            *USUAL_KINDS,
+            *(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS, *MEMBERSHIP_KINDS, AT_CHANGE)),
+        ),
         "usual": USUAL_KINDS,
         "none": (),
-        "damage": tuple(kind.name for kind in DAMAGE_KINDS),
+        "damage": tuple(kind.name for kind in (*DAMAGE_KINDS, *STOPPED_FILE_KINDS)),
         "members": (*(kind.name for kind in MEMBERSHIP_KINDS), AT_CHANGE.name),
         "prompt": (
             "kill",

@@ -67,6 +67,8 @@ class Oracles:
         self.promises = PromiseOracle(self.report_violation)
         self.damaged_hosts: set[str] = set()
         """Hosts whose disks were damaged on purpose and are not repaired yet. They may quarantine replicas."""
+        self.outdated_hosts: set[str] = set()
+        """Hosts that have yet to notice their older folder. Their replicas are not watched, and must reach no peer."""
         self._watched: set[Replica] = set()
         self._node_names: dict[tuple[int, int], str] = {}  # (shard, replica) -> node, also after it has stopped
         self._leaders: dict[tuple[int, int], int] = {}  # (shard, term) -> replica
@@ -98,13 +100,28 @@ class Oracles:
 
     def on_node_started(self, node: Node) -> None:
         """Start watching a node and its replicas, before they apply anything."""
+        if node.shards.lost:
+            self.outdated_hosts.discard(node.config.node)
+        if node.config.node in self.outdated_hosts:
+            self._watch_once_rejoining(node)
+            return
         self.nodes[node.config.node] = node
         self.promises.on_node_started(node)
         self._durability.watch(node)
         for replica in node.shards.replicas.values():
             self._watch(node, replica)
         node.shards.on_opened.append(lambda replica: self._watch(node, replica))
-        node.shards.on_closed.append(self._on_replica_dropped)
+        node.shards.on_closed.append(lambda replica: self._on_replica_closed(node, replica))
+
+    def _watch_once_rejoining(self, node: Node) -> None:
+        """Start watching a node with an older folder when it has durably recorded its loss."""
+        record_loss = node.loss.record_loss
+
+        async def record_and_watch() -> None:
+            await record_loss()
+            self.on_node_started(node)
+
+        node.loss.record_loss = record_and_watch  # type: ignore[method-assign]  # instruments this instance
 
     def on_node_stopped(self, node_name: str) -> None:
         """Record what the node had made durable, and stop watching it. Ignore a node that never served."""
@@ -114,8 +131,9 @@ class Oracles:
             for replica in node.shards.replicas.values():
                 self._on_replica_stopped(replica)
 
-    def _on_replica_dropped(self, replica: Replica) -> None:
-        self._configurations.check_dropped(replica)
+    def _on_replica_closed(self, node: Node, replica: Replica) -> None:
+        if replica.shard not in node.shards.quarantined:
+            self._configurations.check_dropped(replica)
         self._on_replica_stopped(replica)
 
     def _on_replica_stopped(self, replica: Replica) -> None:
@@ -151,6 +169,10 @@ class Oracles:
         `method` is the name of the streaming RPC. Only "Frames" carries Raft messages, so other streams are ignored, as
         are senders that are not serving nodes.
         """
+        if node_name in self.outdated_hosts and isinstance(frame, peer_pb2.Frame) and frame.messages:
+            self.report_violation(
+                FailureKind.LOST_DURABLE_STATE, f"{node_name} takes part in Raft with an older folder"
+            )
         node = self.nodes.get(node_name)
         if method != "Frames" or node is None:
             return

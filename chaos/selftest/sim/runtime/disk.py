@@ -121,6 +121,20 @@ class HostStorage:
 
     # -- damage --------------------------------------------------------------------------------------------------------
 
+    def read_files(self) -> dict[str, bytes]:
+        """Return the contents of every file by path."""
+        return {path: bytes(inode.data) for path, inode in sorted(self.disk.names.items())}
+
+    def replace_files(self, files: dict[str, bytes]) -> None:
+        """Make the disk durably hold exactly these files. The node must be down."""
+        for path in list(self.disk.names):
+            self.disk.change_name(path, None, None)
+        for path, data in files.items():
+            self.disk.change_name(None, path, Inode(bytearray(data), bytearray(data)))
+        for directory in sorted(self.disk.directories):
+            self.disk.sync_names(directory)
+        self._last_append_offsets.clear()
+
     def record_append(self, path: str, offset: int) -> None:
         """Remember that an append to the file started at `offset`, for `settled_bytes`."""
         offsets = self._last_append_offsets.get(path, AppendOffsets())

@@ -7,10 +7,11 @@ import pytest
 
 from tenfold.chaos.selftest.sim.faults.damage import damaged_nodes, unmark_repaired_nodes
 from tenfold.chaos.selftest.sim.faults.schedule import GROUPS, Fault
+from tenfold.chaos.selftest.sim.faults.stopped_files import Damage
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tenfold.chaos.selftest.sim.runtime.disk import HostStorage
 from tenfold.cluster.ports import StorageFailed
-from tests.chaos.selftest.sim.seeds import describe, run_passing_seed
+from tests.chaos.selftest.sim.seeds import describe, find_bug, run_passing_seed
 
 DAMAGE = GROUPS["damage"]
 
@@ -72,6 +73,30 @@ def test_a_minority_is_damaged_at_any_time():
     assert len(set(re.findall(rb"the disk of (n\d) is wiped", run.workload.file.getvalue()))) == 1
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "laggard_draw", [0.1, pytest.param(0.9, marks=pytest.mark.extended)], ids=["behind", "majority"]
+)
+@pytest.mark.parametrize("damage", [*Damage, None])
+def test_damage_to_a_stopped_node_is_repaired(damage, laggard_draw):
+    if damage is None:
+        planned = Fault(1.5, "older-folder", 1.0, (0.5, laggard_draw, 0.0))
+    else:
+        planned = Fault(1.5, "corrupt", 1.5, (0.5, laggard_draw, (list(Damage).index(damage) + 0.5) / len(Damage)))
+    run, _ = run_passing_seed(7, 4.0, planned, nodes=3)
+    assert (damage or "the folder of n2 is replaced") in run.workload.file.getvalue().decode()
+    unmark_repaired_nodes(run.cluster)
+    assert not damaged_nodes(run.cluster)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "bug, because", [("lost-end-accepted", "lost durable state"), ("older-folder-accepted", "older folder")]
+)
+def test_an_unnoticed_loss_is_found(bug, because):
+    find_bug(bug, 5.0, range(1, 12), because=because)
+
+
 # -- the storage -------------------------------------------------------------------------------------------------------
 
 
@@ -118,7 +143,9 @@ def test_reads_fail_for_a_while():
 def test_a_wiped_disk_is_empty_and_the_old_one_is_out_of_reach():
     storage = storage_with_log(2)
     old = storage.attach_disk(lambda: 0.0).open("log/1.log")
+    storage.state.apply({b"flushed": b"value"})
     storage.kill()
+    assert asyncio.run(_stored_keys(storage)) == [b"flushed"]
     storage.wipe()
     old.append([b"too late"])
     assert storage.disk.names == {}
