@@ -3,7 +3,7 @@
 A quarantined replica does not keep old segments from being deleted, or the log would grow forever. But until the
 replica is rebuilt, the readable part of its log may be the only copy of some data. So when opening the log finds a
 newly quarantined replica, every segment is copied into `damaged/`. The copies are deleted by the first open that finds
-no quarantined replica.
+no quarantined replica. `tenfold recover` reads them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterable
 
 from tenfold.cluster.ports import Disk, StorageFailed
 from tenfold.node.storage.identity import Identity, MirroredFile
-from tenfold.node.storage.segment import Segment
+from tenfold.node.storage.segment import Segment, path_of, segment_numbers
 
 DIRECTORY = "damaged"
 COPY_BYTES = 1 << 20  # how much is read and written at a time
@@ -29,11 +29,12 @@ async def save_damaged_log(
     `identity` names this cluster and node, and goes into the marker's header.
     """
     replicas = {f"{shard}:{replica}" for shard, replica in quarantined}
-    if not replicas:
-        for name in disk.list(DIRECTORY):
-            disk.remove(f"{DIRECTORY}/{name}")
-        return 0
     marker = MirroredFile(disk, f"{DIRECTORY}/replicas")
+    if not replicas:
+        marker.remove()
+        for number in segment_numbers(disk, DIRECTORY):
+            disk.remove(path_of(number, DIRECTORY))
+        return 0
     try:
         already_copied = set((marker.read(identity) or b"").decode().split())
     except StorageFailed:  # the marker is damaged, so copy again
@@ -43,8 +44,7 @@ async def save_damaged_log(
     disk.make_directory(DIRECTORY)
     copied = 0
     for segment in segments:
-        file_name = segment.path.rpartition("/")[2]
-        await _copy(disk, segment.path, f"{DIRECTORY}/{file_name}")
+        await _copy(disk, segment.path, path_of(segment.number, DIRECTORY))
         copied += 1
     await marker.write(identity, " ".join(sorted(replicas | already_copied)).encode())
     return copied

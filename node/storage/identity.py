@@ -175,6 +175,11 @@ class MirroredFile:
             failpoint("sealed.renamed")
         self._disk.sync_directory(self._path.rpartition("/")[0])  # the parent directory
 
+    def remove(self) -> None:
+        """Delete the copies that exist, without a sync."""
+        for path in filter(self._disk.exists, self._copies):
+            self._disk.remove(path)
+
     def _create_copy(self, path: str, identity: Identity, body: bytes) -> File:
         """Write a copy to `path` + ".tmp" without syncing, and return the open file, which the caller must close."""
         temporary = f"{path}.tmp"

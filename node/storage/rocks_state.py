@@ -90,7 +90,8 @@ def _prepare_to_open(path: Path) -> None:
     rocksdict 0.3.29 lets the options on disk override the program's, even if they are corrupt.
     """
     for options_file in path.glob("OPTIONS-*"):
-        options_file.unlink()
+        if options_file.name.removeprefix("OPTIONS-").removesuffix(".dbtmp").isdecimal():
+            options_file.unlink()
     problem = find_manifest_problem(path)
     if problem:
         raise StateDamaged(problem)

@@ -67,8 +67,8 @@ class SegmentHeader:
         return crc32(self.encode())
 
 
-def path_of(number: int) -> str:
-    return f"{DIRECTORY}/{number:016x}{_SUFFIX}"
+def path_of(number: int, directory: str = DIRECTORY) -> str:
+    return f"{directory}/{number:016x}{_SUFFIX}"
 
 
 def read_head(file: File, number: int, expected: Identity) -> SegmentHeader:
@@ -90,15 +90,15 @@ def read_head(file: File, number: int, expected: Identity) -> SegmentHeader:
     return head
 
 
-def segment_numbers(disk: Disk) -> list[int]:
+def segment_numbers(disk: Disk, directory: str = DIRECTORY) -> list[int]:
     """Return the numbers of all segments, oldest first, and delete leftover temporary files. Ignore other names."""
     numbers = []
-    for name in disk.list(DIRECTORY):
+    for name in disk.list(directory):
         match = _NAME.fullmatch(name)
         if match is None:
             continue
         if match["suffix"] == _TEMPORARY:
-            disk.remove(f"{DIRECTORY}/{name}")
+            disk.remove(f"{directory}/{name}")
         else:
             numbers.append(int(match["number"], 16))
     return sorted(numbers)

@@ -6,6 +6,7 @@ answers queries from those indexes (search_service.py).
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Callable
 from functools import partial
@@ -97,5 +98,5 @@ class NodeIndexers:
         """Delete the files of replicas that are no longer on this node."""
         in_use = {service.indexer.folder for service in self._services.values()}
         for path in self._folder.glob("*"):
-            if path not in in_use:
+            if path not in in_use and re.fullmatch(r"\d+\.\d+", path.name):  # shard and replica id
                 shutil.rmtree(path, ignore_errors=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.protocols import SERVICE_NAMES, USED_PROTOCOLS_DIRECTORY
+from tenfold.cluster.protocols import PROTOCOLS, SERVICE_NAMES, USED_PROTOCOLS_DIRECTORY
 from tenfold.cluster.security.addresses import join_address
 from tenfold.cluster.security.identity import Kind
 from tenfold.node.protocols.endpoints.registry import Endpoints
@@ -46,7 +46,7 @@ class DescriptionService:
             secret=settings.secret if may_know_secret else "",
             endpoints={name: self._endpoints_of(name) for name in nodes},
             unavailable=endpoints.unavailable,
-            used_protocols=os.listdir(USED_PROTOCOLS_DIRECTORY),
+            used_protocols=[name for name in os.listdir(USED_PROTOCOLS_DIRECTORY) if name in PROTOCOLS],
             metrics_url=self._metrics_url,
             repair_after_s=node.config.repair_after_s or 0,  # 0 stands for the default
             has_majority=not endpoints.shared.isolated,
