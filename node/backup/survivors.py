@@ -23,12 +23,13 @@ from tenfold.node.backup.file_format import BackupWriter, ShardHeading
 from tenfold.node.backup.freeze import has_quorum
 from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.services.registry import discover_services
+from tenfold.node.storage import evidence
 from tenfold.node.storage.disk import RealDisk, boot_id
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.layout import HEADERS, data_prefix, prefix_end, read_header, shard_of
 from tenfold.node.storage.recovery import Recovery
+from tenfold.node.storage.replay import ShardReplay
 from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
-from tenfold.node.storage.segment import segment_numbers
 from tenfold.node.storage.snapshot import PAIR
 from tenfold.node.storage.view import NodeState, ShardState, StateBatch, with_overlay
 from tenfold.proto.gen import node_pb2
@@ -36,7 +37,7 @@ from tenfold.proto.gen import node_pb2
 
 @dataclass(frozen=True, slots=True)
 class SurvivingReplica:
-    """A copy of a shard. One that is not `intact` is quarantined: its log is lost, and only its state can be used."""
+    """A copy of a shard. One that is not `intact` is quarantined: its log can be used only up to the damage."""
 
     node: str
     shard: int
@@ -58,7 +59,7 @@ class ShardSurvey(NamedTuple):
     def newest(self) -> SurvivingReplica | None:
         """The copy with the most up-to-date log, by Raft's election rule. None if nothing is left.
 
-        An intact copy wins a tie, because a quarantined one lists no voters for `has_majority` to count.
+        An intact copy wins a tie, because a quarantined one may list no voters for `has_majority` to count.
         """
         return max(self.replicas, key=attrgetter("last_term", "last_index", "intact"), default=None)
 
@@ -108,9 +109,11 @@ class StoppedNode:
         self._node = node
         self._engine = engine
         self._headers = {shard_of(key): read_header(value, shard_of(key)) for key, value in engine.scan(*HEADERS)}
-        has_log = bool(segment_numbers(disk))
-        self._logs = Recovery(disk, identity, NodeState(engine).durable_applied).run().shards if has_log else {}
+        applied = NodeState(engine).durable_applied
+        self._logs = Recovery(disk, identity, applied).run().shards
         """Each shard's log, as replayed from the node's write-ahead log."""
+        self._damaged_logs = Recovery(disk, identity, applied, evidence.DIRECTORY).run().shards
+        """The same from the segments that the node copied aside when it found damage, and may have deleted since."""
 
     def replicas(self) -> list[SurvivingReplica]:
         """Return the replicas from which anything can be recovered."""
@@ -125,12 +128,20 @@ class StoppedNode:
     def _unapplied_entries(self, state: ShardState) -> list[Entry] | None:
         """Return the log entries that follow the state. There are none if a snapshot has replaced the log.
 
-        Return None if the log is unusable: it is missing, is quarantined, belongs to another replica, or starts after
-        the state's last entry.
+        A quarantined replica offers the entries before the damage. Return None if no log is usable.
         """
         replay = self._logs.get(state.shard)
-        if replay is None or replay.log.quarantine:
+        if replay is None:
             return None
+        entries = self._entries_after(state, replay)
+        copy = self._damaged_logs.get(state.shard)
+        if replay.log.quarantine and copy is not None and copy.log.replica == replay.log.replica:
+            entries = max(entries or [], self._entries_after(state, copy) or [], key=len)
+        return None if replay.log.quarantine and not entries else entries
+
+    @staticmethod
+    def _entries_after(state: ShardState, replay: ShardReplay) -> list[Entry] | None:
+        """Return the entries that follow the state, or None if the log is another replica's or starts too late."""
         log = replay.log
         is_same_replica = state.replica in (NOBODY, log.replica)  # Any log may continue a state without a header.
         if not is_same_replica or log.base_index > state.applied_index:
@@ -156,7 +167,9 @@ class StoppedNode:
             return None  # A learner that has received nothing.
         last_term = entries[-1].term if entries else state.applied_term
         last_index = entries[-1].index if entries else state.applied_index
-        return SurvivingReplica(self._node, shard, log.replica, last_term, last_index, configuration, intact=True)
+        return SurvivingReplica(
+            self._node, shard, log.replica, last_term, last_index, configuration, intact=not log.quarantine
+        )
 
     def _describe_without_log(self, state: ShardState) -> SurvivingReplica | None:
         """Describe a replica whose log is unusable by its state alone, or return None if it has applied nothing."""

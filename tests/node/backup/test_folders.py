@@ -1,5 +1,6 @@
 """What a restore writes into a node's folder, and what a recovery reads from it."""
 
+import os
 from contextlib import closing, contextmanager
 
 import pytest
@@ -7,7 +8,7 @@ import pytest
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.cluster_file import new_cluster
 from tenfold.cluster.local.layout import STAGING, Layout
-from tenfold.cluster.raft.messages import Entry
+from tenfold.cluster.raft.messages import Entry, HardState
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
@@ -91,7 +92,10 @@ async def test_the_numbers_of_commits_deliveries_and_search_indexes_are_not_issu
     assert min(last_commit, last_numbers["outbox"], last_numbers["doc"]) > LOST_COUNT
 
 
-async def test_a_recovery_applies_the_entries_that_the_survivor_does_not_know_to_be_committed(restored, tmp_path):
+@pytest.mark.parametrize("log_state", ["intact", "cut short", "cut short and released"])
+async def test_a_recovery_applies_the_entries_that_the_survivor_does_not_know_to_be_committed(
+    restored, tmp_path, log_state
+):
     with stopped_node(restored) as node:
         (replica,) = node.replicas()
     command = KvCommand(ops=[KvOp(key=b"last", value=b"acknowledged by the lost leader")])
@@ -100,9 +104,19 @@ async def test_a_recovery_applies_the_entries_that_the_survivor_does_not_know_to
     with closing(RealDisk(restored.node_directory("n1"))) as disk:
         log, _ = await Log.open(disk, cluster_id=cluster_id(restored), node="n1", boot_id=boot_id(), limits=DEFAULT)
         log.append([ShardRound(1, replica.replica, [entry], hard_state=None, base=None)])
+        await log.sync()
+        log.append([ShardRound(1, replica.replica, [], HardState(entry.term + 1, 0, entry.index), base=None)])
         await log.close()
+        if log_state != "intact":
+            segment = max(disk.root.glob("log/*.log"))
+            os.truncate(segment, segment.stat().st_size - 1)
+        if log_state == "cut short and released":
+            log, _ = await Log.open(disk, cluster_id=cluster_id(restored), node="n1", boot_id=boot_id(), limits=DEFAULT)
+            assert log.release({})
+            await log.close()
 
     with stopped_node(restored) as node, write_backup(tmp_path / "survivors", MANIFEST) as writer:
+        assert node.replicas()[-1].intact == (log_state == "intact")
         node.copy_shard(1, writer)
     with read_backup(tmp_path / "survivors") as reader:
         heading, data = next(reader.sections())
