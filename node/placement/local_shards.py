@@ -300,7 +300,7 @@ class LocalShards:
         """Return the last entry that each healthy replica knows to be committed."""
         cores = {shard: replica.core for shard, replica in self.replicas.items()}
         return [
-            peer_pb2.CommittedEntry(shard=shard, index=core.commit_index, term=core.log.term_at(core.commit_index))
+            peer_pb2.CommittedEntry(shard=shard, index=core.commit_index, term=core.log.term_at(core.commit_index) or 0)
             for shard, core in cores.items()
         ]
 

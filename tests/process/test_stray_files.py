@@ -6,7 +6,7 @@ import pytest
 
 from tenfold import Client, LocalCluster
 
-FILES = ("spare.log", "1.log", "notes.tmp", "notes~", ".DS_Store", "OPTIONS-old", os.fsdecode(b"caf\xe9"))
+FILES = ("spare.log", "add.log", "notes.tmp", "notes~", ".DS_Store", "OPTIONS-old", os.fsdecode(b"caf\xe9"))
 FOLDERS = ("lost+found", "old.log", "old.tmp", "old~1", "OPTIONS-saved")
 
 

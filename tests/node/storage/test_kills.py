@@ -144,7 +144,7 @@ def test_kill_keeps_acknowledged_writes_and_at_most_the_one_in_progress(tmp_path
     find = WORK[name.partition(".")[0]][1]
     done = 0
     deaths = 0
-    for nth in (1, 8, 3):
+    for nth in (1, 11 if name == "append.torn" else 8, 3):  # Opening the log passes `append.torn` six times.
         parent_end, child_end = LIVES.Pipe(duplex=False)
         process = LIVES.Process(target=live, args=(tmp_path, done, f"{name}:{nth}", child_end))
         process.start()

@@ -91,4 +91,4 @@ def test_static_and_inherited_methods_are_restored_as_they_were():
 
 @pytest.mark.long
 def test_a_flush_that_promises_too_much_is_seen_without_a_crash():
-    assert "as durable" in find_bug("flush-covers-later", 12.0, (5, *range(1, 17)), faults="none").reasons[0]
+    find_bug("flush-covers-later", 12.0, (5, *range(1, 17)), faults="none", because="as durable")
