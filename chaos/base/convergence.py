@@ -16,6 +16,14 @@ class RecoveryError(Exception):
     """The cluster did not recover from a fault, or did not complete a requested change in time."""
 
 
+class NotConverged(RecoveryError):
+    """The cluster still had this `problem` when the time was up."""
+
+    def __init__(self, timeout_s: float, problem: str) -> None:
+        super().__init__(f"not healthy after {timeout_s:g} s: {problem}")
+        self.problem = problem
+
+
 class ShardsLost(RecoveryError):
     """The cluster cannot recover, because these `shards` will never have a leader again."""
 
@@ -27,7 +35,7 @@ class ShardsLost(RecoveryError):
 async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None:
     """Wait until all nodes respond, no replica moves, every shard has a leader, and all replicas have caught up.
 
-    Raises RecoveryError with the remaining problem after `timeout_s`, and ShardsLost as soon as that is certain.
+    Raises NotConverged with the remaining problem after `timeout_s`, and ShardsLost as soon as that is certain.
     """
     problem = "no status was received"  # reported if the time is up before the first poll has ended
     goals: dict[str, CatchUpGoal] = {}  # by node: what it must apply; `first_health_problem` fills it in
@@ -49,4 +57,4 @@ async def wait_until_converged(cluster: ClusterHandle, timeout_s: float) -> None
                     problem = f"shards {moving_shards} are moving"
                 await asyncio.sleep(POLL_S if problem else 0)
     except TimeoutError:
-        raise RecoveryError(f"not healthy after {timeout_s:g} s: {problem}") from None
+        raise NotConverged(timeout_s, problem) from None

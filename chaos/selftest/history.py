@@ -11,8 +11,8 @@ ok      it took effect, and the event holds the response
 fail    it certainly did not take effect
 info    its outcome is unknown: it may take effect at any later time, or never
 
-A process whose operation ended in `info` is never used again; its client continues under a new process number. Four
-processes have names instead of numbers: `NEMESIS`, `FEED`, `WATCH` and `PROBE`. Times are nanoseconds since the start
+A process whose operation ended in `info` is never used again; its client continues under a new process number. A few
+processes, such as `NEMESIS` and `CLUSTER`, have names instead of numbers. Times are nanoseconds since the start
 of the run on one monotonic clock. Reading validates a history and reports a malformed line by its number.
 """
 
@@ -42,6 +42,8 @@ WATCH = "watch"
 """The process that records leader changes, and delays of the event loop from which it observes them."""
 PROBE = "probe"
 """The process that records what the probes observed. `workloads/probes/findings.py` describes its events."""
+CLUSTER = "cluster"
+"""The process that records how the nodes recovered. `checkers/cluster.py` describes its events."""
 
 ABORTED_BY_CALLER = "ABORTED_BY_CALLER"
 """The error of an operation whose transaction the workload aborted on purpose."""
@@ -154,6 +156,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     final: bool = False
     """Whether the operation ran after the cluster was healed."""
     note: str | None = None
+    occurred_ns: int | None = None
+    """In an event that a node has reported: when it happened there, which is before it was recorded."""
     lock: LockFacts | None = None
     workload: str = msgspec.field(default="", name="load")
     """The workload that the event belongs to, if the run has several."""
@@ -256,6 +260,8 @@ class History(msgspec.Struct):
     """The events of `WATCH`."""
     probes: list[Event] = []
     """The events of `PROBE`."""
+    cluster_events: list[Event] = []
+    """The events of `CLUSTER`."""
 
     @property
     def has_only_rolling_restarts(self) -> bool:
@@ -440,7 +446,7 @@ class _HistoryBuilder:
     """Joins invocations with their completions, and enforces the rules of the format."""
 
     def __init__(self) -> None:
-        self._named_events: dict[str, list[Event]] = {NEMESIS: [], FEED: [], WATCH: [], PROBE: []}
+        self._named_events: dict[str, list[Event]] = {NEMESIS: [], FEED: [], WATCH: [], PROBE: [], CLUSTER: []}
         self._operations: list[Operation] = []
         self._pending: dict[_ProcessKey, _Invocation] = {}
         self._retired: set[_ProcessKey] = set()  # processes whose last operation ended in `info`
@@ -475,6 +481,7 @@ class _HistoryBuilder:
             feed=events[FEED],
             watch=events[WATCH],
             probes=events[PROBE],
+            cluster_events=events[CLUSTER],
         )
 
     def _add_named_event(self, event: Event, process: str, line: int) -> None:

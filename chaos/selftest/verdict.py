@@ -1,7 +1,9 @@
 """Decide the verdict of a whole chaos run: `ok`, `violation` or `unknown`.
 
 The input is the history, the record of all client operations and faults of the run. Each workload has its own checker,
-and the worst verdict counts. Four more checks concern the run as a whole: every requested fault was injected, the
+as has the cluster itself, and the worst verdict counts.
+
+Four more checks concern the run as a whole: every requested fault was injected, the
 cluster was healed (it recovered after all faults were undone), requests succeeded while there was no fault, and clean
 rolling restarts caused no errors.
 """
@@ -18,6 +20,7 @@ import msgspec
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
+from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
@@ -44,6 +47,9 @@ from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
 ALL_GUARANTEES = "all"
+"""In `--require`, the guarantees of the workloads."""
+OF_CLUSTER = "cluster"
+"""In `--require`, the guarantees of the cluster."""
 
 _INTENDED_FAILURES = frozenset(
     {ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", "LOCK_HELD", "DEADLOCK", "TRANSACTION_CONFLICT"}
@@ -76,7 +82,7 @@ def check_history(history: History, path: Path) -> CheckResult:
 
     `path` is the file of the history, which the result names.
     """
-    check = _check_workloads(history, path)
+    check = add_cluster_findings(_check_workloads(history, path), history)
     violations, undecided = _rolling_restart_problems(history, check.result)
     undecided += recovery_problems(history)
     not_run = faults_not_run(history)
@@ -98,6 +104,12 @@ def check_history(history: History, path: Path) -> CheckResult:
         faults_not_run=list(not_run),
         ended_early=bool(recovery_problems(history)),
     )
+
+
+def has_only_failed_to_recover(check: CheckResult) -> bool:
+    """Return whether the cluster did not heal, and nothing else was violated. That has an exit code of its own."""
+    violated = [row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED]
+    return check.ended_early and violated == [RECOVERS.name]
 
 
 def workload_names(header: Header) -> list[str]:
@@ -137,8 +149,23 @@ def _unmet_requirements(check: CheckResult, required: Collection[str]) -> list[s
     return [
         f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"
         for row in check.guarantees
-        if row.result in unproven and (row.name in required or ALL_GUARANTEES in required)
+        if row.result in unproven and (row.name in required or _group_of(row.name) in required)
     ]
+
+
+def _group_of(guarantee: str) -> str:
+    return OF_CLUSTER if guarantee in CLUSTER_GUARANTEES else ALL_GUARANTEES
+
+
+def _claiming_only_exercised(check: CheckResult) -> CheckResult:
+    """Replace the promise of a workload, which is the headline of a run, unless all its guarantees were exercised."""
+    total = len(check.guarantees)
+    missed = sum(row.result is GuaranteeResult.NOT_EXERCISED for row in check.guarantees)
+    if not missed:
+        return check
+    return replace(
+        check, promise=f"no violation was found, with {total - missed} of {total} workload guarantees exercised"
+    )
 
 
 def _rolling_restart_problems(history: History, result: Result) -> _Problems:
@@ -180,7 +207,7 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
         checks[name] = add_probe_findings(_check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
-    return checks[names[0]] if len(names) == 1 else _combine_checks(checks)
+    return _claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
 
 
 def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:

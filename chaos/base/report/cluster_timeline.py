@@ -52,6 +52,7 @@ class ClusterTimeline:
         self.origin_s = origin_s
         self.leaderships: defaultdict[int, list[Leadership]] = defaultdict(list)
         self.events: list[Event] = []
+        self.on_event: Callable[[Event], None] = lambda event: None
         self._elected_s: dict[tuple[int, int], float] = {}  # by shard and term
 
     @property
@@ -65,6 +66,7 @@ class ClusterTimeline:
         for event in sample.events:
             if event.time_s >= self.origin_s and event.category != Category.FAULT:
                 self.events.append(event)
+                self.on_event(event)
             if event.name == LEADER_ELECTED:
                 self._elected_s[int(event.fields["shard"]), int(event.fields["term"])] = event.time_s - self.origin_s
         for shard in sample.shards:

@@ -25,11 +25,13 @@ from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.log import Log
 from tenfold.node.storage.record import Record
 from tenfold.node.storage.recovery import Recovery
+from tenfold.node.storage.replay import RecoveryResult
 from tenfold.node.storage.shard_log import ReplicaPosition
 from tenfold.node.storage.view import NodeState, ShardState
 from tenfold.node.transport.sighting import Sighting
 from tenfold.proto.gen import peer_pb2
 
+ORIGINAL_RECOVER = Recovery.run
 ORIGINAL_RELEASE = Log.release
 ORIGINAL_READ_RECORD = record.read_record
 ORIGINAL_READ_PAIRS = snapshot.read_pairs
@@ -142,6 +144,18 @@ def lost_end_accepted(disk: Disk, path: str, identity: Identity) -> int:
 def older_folder_accepted(sighting: Sighting, hello: peer_pb2.Hello) -> str:
     """Peers accept a node that has started on an older copy of its folder."""
     return ""
+
+
+@plant(Recovery, "run", profile="in the dark")
+def torn_tail_is_fatal(log_recovery: Recovery) -> RecoveryResult:
+    """Recovery takes a torn last write for corruption.
+
+    That write was never acknowledged, so recovery should discard it and go on.
+    """
+    result = ORIGINAL_RECOVER(log_recovery)
+    if result.cut_bytes:
+        result.quarantine_all(f"the last {result.cut_bytes} bytes of the log are invalid")
+    return result
 
 
 @plant(ShardState, "set_applied")

@@ -33,6 +33,9 @@ class NodeFaults:
         *others, last = [format_count(count, noun) for noun, count in counts.items()] or ["no fault"]
         return f"{', '.join(others)} and {last}" if others else last
 
+    def __len__(self) -> int:
+        return len(self._events)
+
     def count_before(self, operations: Iterable[Operation]) -> int:
         """Count the operations that had succeeded before a fault, so that their effect had to survive it."""
         return sum(operation.type == "ok" and operation.done_ns <= self.last_ns for operation in operations)

@@ -9,6 +9,8 @@ from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
 
 KEY_CHARACTERS_MAX = 80
+KV_DATA_PREFIX = b"d"
+"""It precedes a user's key in the state; see node/engines/kv/machine.py."""
 BOOKKEEPING = (b"feed/", b"fence/", b"session/")
 """These parts of a state record the commands of all services, so a difference elsewhere says more."""
 
@@ -34,6 +36,8 @@ def _describe_difference(node: str, hashes: dict[bytes, int], other_node: str, o
     differing = {key for key, _ in hashes.items() ^ other_hashes.items()}
     first = min(differing, key=lambda key: (key.startswith(BOOKKEEPING), key))
     service, _, key = first.partition(b"/")
+    if service == b"kv":
+        key = key.removeprefix(KV_DATA_PREFIX)
     if first in hashes and first in other_hashes:
         problem = "has different values"
     else:

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -23,6 +23,7 @@ from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
+from tenfold.chaos.selftest.checkers.situations import Situation
 from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
@@ -135,6 +136,8 @@ class CheckResult:
     """The operations behind `acknowledged_lost`, if the checker can tell them."""
     explanation: str = ""
     """Sentences on why a loss was to be expected with the run's settings."""
+    situations: Mapping[Situation, int] = field(default_factory=dict)
+    """How often the nodes' recovery code ran."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""

@@ -33,10 +33,12 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
-from tenfold.chaos.selftest.history import Header, History, Operation
+from tenfold.chaos.selftest.checkers.situations import situation_events
+from tenfold.chaos.selftest.history import Event, Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
+from tenfold.chaos.selftest.report.recoveries import recoveries_section
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
@@ -63,11 +65,13 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     throughput, latency = throughput_and_latency(requests, history.end_ns)
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
     witnesses = _one_of_each_kind(check.witnesses())
+    recoveries = recoveries_section(page, history)
     sections = [
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
         lost_writes_section(page, check.lost_writes, faults),
-        _violations_section(page, check, witnesses, faults),
+        _violations_section(page, check, witnesses, faults, situation_events(history)),
+        recoveries if check.violations else None,
         *check.page_sections(page),
         section(
             "Throughput and latency",
@@ -79,6 +83,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
             page.chart(LineChart("Latency", latency, is_latency=True)),
         ),
         leaders_section(page, timeline),
+        None if check.violations else recoveries,
         _outages_section(outages),
         _run_section(history.header, check),
     ]
@@ -148,7 +153,11 @@ def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[F
 
 
 def _violations_section(
-    page: Page, check: CheckResult, witnesses: Sequence[Witness], faults: Sequence[FaultPeriod]
+    page: Page,
+    check: CheckResult,
+    witnesses: Sequence[Witness],
+    faults: Sequence[FaultPeriod],
+    recoveries: Sequence[Event],
 ) -> Html | None:
     """Return a chart for each witness and the list of all violations, or None if there is no violation."""
     if not check.violations:
@@ -161,7 +170,7 @@ def _violations_section(
     return section(
         "The proof",
         introduction if witnesses else "",
-        [draw_witness(page, witness, faults) for witness in witnesses],
+        [draw_witness(page, witness, faults, recoveries) for witness in witnesses],
         details(
             format_count(len(check.violations), "violation") + " in all",
             element("ul", findings),
@@ -268,6 +277,8 @@ def _repeat_command(header: Header) -> str:
         words.append("--no-fencing")
     if options.get("sync") is False:
         words.append("--no-sync")
+    if options.get("small_limits") is False and options.get("sync") is not False:
+        words.append("--shipped-limits")
     if options.get("bug"):
         words += ["--bug", options["bug"]]
     if options.get("require"):

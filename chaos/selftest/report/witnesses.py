@@ -16,11 +16,13 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, omission, shorten, table
-from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Page, Span
+from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.result import Witness
-from tenfold.chaos.selftest.history import FEED, Operation
+from tenfold.chaos.selftest.checkers.situations import occurred_ns
+from tenfold.chaos.selftest.history import FEED, Event, Operation
+from tenfold.chaos.selftest.report.recoveries import events_table, recoveries_near
 
 OPERATIONS_MAX = 10
 BANDS_MAX = 20
@@ -50,10 +52,11 @@ COMPLETED = LegendEntry("completed", FIRST_TONE)
 UNKNOWN = LegendEntry("outcome unknown", "muted", dashed=True)
 
 
-def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) -> Html:
+def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], recoveries: Sequence[Event] = ()) -> Html:
     """Return the violation's sentence, a chart of its operations, and a table of their details.
 
-    The chart is added to `page`, and shows those of the `faults` that overlap it. `witness` must have operations.
+    The chart is added to `page`, and shows the `faults` and the `recoveries`, such as snapshots, of its time.
+    `witness` must have operations.
     """
     text = shorten(witness.text, TEXT_CHARACTERS_MAX)
     steps = [element("li", shorten(step, TEXT_CHARACTERS_MAX)) for step in witness.story]
@@ -74,18 +77,24 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod]) ->
         for number, operation in enumerate(operations, 1)
     ]
     columns = ["", "by", "operation", "key", "value", "response", "sent", "ended"]
+    nearby = recoveries_near(recoveries, operations)
     return element(
         "article",
         title,
-        page.chart(_build_chart(operations, culprit, faults, witness.senders)),
+        page.chart(_build_chart(operations, culprit, faults, nearby, witness.senders)),
         table(columns, rows, numbers=("sent", "ended")),
         omission(len(operations), len(distinct), "operations"),
+        events_table(nearby) if nearby else None,
         details("In the checker's terms", element("p", text)) if steps else None,
     )
 
 
 def _build_chart(
-    operations: Sequence[Operation], culprit: Operation, faults: Sequence[FaultPeriod], senders: Mapping[int, str]
+    operations: Sequence[Operation],
+    culprit: Operation,
+    faults: Sequence[FaultPeriod],
+    recoveries: Sequence[Event],
+    senders: Mapping[int, str],
 ) -> LaneChart:
     """Return a chart with a lane for each sender, a span for each operation, and a band for each fault."""
     times_ns_by_event = _axis_events(operations)
@@ -118,6 +127,8 @@ def _build_chart(
         list(lanes.values()),
         list(legend.values()),
         bands=bands,
+        marks=[Mark(bisect_left(times_ns, occurred_ns(event)) - 0.5, event.note or "") for event in recoveries],
+        mark_legend="snapshot or restart" if recoveries else "",
         step_times=[time_ns / 1e9 for time_ns in times_ns],
     )
 

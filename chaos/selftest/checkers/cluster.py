@@ -1,0 +1,115 @@
+"""The guarantees of the cluster itself, which every run reports whatever its workloads.
+
+They rest on these events of the process `CLUSTER`, each of which has a sentence in its `note`:
+
+compared       `ok` if replicas agreed, `fail` if not, and `info` if those of a healed shard could not be compared
+converged      `ok` if the cluster was healthy in the end, and `fail` if it was still unhealthy after a step timed out
+lost-for-good  some shards can never have a leader again
+quarantined    a node has taken one of its replicas out of service
+crashed        a node has stopped by itself
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import msgspec
+
+from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.selftest.checkers.coverage import recovery_problems
+from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
+from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.leaders import was_starved
+from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.checkers.situations import count_situations, situation_figures
+from tenfold.chaos.selftest.history import Event, History
+
+COMPARED = "compared"
+CONVERGED = "converged"
+LOST_FOR_GOOD = "lost-for-good"
+QUARANTINED = "quarantined"
+CRASHED = "crashed"
+
+HEALING_NS = 60 * SECOND_NS
+"""A cluster that the host has starved for most of this time is not blamed for being late."""
+
+RECOVERS = Guarantee(
+    "cluster-recovers",
+    "After healing, every replica catches up. No node crashes by itself, and no replica is quarantined unless it was "
+    "damaged.",
+    "A node is stopped or cut off, and returns.",
+    advice=ADD_KILLS,
+    bug="torn-tail-is-fatal",
+    faults="power",
+)
+REPLICAS_AGREE = Guarantee(
+    "replicas-agree",
+    "Replicas have the same state at the same index, and that state passes its own consistency checks.",
+    "Replicas are compared after a fault: once the cluster has healed, and under load after a restart or a snapshot.",
+    advice=f"use several replicas, and {ADD_KILLS}",
+    bug="snapshot-without-sessions",
+)
+CLUSTER_GUARANTEES = {guarantee.name: guarantee for guarantee in (RECOVERS, REPLICAS_AGREE)}
+
+
+def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
+    """Return the result of the workloads with the guarantees of the cluster, and the situations that arose."""
+    faults = NodeFaults(history)
+    comparisons = [event for event in history.cluster_events if event.f == COMPARED]
+    violations = [_witness(REPLICAS_AGREE, event) for event in comparisons if event.type == "fail"]
+    violations += _failed_recoveries(history)
+    not_compared = [event.note or "" for event in comparisons if event.type == "info"]
+    agreements = sum(event.type == "ok" and event.time > faults.first_ns for event in comparisons)
+    has_converged = any((event.f, event.type) == (CONVERGED, "ok") for event in history.cluster_events)
+    ended_early = recovery_problems(history)
+    rows = [
+        RECOVERS.assess(
+            len(faults) if has_converged else 0, f"every replica caught up after {faults}", violations, ended_early
+        ),
+        REPLICAS_AGREE.assess(
+            agreements,
+            f"no key differed in {format_count(agreements, 'comparison')} of a shard's replicas",
+            violations,
+            [*not_compared, *ended_early],
+        ),
+    ]
+    if not history.cluster_events and not ended_early:
+        rows = [msgspec.structs.replace(row, evidence="the history has no observations of the nodes") for row in rows]
+    if violations or not_compared:
+        check = check.with_findings(violations, not_compared, lost=0)
+    situations = count_situations(history)
+    return replace(
+        check,
+        guarantees=[*check.guarantees, *rows],
+        figures=[*check.figures, *situation_figures(situations)],
+        situations=situations,
+    )
+
+
+def _witness(guarantee: Guarantee, event: Event) -> Witness:
+    return Witness(f"{event.note} (seen at {event.time / 1e9:.2f} s)", guarantee=guarantee.name)
+
+
+def _failed_recoveries(history: History) -> Iterator[Witness]:
+    """Yield the violations of `RECOVERS`. A crash comes first, because it explains the others."""
+    events = history.cluster_events
+    yield from (Witness(event.note or "", guarantee=RECOVERS.name) for event in events if event.f == CRASHED)
+    for event in events:
+        if event.f == QUARANTINED and not _was_damaged(history, event):
+            yield _witness(RECOVERS, event).with_prefix("no fault had damaged its disk")
+        elif event.f == LOST_FOR_GOOD:
+            yield _witness(RECOVERS, event)
+        elif (event.f, event.type) == (CONVERGED, "fail") and _had_time_to_recover(history, event.time):
+            yield _witness(RECOVERS, event).with_prefix("the cluster did not recover")
+
+
+def _was_damaged(history: History, quarantine: Event) -> bool:
+    return any(event.f == "refill" and event.node == quarantine.node for event in history.faults)
+
+
+def _had_time_to_recover(history: History, until_ns: int) -> bool:
+    has_active_fault = any(period.end_ns >= until_ns for period in find_fault_periods(history))
+    return not has_active_fault and not was_starved(history, max(0, until_ns - HEALING_NS), until_ns)

@@ -1,0 +1,54 @@
+"""Counts the situations in which a node's recovery code ran. A run without them says nothing about that code."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from enum import StrEnum
+
+from tenfold.chaos.selftest.history import Event, History
+
+
+class Situation(StrEnum):
+    """The name of a count in `--json`, and of the events of the process `CLUSTER` that it counts."""
+
+    SNAPSHOT_INSTALLED = "snapshots_installed"
+    RESTART_FROM_STATE = "restarts_from_state"
+    TORN_TAIL = "torn_tails"
+    CRASH_BEFORE_SYNC = "crashes_before_sync"
+    CRASH_IN_FLUSH = "crashes_in_flush"
+    CRASH_IN_SNAPSHOT = "crashes_in_snapshot"
+    PARTITION_IN_MOVE = "partitions_in_move"
+    WATCHER_BEHIND_FEED = "watchers_behind_feed"
+
+
+LABELS = {
+    Situation.SNAPSHOT_INSTALLED: "snapshots installed",
+    Situation.RESTART_FROM_STATE: "restarts from state",
+    Situation.TORN_TAIL: "torn writes",
+    Situation.CRASH_BEFORE_SYNC: "crashes before a sync",
+    Situation.CRASH_IN_FLUSH: "crashes in a flush",
+    Situation.CRASH_IN_SNAPSHOT: "crashes in a snapshot",
+    Situation.PARTITION_IN_MOVE: "partitions in a move",
+    Situation.WATCHER_BEHIND_FEED: "watchers left behind",
+}
+ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)
+
+
+def situation_events(history: History) -> list[Event]:
+    """Return the events of all situations, in the order in which they occurred."""
+    return sorted((event for event in history.cluster_events if event.f in LABELS), key=occurred_ns)
+
+
+def occurred_ns(event: Event) -> int:
+    return event.time if event.occurred_ns is None else event.occurred_ns
+
+
+def count_situations(history: History) -> dict[Situation, int]:
+    """Return the count of every situation, or nothing for a history whose cluster was not observed."""
+    counts = Counter(event.f for event in history.cluster_events)
+    return {situation: counts[situation] for situation in Situation} if counts else {}
+
+
+def situation_figures(counts: Mapping[Situation, int]) -> list[tuple[str, object]]:
+    return [(LABELS[situation], count) for situation, count in counts.items() if count or situation in ALWAYS_SHOWN]

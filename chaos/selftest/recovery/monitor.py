@@ -1,0 +1,108 @@
+"""Records in the history what `checkers/cluster.py` needs: how nodes recovered, and whether their replicas agree."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, nullcontext, suppress
+from pathlib import Path
+
+import msgspec
+
+from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.cluster import CONVERGED, CRASHED, LOST_FOR_GOOD, QUARANTINED
+from tenfold.chaos.selftest.checkers.result import Progress
+from tenfold.chaos.selftest.checkers.situations import Situation
+from tenfold.chaos.selftest.history import CLUSTER, Recorder
+from tenfold.chaos.selftest.recovery.comparison import ReplicaComparer
+from tenfold.chaos.selftest.waiting import wait_with_progress
+from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.telemetry import events
+
+RECORDED_EVENTS = {
+    events.SNAPSHOT_INSTALLED: Situation.SNAPSHOT_INSTALLED,
+    events.STATE_RESTORED: Situation.RESTART_FROM_STATE,
+    events.TORN_TAIL_DISCARDED: Situation.TORN_TAIL,
+    events.REPLICA_QUARANTINED: QUARANTINED,
+}
+"""The names in the history of the events that nodes report."""
+LAST_CHANCE_S = 10.0
+"""After a step has timed out, the cluster has this long to show that it was not the reason."""
+
+
+class _LogLine(msgspec.Struct):
+    event: str = ""
+    error: str = ""
+
+
+class RecoveryMonitor:
+    """Observes a cluster during an experiment. `timeline` supplies the events of the nodes."""
+
+    def __init__(self, cluster: ClusterHandle, recorder: Recorder, timeline: ClusterTimeline) -> None:
+        self._cluster = cluster
+        self._recorder = recorder
+        self._comparer = ReplicaComparer(cluster, recorder)
+        self._log_sizes = {node: path.stat().st_size for node, path in self._logs()}
+        timeline.on_event = self._record_event
+
+    @asynccontextmanager
+    async def observing(self, progress: Progress, *, compares_under_load: bool) -> AsyncIterator[None]:
+        """Observe a block that injects faults and heals the cluster, or else raises RecoveryError."""
+        try:
+            async with self._comparing() if compares_under_load else nullcontext():
+                yield
+        except RecoveryError:
+            await self._record_if_unhealthy()
+            raise
+        else:
+            self._recorder.record(CLUSTER, "ok", CONVERGED)
+            await wait_with_progress("the comparison of replicas", self._comparer.compare_all(), None, progress)
+        finally:
+            self._record_crashes()
+
+    @asynccontextmanager
+    async def _comparing(self) -> AsyncIterator[None]:
+        task = asyncio.create_task(self._comparer.compare_recovered(), name="compare replicas")
+        try:
+            yield
+        finally:
+            if task.done():
+                task.result()  # It ends only with an error.
+            await cancel_and_wait([task])
+
+    def _record_event(self, event: events.Event) -> None:
+        shard = int(event.fields["shard"]) if "shard" in event.fields else None
+        if event.name in (events.NODE_RESTARTED, events.SNAPSHOT_INSTALLED):
+            shards = range(self._cluster.settings.shards + 1) if shard is None else [shard]
+            self._comparer.note_recovery(event.node, shards)
+        if name := RECORDED_EVENTS.get(event.name):
+            occurred_ns = self._recorder.now_ns() - round(max(0.0, time.time() - event.time_s) * 1e9)
+            self._recorder.record(
+                CLUSTER, "info", name, node=event.node, shard=shard, note=event.text, occurred_ns=occurred_ns
+            )
+
+    async def _record_if_unhealthy(self) -> None:
+        try:
+            await wait_until_converged(self._cluster, LAST_CHANCE_S)
+        except ShardsLost as error:
+            self._recorder.record(CLUSTER, "fail", LOST_FOR_GOOD, note=str(error))
+        except NotConverged as error:
+            self._recorder.record(CLUSTER, "fail", CONVERGED, note=error.problem)
+
+    def _logs(self) -> Iterator[tuple[str, Path]]:
+        if isinstance(self._cluster, LocalCluster):
+            paths = ((node, self._cluster.layout.log_path(node)) for node in self._cluster.nodes)
+            yield from ((node, path) for node, path in paths if path.exists())
+
+    def _record_crashes(self) -> None:
+        """Record the failures that nodes have logged since the start. A restart by a fault may have hidden them."""
+        for node, path in self._logs():
+            for text in path.read_bytes()[self._log_sizes.get(node, 0) :].splitlines():
+                with suppress(msgspec.DecodeError, UnicodeDecodeError):  # Libraries write plain text.
+                    line = msgspec.json.decode(text, type=_LogLine)
+                    if line.event == events.NODE_CRASHED:
+                        self._recorder.record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {line.error}")
