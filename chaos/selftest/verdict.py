@@ -26,7 +26,7 @@ from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
-from tenfold.chaos.selftest.checkers.outages import find_outages
+from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -96,7 +96,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     return replace(
         check,
         result=msgspec.structs.replace(check.result, verdict=verdict),
-        figures=[*check.figures, *_outage_figures(check.result)],
+        figures=[*check.figures, *_outage_figures(check.result, history)],
         violations=[*check.violations, *violations],
         undecided=[*undecided, *check.undecided],
         explanation=explain_loss(history, check.result.acknowledged_lost),
@@ -223,13 +223,17 @@ def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path)
 
 def _with_outages(result: Result, history: History) -> Result:
     outages_ms = [1000 * seconds for outage in find_outages(history) for seconds in outage.seconds_by_part.values()]
+    outages_ms += [1000 * outage.seconds for outage in find_unexplained_outages(history)]
     longest_ms = round(max(outages_ms, default=0.0), 1)
     p99_ms = round(percentile(outages_ms, 0.99), 1)
     return msgspec.structs.replace(result, max_unavailable_ms=longest_ms, unavailable_p99_ms=p99_ms)
 
 
-def _outage_figures(result: Result) -> list[tuple[str, str]]:
-    return [("longest outage", format_duration(result.max_unavailable_ms / 1000))] if result.max_unavailable_ms else []
+def _outage_figures(result: Result, history: History) -> Iterator[tuple[str, str]]:
+    if result.max_unavailable_ms:
+        yield "longest outage", format_duration(result.max_unavailable_ms / 1000)
+    if unexplained := find_unexplained_outages(history):
+        yield "outages without a fault", f"{len(unexplained)}; the longest was {unexplained[0].describe()}"
 
 
 def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:

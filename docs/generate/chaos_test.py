@@ -77,7 +77,7 @@ FIGURES = (
 FIELDS = (
     ("`verdict`, `reason`, `notes`", "The verdict and its explanation."),
     ("`requests`, `requests_hit`", "The program's requests to the cluster, and how many an endpoint fault hit."),
-    ("`longest_outage_s`", "The longest time for which a shard had no leader around a fault of a node, or 0."),
+    ("`longest_outage_s`", "The longest time for which a shard answered no read successfully, or 0."),
     (
         "`faults`",
         """Each has `kind`, `target`, `start_s`, `end_s`, `hits` and the hit `requests`. `disturbed` and

@@ -89,21 +89,6 @@ class ClusterTimeline:
         last.end_s = changed_s
         periods.append(Leadership(leader, term, start_s=changed_s, end_s=max(changed_s, now_s)))
 
-    def longest_leaderless_s(self, start_s: float, end_s: float) -> float:
-        """Return the whole length of the longest leaderless period of any shard that overlaps the interval, or 0."""
-        return max(
-            (period.end_s - period.start_s for _, period in self.leaderless_periods(start_s, end_s)), default=0.0
-        )
-
-    def leaderless_periods(self, start_s: float, end_s: float) -> list[tuple[int, Leadership]]:
-        """Return the periods without a leader that overlap the interval, each after its shard."""
-        return [
-            (shard, period)
-            for shard, periods in self.leaderships.items()
-            for period in periods
-            if not period.node and period.start_s <= end_s and period.end_s >= start_s
-        ]
-
     @asynccontextmanager
     async def watching(
         self, addresses: Callable[[], Mapping[str, str]], now_ns: int, dial: Dial = channel.dial

@@ -7,6 +7,7 @@ not pass for a failover. A service that the program used counts as *disturbed* o
 - The program had connections to that service on the node.
 - At least half of a shard's nodes had faults at the same time.
 - The node led a data shard, and the nodes then took several times as long as before to answer that service's requests.
+- The node led a data shard, and every data shard then had an outage.
 
 The trace does not say which shards hold the program's data. If the node led any data shard and nothing else was seen,
 the services other than Postgres therefore count as *possibly* disturbed. So does every service if the connections to
@@ -19,6 +20,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.programs.chaos_test.cluster_outage import Silence, longest_silence
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
 from tenfold.chaos.programs.chaos_test.primaries import PrimaryTerm, primary_at
@@ -67,6 +69,7 @@ class Observations:
     samples: Sequence[Sample] = ()
     primaries: Sequence[PrimaryTerm] = ()
     http: HttpResult | None = None
+    silences: Sequence[Silence] = ()
 
 
 def find_impact(fault: FaultRecord, all_faults: Sequence[FaultRecord], seen: Observations) -> Impact:
@@ -85,12 +88,15 @@ def find_impact(fault: FaultRecord, all_faults: Sequence[FaultRecord], seen: Obs
         for service in sorted(seen.services):
             impact.disturbed.setdefault(service, "at least half of a shard's nodes had faults")
     if _led_data_shard(fault, seen.samples):
+        silence = longest_silence(seen.silences, *fault.period)
         for service in sorted({*seen.services} - {POSTGRES, *impact.disturbed}):
             if slowest_s := _unusual_latency_s(service, fault, seen.samples):
                 impact.disturbed[service] = f"requests took up to {format_duration(slowest_s)}"
+            elif silence and _has_silenced_all_shards(fault, seen):
+                impact.disturbed[service] = silence.describe()
             else:
                 impact.possibly_disturbed.append(service)
-                impact.why_possible = "it led a shard"
+                impact.why_possible = silence.describe() if silence else "it led a shard"
     if POSTGRES in seen.services and POSTGRES not in impact.disturbed:
         if primary is None:  # It was being elected, which the fault may have delayed.
             impact.possibly_disturbed.append(POSTGRES)
@@ -150,6 +156,11 @@ def _led_data_shard(fault: FaultRecord, samples: Sequence[Sample]) -> bool:
     around = [*before, *(sample for sample in samples if start_s - AFTERMATH_S < sample.time_s <= end_s)]
     leaders = {shard.leader for sample in around for shard in sample.shards if shard.shard != META_SHARD}
     return not around or not leaders.isdisjoint(fault.nodes)
+
+
+def _has_silenced_all_shards(fault: FaultRecord, seen: Observations) -> bool:
+    shards = {shard.shard for sample in seen.samples[-1:] for shard in sample.shards} - {META_SHARD}
+    return shards == {silence.shard for silence in seen.silences if silence.overlaps(*fault.period)}
 
 
 def _unusual_latency_s(service: str, fault: FaultRecord, samples: Sequence[Sample]) -> float | None:

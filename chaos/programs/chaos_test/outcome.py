@@ -13,7 +13,7 @@ from functools import cached_property
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage, find_longest_outage
+from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage, Silence, find_longest_outage
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.impact import Impact, Observations, find_impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
@@ -56,6 +56,8 @@ class Outcome:
     """The nodes that were the Postgres primary, in order. It is empty if Postgres did not run."""
     has_started: bool = True
     """False if the run ended before the program was ready for faults."""
+    silences: Sequence[Silence] = ()
+    """The periods in which a shard answered no read."""
     timeline_start_s: float | None = None
     """When the timeline's clock started, or None if there is no timeline."""
 
@@ -71,13 +73,13 @@ class Outcome:
     @cached_property
     def impacts(self) -> list[Impact]:
         """What each fault of `injected` disturbed."""
-        seen = Observations(self.traffic.services, self.samples, self.primaries, self.http)
+        seen = Observations(self.traffic.services, self.samples, self.primaries, self.http, self.silences)
         return [find_impact(fault, self.injected, seen) for fault in self.injected]
 
     @cached_property
     def longest_outage(self) -> ClusterOutage | None:
         periods = [injected.period for injected in self.injected if injected.entry.scope is Scope.NODE]
-        return find_longest_outage(self.samples, self.origin_s, periods)
+        return find_longest_outage(self.silences, self.origin_s, periods)
 
     @property
     def has_spared_program(self) -> bool:
@@ -227,6 +229,12 @@ class Outcome:
         reason = "no fault was seen to disturb a service that the program uses"
         if any(impact.spared_primary for impact in self.impacts):
             return f"{reason}; to make Postgres fail over, use `target: primary`"
+        if (
+            (outage := self.longest_outage)
+            and outage.had_fault
+            and any(impact.possibly_disturbed for impact in self.impacts)
+        ):
+            return f"{outage.silence.describe()}, but it is unknown whether the program used that shard"
         return reason
 
     def _explain_miss(self, request: Fault) -> str:

@@ -92,7 +92,7 @@ def write_user_test_report(path: Path, test: UserTest) -> None:
         _failure_section(failed_run, ids_to_highlight) if failed_run else None,
         http_section(page, test, test.http) if test.http and test.http.records else None,
         sequences_section(test, ids_to_highlight),
-        faults_section(test, timeline, ids_to_highlight),
+        faults_section(test, ids_to_highlight),
         _processes_section(page, test, ids_to_highlight),
         section(
             "Requests to the cluster" if test.http else "Throughput and latency",

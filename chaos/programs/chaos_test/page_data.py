@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage
+from tenfold.chaos.programs.chaos_test.cluster_outage import ClusterOutage, Silence
 from tenfold.chaos.programs.chaos_test.http_result import HttpResult
 from tenfold.chaos.programs.chaos_test.primaries import PrimaryTerm
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
@@ -109,6 +109,7 @@ class UserTest:
     samples: Sequence[Sample] = ()
     """The results of polling the nodes for traffic, leaders and events. Four per second are enough for the charts."""
     outage: ClusterOutage | None = None
+    silences: Sequence[Silence] = ()
     """The longest one."""
     http: HttpResult | None = None
     headlines: Sequence[str] = ()

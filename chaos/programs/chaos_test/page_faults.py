@@ -11,7 +11,6 @@ import re
 from collections import defaultdict
 from collections.abc import Sequence, Set
 
-from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.markup import (
     Content,
     Html,
@@ -26,6 +25,7 @@ from tenfold.chaos.base.report.markup import (
     table,
 )
 from tenfold.chaos.nemesis.catalog import explain_fault
+from tenfold.chaos.programs.chaos_test.cluster_outage import longest_silence
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
 
@@ -72,7 +72,7 @@ def highlight(text: str, ids_to_highlight: Set[str]) -> Content:
     return [element("mark", part) if part in ids_to_highlight else part for part in WORD.split(text)]
 
 
-def faults_section(test: UserTest, timeline: ClusterTimeline, ids_to_highlight: Set[str]) -> Html:
+def faults_section(test: UserTest, ids_to_highlight: Set[str]) -> Html:
     """Return one entry for each kind of fault. Those that hit a request with one of `ids_to_highlight` come first."""
     if not test.faults:
         return section("Faults", "No fault was injected.")
@@ -88,42 +88,36 @@ def faults_section(test: UserTest, timeline: ClusterTimeline, ids_to_highlight: 
     if ids_to_highlight:
         introduction += f" A marked name also appears in the output of {test.failed_step}."
     groups = sorted(by_kind.values(), key=is_unrelated)  # False sorts first
-    return section(
-        "Faults", introduction, [_describe_kind(test, faults, timeline, ids_to_highlight) for faults in groups]
-    )
+    return section("Faults", introduction, [_describe_kind(test, faults, ids_to_highlight) for faults in groups])
 
 
-def _describe_kind(
-    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, ids_to_highlight: Set[str]
-) -> Html:
+def _describe_kind(test: UserTest, faults: Sequence[InjectedFault], ids_to_highlight: Set[str]) -> Html:
     """Return the entry for the faults of one kind: their meaning, the requests that they hit, and their periods."""
     kind, on_process = faults[0].kind, faults[0].on_process
     targets = ", ".join(sorted({fault.target for fault in faults}))
     hits = [hit for fault in faults for hit in fault.hits]
     hit_count = sum(fault.total_hits for fault in faults)
-    periods = _periods_table(test, faults, timeline, ids_to_highlight)
+    periods = _periods_table(test, faults, ids_to_highlight)
     return element(
         "article",
         element("h3", f"{kind}: {targets}", f" · {format_count(hit_count, 'request')} hit" if hit_count else None),
         element("p", explain_fault(kind, on_process=on_process)),
-        _hits_table(hits, hit_count, timeline.origin_s, ids_to_highlight) if hits else None,
+        _hits_table(hits, hit_count, test.origin_s, ids_to_highlight) if hits else None,
         details(f"When it was active ({format_count(len(faults), 'period')})", periods) if hits else periods,
     )
 
 
-def _periods_table(
-    test: UserTest, faults: Sequence[InjectedFault], timeline: ClusterTimeline, ids_to_highlight: Set[str]
-) -> Content:
+def _periods_table(test: UserTest, faults: Sequence[InjectedFault], ids_to_highlight: Set[str]) -> Content:
     """Return a table with the time, the target, the duration and the effect of each fault."""
     rows = []
     for fault in faults[:FAULT_ROWS_MAX]:
-        start_s = fault.start_s - timeline.origin_s
-        end_s = fault.end_s - timeline.origin_s
+        start_s = fault.start_s - test.origin_s
+        end_s = fault.end_s - test.origin_s
         duration = format_duration(end_s - start_s)
         effect = (
             _effect_on_process(fault, test.processes, ids_to_highlight)
             if fault.on_process
-            else _effect_on_cluster(fault, timeline)
+            else _effect_on_cluster(fault, test)
         )
         rows.append([format_time(start_s), fault.target, fault.options, duration, fault.impact, effect])
     columns = ["time", "target", "options", "lasted", "your services", "effect"]
@@ -144,12 +138,12 @@ def _effect_on_process(fault: InjectedFault, runs: Sequence[ProcessRun], ids_to_
     return ["its last output was ", _code(last_line, ids_to_highlight)] if last_line else ""
 
 
-def _effect_on_cluster(fault: InjectedFault, timeline: ClusterTimeline) -> str:
-    """Describe the longest time without a leader if the fault's target is a node, or else the number of its hits."""
+def _effect_on_cluster(fault: InjectedFault, test: UserTest) -> str:
+    """Describe the longest outage if the fault's target is a node, or else the number of its hits."""
     if not fault.on_nodes:
         return f"hit {format_count(fault.total_hits, 'request')}"
-    outage_s = timeline.longest_leaderless_s(fault.start_s - timeline.origin_s, fault.end_s - timeline.origin_s)
-    return f"outage: a shard had no leader for {format_duration(outage_s)}" if outage_s else "no shard lost its leader"
+    silence = longest_silence(test.silences, fault.start_s, fault.end_s)
+    return f"outage: {silence.describe()}" if silence else "every shard kept answering"
 
 
 def _hits_table(hits: Sequence[RequestHit], hit_count: int, origin_s: float, ids_to_highlight: Set[str]) -> Content:

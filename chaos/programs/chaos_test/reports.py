@@ -333,6 +333,7 @@ class Report:
             samples=outcome.samples,
             notes=self._notes,
             outage=outcome.longest_outage,
+            silences=outcome.silences,
             http=outcome.http,
             headlines=[f"{self._capitalised(headline)}." for headline in self._headlines],
             primaries=outcome.primaries if self._primary_line else (),

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.programs.chaos_test.cluster_outage import watching_shards
 from tenfold.chaos.programs.chaos_test.command_faults import to_fault_records
 from tenfold.chaos.programs.chaos_test.http_clients import HttpClients
 from tenfold.chaos.programs.chaos_test.injector import Injector, aims_at_worker
@@ -63,6 +64,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         await stack.enter_async_context(program.serving())
         sample_log = await stack.enter_async_context(sampling(cluster, experiment.duration_s))
         primaries = await stack.enter_async_context(watching_primary(cluster))
+        silences = await stack.enter_async_context(watching_shards(cluster))
         stack.push_async_callback(commands.stop_all)
         clients = HttpClients(experiment, program.front_proxies, out / SCRATCH)
         run = _Run(experiment, cluster, program, clients, proxies, sample_log, progress)
@@ -87,6 +89,7 @@ async def run_experiment(experiment: Experiment, cluster: ClusterHandle, out: Pa
         http=clients.result([period for fault in faults for period in fault.active_periods]),
         primaries=primaries,
         timeline_start_s=run.injector.timeline_start_s,
+        silences=silences,
         has_started=run.has_started,
         runs=[command.record() for command in commands.started],
         samples=sample_log.samples,

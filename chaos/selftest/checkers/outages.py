@@ -1,25 +1,30 @@
 """Measures outages. The terminal, `--json`, the reports and the demo all take their figures from here.
 
-An outage is the longest time around a fault in which a part of the cluster had requests and answered none. A part is a
+An outage is a time in which a part of the cluster had requests and answered none. A part is a
 shard, or a whole workload whose requests name no shard. A request counts as answered if it succeeded, or failed only
-because its condition did not hold.
+because its condition did not hold. Each fault gets its longest outage, and the long ones apart from all faults are
+listed too.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import accumulate
 from operator import attrgetter
 from typing import NamedTuple
 
+from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
-from tenfold.chaos.selftest.checkers.result import counts_as_failed
+from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, counts_as_failed
 from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 
 LONG_OUTAGE_MS = 500
 """The reports list the parts that were unavailable for at least this long."""
+RETRY_NS_MAX = 1_000_000_000
+"""After a failed request, a client that sends no other for this long has stopped waiting."""
 NOT_REQUESTS = frozenset({"believe", "lost", "resend", "serve", "run", "socket"})
 """The operations that are not requests to the cluster, and so have no latency.
 
@@ -44,6 +49,17 @@ class FaultOutage(NamedTuple):
         """The parts that were unavailable for `LONG_OUTAGE_MS` or more, with `shard 2` before `shard 10`."""
         parts = [part for part, seconds in self.seconds_by_part.items() if seconds * 1000 >= LONG_OUTAGE_MS]
         return sorted(parts, key=lambda part: (len(part), part))
+
+
+class UnexplainedOutage(NamedTuple):
+    """A long outage that overlaps no fault."""
+
+    part: str
+    start_ns: int
+    seconds: float
+
+    def describe(self) -> str:
+        return f"{format_duration(self.seconds)} of {self.part}, from {self.start_ns / 1e9:.1f} s"
 
 
 class _Wait(NamedTuple):
@@ -71,14 +87,8 @@ def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeri
     A wait is cut off at the start of the first fault that begins after this one has ended, because that later fault may
     have caused the rest of it. `requests` are in the order of their ends, and `end_ns` is the end of the run.
     """
-    requests_by_part: defaultdict[tuple[str, int | None], list[Operation]] = defaultdict(list)
-    for request in requests:
-        requests_by_part[request.workload, request.shard].append(request)
     # Several workloads may use one shard. Their waits are found separately, and the longest counts.
-    waits_by_part = [
-        (_name_part(workload, shard), _find_waits(part_requests, end_ns))
-        for (workload, shard), part_requests in requests_by_part.items()
-    ]
+    waits_by_part = [(part, _find_waits(part_requests, end_ns)) for part, part_requests in _split_by_part(requests)]
     fault_starts_ns = sorted(fault.start_ns for fault in faults)
     outages = []
     for fault in faults:
@@ -89,6 +99,48 @@ def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeri
             seconds_by_part[part] = max(seconds_by_part.get(part, 0.0), max(lengths_ns, default=0) / 1e9)
         outages.append(FaultOutage(fault, seconds_by_part))
     return outages
+
+
+def find_unexplained_outages(history: History) -> list[UnexplainedOutage]:
+    """Return the outages of `LONG_OUTAGE_MS` or more during which there was no fault, longest first."""
+    faults = find_reported_faults(history)
+    requests = [request for request in completed_requests(history) if _expects_prompt_answer(request)]
+    outages = [
+        UnexplainedOutage(part, wait.start_ns, (wait.end_ns - wait.start_ns) / 1e9)
+        for part, part_requests in _split_by_part(requests)
+        for burst in _split_at_pauses(part_requests)
+        for wait in _find_waits(burst, burst[-1].done_ns)
+        if wait.end_ns - wait.start_ns >= LONG_OUTAGE_MS * 1e6
+        and not any(_overlapping([wait], fault) for fault in faults)
+    ]
+    return sorted(outages, key=attrgetter("seconds"), reverse=True)
+
+
+def _expects_prompt_answer(request: Operation) -> bool:
+    """Return False for a request that a healthy cluster may keep waiting or refuse, and for the bulky final reads."""
+    may_wait = request.lock_request.wait_ms > 0 or request.f in (RECEIVE, RECEIVE_DEAD_LETTERS)
+    was_refused = counts_as_failed(request) and request.error not in SERVICE_ERRORS
+    return not (may_wait or was_refused or request.final)
+
+
+def _split_at_pauses(requests: Sequence[Operation]) -> Iterator[list[Operation]]:
+    """Split the requests where none was in progress for `RETRY_NS_MAX`. Each list is in the order of their ends."""
+    bursts: list[list[Operation]] = []
+    busy_until_ns = -NEVER_NS
+    for request in sorted(requests, key=attrgetter("invoked_ns")):
+        if request.invoked_ns > busy_until_ns + RETRY_NS_MAX:
+            bursts.append([])
+        bursts[-1].append(request)
+        busy_until_ns = max(busy_until_ns, request.done_ns)
+    return (sorted(burst, key=attrgetter("done_ns")) for burst in bursts)
+
+
+def _split_by_part(requests: Sequence[Operation]) -> list[tuple[str, list[Operation]]]:
+    """Return the requests of each workload and shard, after the name of that part."""
+    groups: defaultdict[tuple[str, int | None], list[Operation]] = defaultdict(list)
+    for request in requests:
+        groups[request.workload, request.shard].append(request)
+    return [(_name_part(workload, shard), group) for (workload, shard), group in groups.items()]
 
 
 def _name_part(workload: str, shard: int | None) -> str:

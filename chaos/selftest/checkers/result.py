@@ -96,7 +96,7 @@ class Result(msgspec.Struct):
     faults: int
     """The number of faults that were injected into nodes."""
     max_unavailable_ms: float
-    """The longest outage over all pairs of a fault and a data shard."""
+    """The longest outage of a data shard, with or without a fault."""
     unavailable_p99_ms: float
     """The 99th percentile of the same outages."""
     seed: int

@@ -31,7 +31,13 @@ from tenfold.chaos.base.report.page import Heading, LineChart, Page, Span
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
-from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, FaultOutage, completed_requests, find_fault_outages
+from tenfold.chaos.selftest.checkers.outages import (
+    LONG_OUTAGE_MS,
+    FaultOutage,
+    completed_requests,
+    find_fault_outages,
+    find_unexplained_outages,
+)
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
 from tenfold.chaos.selftest.checkers.situations import situation_events
 from tenfold.chaos.selftest.history import Event, Header, History, Operation
@@ -85,6 +91,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         leaders_section(page, timeline),
         None if check.violations else recoveries,
         _outages_section(outages),
+        _unexplained_outages_section(history),
         _run_section(history.header, check),
     ]
     page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
@@ -147,7 +154,7 @@ def _main_figures(result: Result, timeline: ClusterTimeline, outages: Sequence[F
     figures += [("Unknown outcomes", f"{result.unknown:,}"), ("Faults", f"{result.faults:,}")]
     if timeline.leaderships:
         figures.append(("Elections", f"{timeline.elections:,}"))
-    if outages:
+    if outages or result.max_unavailable_ms:
         figures.append(("Longest outage", format_duration(result.max_unavailable_ms / 1000)))
     return figures
 
@@ -228,6 +235,20 @@ def _outages_section(outages: Sequence[FaultOutage]) -> Html:
             table(columns, map(_fault_row, shown), number_columns),
             omission(len(shown), len(outages), "faults, those with the longest outages,"),
         ),
+    )
+
+
+def _unexplained_outages_section(history: History) -> Html | None:
+    outages = find_unexplained_outages(history)
+    if not outages:
+        return None
+    shown = outages[:FINDINGS_MAX]
+    rows = [(format_time(outage.start_ns / 1e9), outage.part, format_duration(outage.seconds)) for outage in shown]
+    return section(
+        "Outages without a fault",
+        "No fault was active at these times. A node may still have been catching up, or the host may have been busy.",
+        table(["time", "unavailable", "outage"], rows, ("outage",)),
+        omission(len(shown), len(outages), "outages"),
     )
 
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 from html.parser import HTMLParser
 
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.programs.chaos_test.cluster_outage import Silence
 from tenfold.chaos.programs.chaos_test.page import write_user_test_report
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault, RequestHit, UserTest
 from tenfold.chaos.programs.runtime.process_run import ProcessRun
@@ -92,6 +93,7 @@ def write_user_test(directory, text="", **changes):
         ended_s=START_S + 10,
         repeat_command=f"tenfold chaos test payments.yaml --seed 7 {text}",
         failed_step="check",
+        silences=[Silence(1, START_S + 2, START_S + 3.5)],
         faults=[
             InjectedFault("kill", "n1", START_S + 1.9, START_S + 4, on_nodes=True),
             InjectedFault("kill", f"worker.1{text}", START_S + 5, START_S + 5, on_process=True),

@@ -1,30 +1,54 @@
 """An outage of the cluster in the reports of `chaos test`."""
 
-import msgspec
+import asyncio
 
-from tenfold.chaos.programs.chaos_test.cluster_outage import find_longest_outage
+import msgspec
+import pytest
+
+from tenfold.chaos.programs.chaos_test.cluster_outage import Silence, find_longest_outage, watch_shard
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
 from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.sample_series import traffic_series
 from tenfold.chaos.programs.runtime.experiment import Experiment, Fault
+from tenfold.client.core.tasks import cancel_and_wait
 from tests.chaos.base.report.reports import SAMPLES, START_S, ReportReader
+from tests.node.cluster_world import ClusterWorld
 
 
 def test_the_summary_and_the_headline_name_the_outage_and_do_not_claim_that_no_request_was_hit(tmp_path):
     kill = Fault("kill", "n1")
     record = FaultRecord(kill, kill, "n1", START_S + 1.9, START_S + 3, nodes=("n1",))
-    outcome = Outcome(Experiment("shop", tmp_path, 1), START_S, START_S + 9, [record], samples=SAMPLES)
+    silences = [Silence(1, START_S + 2, START_S + 3.5)]
+    outcome = Outcome(
+        Experiment("shop", tmp_path, 1), START_S, START_S + 9, [record], samples=SAMPLES, silences=silences
+    )
     report = Report(outcome, tmp_path, "repeat")
     report.write_files()
     headline = ReportReader(tmp_path / "report.html").text.partition("Chaos test of")[0]
     for text in (report.summary(), headline):
-        assert "longest outage began at 2.0 s: shard 1 had no leader for 1.5 s" in text
+        assert "longest outage began at 2.0 s: shard 1 answered no read for 1.5 s" in text
     assert "hit 0" not in report.summary() and report.document()["longest_outage_s"] == 1.5
 
 
-def test_a_missed_poll_apart_from_all_faults_is_no_outage():
-    assert find_longest_outage(SAMPLES, START_S, [(START_S + 5, START_S + 6)]) is None
+def test_apart_from_all_faults_only_a_long_silence_is_an_outage():
+    assert find_longest_outage([Silence(1, 1, 1.3)], 0, [(5, 6)]) is None
+    outage = find_longest_outage([Silence(1, 1, 4), Silence(2, 5, 6)], 0, [(5, 6)])
+    assert outage.describe().endswith("shard 1 answered no read for 3.0 s, although no node had a fault")
+
+
+@pytest.mark.virtual_time
+async def test_a_silence_outlasts_errors_and_a_leader_without_a_majority():
+    async with ClusterWorld() as world, world.client() as client:
+        await client.kv.get("a")
+        silences = []
+        watching = asyncio.create_task(watch_shard(client.kv, 1, 1, silences))
+        await asyncio.sleep(0.5)
+        leader = await world.wait_for_leader()
+        await world.crash(*(name for name, node in world.nodes.items() if node is not leader))
+        await asyncio.sleep(12)  # This is longer than the client's deadline.
+        await cancel_and_wait([watching])
+    assert [(silence.duration_s, silence.has_ended) for silence in silences] == [(pytest.approx(12, abs=0.2), False)]
 
 
 def test_the_latency_has_a_gap_where_nothing_was_answered():

@@ -16,7 +16,7 @@ def test_the_report_explains_a_failure(tmp_path):
         "dynamodb UpdateItemaccountsorder-17",  # It comes first because the check names it.
         "dynamodb UpdateItemaccountsorder-0",
         "20 of 25 requests are shown",
-        "a shard had no leader for 1.5 s",
+        "shard 1 answered no read for 1.5 s",
         "The process was killed with SIGKILL",
         "its last output was working",
         "died of SIGSEGV",

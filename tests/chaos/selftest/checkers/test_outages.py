@@ -46,3 +46,18 @@ def test_every_output_has_the_same_longest_outage(tmp_path):
     assert "longest outage          790 ms" in format_summary(check)
     assert "| kill n1 | 790 ms | shard 1 |" in (tmp_path / "report.md").read_text()
     assert "Longest outage</dt><dd>790 ms" in (tmp_path / "report.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("calls", "longest_ms"),
+    [
+        ([(2000, 5000)], 3000),
+        ([(2000, 3000, "info"), (3100, 6000, "info"), (6000, 6010)], 4010),
+        ([(2000, 4000, "info"), (9000, 9001)], 2000),  # Nobody asked in between.
+        ([(2000, 2001, "info")], 0),
+    ],
+)
+def test_an_outage_needs_no_fault(calls, longest_ms, tmp_path):
+    check = check_history(history_with_a_kill(calls), tmp_path)
+    assert check.result.max_unavailable_ms == longest_ms
+    assert ("outages without a fault 1" in format_summary(check)) == bool(longest_ms)
