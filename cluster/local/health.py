@@ -37,9 +37,11 @@ class CatchUpGoal:
         if leaderless := self._shards - self._committed.keys():
             return f"no leader responds for shards {sorted(leaderless)}"
         applied = {replica.shard: replica.applied_index for replica in status.replicas if not replica.quarantine}
-        is_behind = any(applied.get(shard, -1) < index for shard, index in self._committed.items())
-        # `status.behind` lists the node's protocols that have yet to start or catch up.
-        return f"{self._node} has not caught up" if is_behind or status.behind else ""
+        lagging = [
+            f"shard {shard}" for shard, index in sorted(self._committed.items()) if applied.get(shard, -1) < index
+        ]
+        lagging += status.behind  # the node's protocols that have yet to start or catch up
+        return f"{self._node} has not caught up ({', '.join(lagging)})" if lagging else ""
 
 
 def describe_quarantined(replies: Mapping[str, node_pb2.StatusReply]) -> list[str]:

@@ -102,7 +102,7 @@ async def test_an_unresponsive_node_blocks_the_restart_and_is_reported(monkeypat
 async def test_a_node_that_does_not_catch_up_aborts_the_restart():
     launcher = FakeLauncher()
     launcher.cluster.lag_looks = 10**6
-    with pytest.raises(TenfoldError, match="n1 has not caught up; n1 was restarted, n2, n3 were not"):
+    with pytest.raises(TenfoldError, match=r"n1 has not caught up \(shard .*\); n1 was restarted, n2, n3 were not"):
         await launcher.run(["n1", "n2", "n3"], timeout_s=0.3)
     assert launcher.stopped == ["n1"]
 
@@ -133,7 +133,7 @@ async def test_a_node_is_healthy_only_when_its_services_have_caught_up():
     replies = {status.node: status.reply for status in await cluster.status()}
     assert first_health_problem(voters_by_shard(cluster.map), replies, {}) == ""
     replies["n2"].behind.append("postgres")
-    assert first_health_problem(voters_by_shard(cluster.map), replies, {}) == "n2 has not caught up"
+    assert first_health_problem(voters_by_shard(cluster.map), replies, {}).startswith("n2 has not caught up (shard ")
 
 
 async def test_leaders_may_be_seen_in_different_polls():
