@@ -133,7 +133,7 @@ async def test_a_node_is_healthy_only_when_its_services_have_caught_up():
     replies = {status.node: status.reply for status in await cluster.status()}
     assert first_health_problem(voters_by_shard(cluster.map), replies, {}) == ""
     replies["n2"].behind.append("postgres")
-    assert first_health_problem(voters_by_shard(cluster.map), replies, {}).startswith("n2 has not caught up (shard ")
+    assert first_health_problem(voters_by_shard(cluster.map), replies, {}) == "n2 has not caught up (postgres)"
 
 
 async def test_leaders_may_be_seen_in_different_polls():

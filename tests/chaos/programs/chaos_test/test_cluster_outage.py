@@ -11,6 +11,7 @@ from tenfold.chaos.programs.chaos_test.outcome import Outcome
 from tenfold.chaos.programs.chaos_test.reports import Report
 from tenfold.chaos.programs.chaos_test.sample_series import traffic_series
 from tenfold.chaos.programs.runtime.experiment import Experiment, Fault
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.client.core.tasks import cancel_and_wait
 from tests.chaos.base.report.reports import SAMPLES, START_S, ReportReader
 from tests.node.cluster_world import ClusterWorld
@@ -37,8 +38,7 @@ def test_apart_from_all_faults_only_a_long_silence_is_an_outage():
     assert outage.describe().endswith("shard 1 answered no read for 3.0 s, although no node had a fault")
 
 
-@pytest.mark.virtual_time
-async def test_a_silence_outlasts_errors_and_a_leader_without_a_majority():
+async def watch_a_leader_lose_its_followers():
     async with ClusterWorld() as world, world.client() as client:
         await client.kv.get("a")
         silences = []
@@ -48,6 +48,11 @@ async def test_a_silence_outlasts_errors_and_a_leader_without_a_majority():
         await world.crash(*(name for name, node in world.nodes.items() if node is not leader))
         await asyncio.sleep(12)  # This is longer than the client's deadline.
         await cancel_and_wait([watching])
+    return silences
+
+
+def test_a_silence_outlasts_errors_and_a_leader_without_a_majority():
+    silences = run(SimLoop(1, permute=False), watch_a_leader_lose_its_followers())
     assert [(silence.duration_s, silence.has_ended) for silence in silences] == [(pytest.approx(12, abs=0.2), False)]
 
 
