@@ -1,8 +1,9 @@
-"""Turns SIGINT and SIGTERM into task cancellation, so that a command can clean up or end normally."""
+"""Turns SIGINT, SIGTERM and SIGHUP into task cancellation, so that a command can clean up or end normally."""
 
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
@@ -15,7 +16,7 @@ INTERRUPT_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 async def run_interruptible(work: Awaitable[R], message: str) -> R:
-    """Await `work`. The first SIGTERM or SIGINT cancels it and prints `message`.
+    """Await `work`. The first SIGTERM, SIGINT or SIGHUP cancels it and prints `message`.
 
     Further signals are ignored, so they cannot cut the clean-up short. Raises KeyboardInterrupt after the clean-up.
     """
@@ -24,19 +25,32 @@ async def run_interruptible(work: Awaitable[R], message: str) -> R:
     loop = asyncio.get_running_loop()
 
     def interrupt() -> None:
+        _discard_output_if_hung_up()
         if not task.cancelling():
             task.cancel()
             note(message)
 
-    for signal_number in INTERRUPT_SIGNALS:
+    is_under_nohup = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+    signals = INTERRUPT_SIGNALS if is_under_nohup else (*INTERRUPT_SIGNALS, signal.SIGHUP)
+    for signal_number in signals:
         loop.add_signal_handler(signal_number, interrupt)
     try:
         return await work
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
     finally:
-        for signal_number in INTERRUPT_SIGNALS:
+        for signal_number in signals:
             loop.remove_signal_handler(signal_number)
+
+
+def _discard_output_if_hung_up() -> None:
+    """Redirect stdout and stderr to /dev/null if their terminal is gone, or a failed print would end a clean-up."""
+    for descriptor in (1, 2):
+        try:
+            os.write(descriptor, b"")
+        except OSError:
+            with open(os.devnull, "wb") as null:
+                os.dup2(null.fileno(), descriptor)
 
 
 def clear_cancellation() -> None:

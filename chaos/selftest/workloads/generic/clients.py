@@ -15,7 +15,9 @@ contrast, is a real child process that runs some of the clients and writes a his
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import itertools
+import signal
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
@@ -208,6 +210,7 @@ def _completion_for(error: TenfoldError) -> Completion:
 
 # -- inside a worker process -------------------------------------------------------------------------------------------
 
+PR_SET_PDEATHSIG = 1  # See prctl(2).
 PROCESSES_PER_WORKER = 1_000_000
 """Each worker has its own range of process numbers. A process number divided by this is the worker's number."""
 
@@ -231,6 +234,8 @@ Config = TypeVar("Config", bound=WorkerConfig)
 @contextmanager
 def open_worker_history(config_type: type[Config]) -> Iterator[tuple[Config, BaseWorkload]]:
     """Read this worker's configuration from stdin. Yield it with a workload that records into the worker's history."""
+    # A paused worker cannot notice that its stdin has closed, so the kernel must end it with its parent.
+    ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
     with open(sys.stdin.fileno(), "rb", buffering=0, closefd=False) as stdin:  # unbuffered, since more may follow
         config = msgspec.json.decode(stdin.readline(), type=config_type)
     header = make_header(config.seed, options={}, cluster={})

@@ -180,7 +180,10 @@ class WorkerPool(BaseWorkload):
             seed=self._context.seed,
             **fields,
         )
-        process = await asyncio.create_subprocess_exec(sys.executable, "-m", module, stdin=PIPE, stdout=PIPE)
+        # In the run's process group, Ctrl-C would end the worker behind the history's back, like an unrecorded fault.
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-m", module, stdin=PIPE, stdout=PIPE, start_new_session=True
+        )
         assert process.stdin is not None
         process.stdin.write(msgspec.json.encode(config) + b"\n")
         return Worker(name, process)

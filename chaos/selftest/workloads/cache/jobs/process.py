@@ -13,10 +13,8 @@ Every process records its operations through a `Journal` in the history, which t
 
 from __future__ import annotations
 
-import ctypes
 import logging
 import os
-import signal
 import sys
 import threading
 import time
@@ -49,7 +47,6 @@ RQ_JOBS_PER_S = 1.5
 DEFAULT_JOBS_PER_S = 4.0
 """Per queue, on average, for Celery and the stream."""
 BURST_MAX = 10
-PR_SET_PDEATHSIG = 1
 """The option of Linux's prctl(2) that sends this process a signal when its parent exits."""
 CONTENDERS = 8
 DATABASE_SHARD = 0
@@ -202,9 +199,6 @@ def run_role(assignment: Assignment, journal: Journal) -> None:
 def main() -> None:
     """Read the assignment from stdin, redirect stderr to the log, and run the role."""
     with open_worker_history(Assignment) as (assignment, workload):
-        # Have the kernel kill this process when its parent exits, because a paused process cannot notice that stdin
-        # closes. The result is ignored, since the thread below still ends a process that is not paused.
-        ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
         run_in_thread_then_exit(partial(os.read, sys.stdin.fileno(), 1))  # exits the process when stdin is closed
         Path(assignment.logs).mkdir(exist_ok=True)
         with Path(assignment.logs, f"{assignment.name}.log").open("ab") as log:
