@@ -92,6 +92,8 @@ class WorkloadSpec(NamedTuple):
     """Whether it runs in the simulator. Third-party clients cannot, because they use real time."""
     guarantees: Sequence[Guarantee] = ()
     """The guarantees that `check` assesses."""
+    libraries: Sequence[str] = ()
+    """The optional packages that it needs, by the names that pip knows."""
     not_checked: Sequence[str] = ()
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
     probes: Sequence[Probe] = ()

@@ -8,7 +8,6 @@ from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.lock.checker import check_history
 from tenfold.chaos.selftest.workloads.lock.guarantees import EXCLUSIVE, FAIR, FENCED, NEVER_EARLY
-from tenfold.cluster.errors import invalid
 
 # The planted bugs are in Tenfold's own locks, which this workload does not use.
 GUARANTEES = (
@@ -20,10 +19,9 @@ GUARANTEES = (
 
 
 def create_clients(context: WorkloadContext) -> BaseWorkload:
-    try:
-        from tenfold.chaos.selftest.workloads.zookeeper.clients import LockWorkload  # kazoo is an optional dependency
-    except ModuleNotFoundError:
-        raise invalid("load", "zookeeper needs kazoo: pip install kazoo") from None
+    # kazoo is optional, so it is imported only when this workload runs.
+    from tenfold.chaos.selftest.workloads.zookeeper.clients import LockWorkload
+
     return LockWorkload(context)
 
 
@@ -31,5 +29,6 @@ WORKLOAD = WorkloadSpec(
     create_clients,
     partial(check_history, has_feed=False),
     simulated=False,
+    libraries=["kazoo"],
     guarantees=GUARANTEES,
 )

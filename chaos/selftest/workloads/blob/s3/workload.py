@@ -13,7 +13,6 @@ from tenfold.chaos.selftest.workloads.blob.probes import PROBES
 from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
-from tenfold.cluster.errors import invalid
 
 OPTIONS = RegisterOptions(clients_per_key=3, operations_per_key=50, rate_per_s=60)
 
@@ -23,10 +22,9 @@ class S3Workload(RegisterWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None  # It is None only in the simulator, where boto3 cannot run.
-        try:  # boto3 is optional
-            from tenfold.chaos.selftest.workloads.blob.s3.store import S3Registers
-        except ModuleNotFoundError as error:
-            raise invalid("load", f"s3 needs {error.name}: pip install boto3") from None
+        # boto3 is optional, so it is imported only when this workload runs.
+        from tenfold.chaos.selftest.workloads.blob.s3.store import S3Registers
+
         self._objects = S3Registers(
             context.processes.variables, context.slots[0].client.blob, context.shards, context.seed
         )
@@ -50,6 +48,7 @@ WORKLOAD = WorkloadSpec(
     S3Workload,
     lambda history, path: with_repairs(check_registers(history, path), history),
     simulated=False,
+    libraries=["boto3"],
     guarantees=(*REGISTER_GUARANTEES, REPAIRED),
     probes=PROBES,
 )

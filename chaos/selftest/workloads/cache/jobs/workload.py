@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from importlib.util import find_spec
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.selftest.workloads.cache.jobs.checker import GUARANTEES, WORKER_RESTART, check
@@ -21,9 +20,7 @@ from tenfold.chaos.selftest.workloads.cache.probes import PROBES
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
-from tenfold.cluster.errors import invalid
 
-LIBRARIES = ("redis", "rq", "celery")
 RESTART_DELAY_S = 0.5
 DRAIN_GRACE_S = 30.0
 """Time for the drainer to start and to report what is left."""
@@ -34,8 +31,6 @@ class JobsWorkload(WorkerPool):
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context.recorder)
-        if missing := [library for library in LIBRARIES if find_spec(library) is None]:
-            raise invalid("load", f"jobs needs redis-py, rq and Celery: pip install {' '.join(missing)}")
         self._context = context
         self._clients: list[Worker] = []  # the process of the producers and the process of the contenders
         self._supervisors: list[asyncio.Task[None]] = []
@@ -105,4 +100,6 @@ class JobsWorkload(WorkerPool):
             worker = await self._spawn(worker.kind, queues)
 
 
-WORKLOAD = WorkloadSpec(JobsWorkload, check, simulated=False, guarantees=GUARANTEES, probes=PROBES)
+WORKLOAD = WorkloadSpec(
+    JobsWorkload, check, simulated=False, libraries=["redis", "rq", "celery"], guarantees=GUARANTEES, probes=PROBES
+)

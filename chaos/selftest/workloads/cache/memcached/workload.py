@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.workloads.cache.memcached.checker import GUARANTEES,
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_READERS, RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError
 
 SOCKET_TIMEOUT_S = 8
 READ_RETRY_S = 0.05
@@ -51,10 +51,9 @@ class MemcachedWorkload(RegisterWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:
-            import pymemcache  # an optional dependency
-        except ModuleNotFoundError:
-            raise invalid("load", "memcached needs pymemcache: pip install pymemcache") from None
+        # pymemcache is optional, so it is imported only when this workload runs.
+        import pymemcache
+
         self._client_errors = (pymemcache.MemcacheError, OSError)
         self._client = pymemcache.PooledClient(
             context.processes.variables["MEMCACHED_SERVERS"],
@@ -163,4 +162,6 @@ class MemcachedWorkload(RegisterWorkload):
         return KvValue(item.value, item.version) if item.version else None
 
 
-WORKLOAD = WorkloadSpec(MemcachedWorkload, check_history, simulated=False, guarantees=GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    MemcachedWorkload, check_history, simulated=False, libraries=["pymemcache"], guarantees=GUARANTEES
+)

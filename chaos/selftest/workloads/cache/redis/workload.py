@@ -17,7 +17,7 @@ from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError
 
 if TYPE_CHECKING:
     from redis.asyncio.client import Pipeline
@@ -37,10 +37,9 @@ class RedisWorkload(RegisterWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:
-            import redis.asyncio  # an optional dependency
-        except ModuleNotFoundError:
-            raise invalid("load", "redis needs redis-py: pip install redis") from None
+        # redis is optional, so it is imported only when this workload runs.
+        import redis.asyncio
+
         self._redis_module = redis
         self._cache = context.slots[0].client.cache
         pool = redis.asyncio.ConnectionPool.from_url(
@@ -115,6 +114,7 @@ WORKLOAD = WorkloadSpec(
     RedisWorkload,
     partial(check_registers, faults_abort_cas=True),
     simulated=False,
+    libraries=["redis"],
     guarantees=(DURABLE._replace(bug="cache-misses-the-store"), LINEARIZABLE._replace(bug="cache-misses-the-store")),
     probes=PROBES,
     not_checked=NOT_CHECKED,

@@ -23,7 +23,6 @@ from tenfold.chaos.selftest.workloads.generic.delivery import (
     one_lane_per_shard,
 )
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
-from tenfold.cluster.errors import invalid
 
 STANDARD_OPTIONS = DeliveryOptions(
     producers=1,
@@ -42,11 +41,10 @@ class SnsWorkload(DeliveryWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:  # boto3 is optional, so it is imported only when this workload runs.
-            from tenfold.chaos.selftest.workloads.queue.sns.pipe import Publisher
-            from tenfold.chaos.selftest.workloads.queue.sqs.pipe import SqsChannel
-        except ModuleNotFoundError as error:
-            raise invalid("load", f"sns needs {error.name}: pip install boto3") from None
+        # boto3 is optional, so it is imported only when this workload runs.
+        from tenfold.chaos.selftest.workloads.queue.sns.pipe import Publisher
+        from tenfold.chaos.selftest.workloads.queue.sqs.pipe import SqsChannel
+
         self._channel = SqsChannel(context.processes.variables)
         self._publisher = Publisher(context.processes.variables)
         super().__init__(context, lambda client: self._channel, STANDARD_OPTIONS)
@@ -109,4 +107,6 @@ class SnsWorkload(DeliveryWorkload):
         return completion.type == "ok"
 
 
-WORKLOAD = WorkloadSpec(SnsWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    SnsWorkload, check_delivery, simulated=False, libraries=["boto3"], guarantees=DELIVERY_GUARANTEES
+)

@@ -11,7 +11,6 @@ from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERY_GUAR
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.queue.probes import PROBES
-from tenfold.cluster.errors import invalid
 
 
 def queue_name(seed: int, number: int) -> str:
@@ -35,10 +34,9 @@ class SqsWorkload(DeliveryWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:  # boto3 is optional, so it is imported only when this workload runs.
-            from tenfold.chaos.selftest.workloads.queue.sqs.pipe import SqsChannel
-        except ModuleNotFoundError as error:
-            raise invalid("load", f"sqs needs {error.name}: pip install boto3, or use --workload queue") from None
+        # boto3 is optional, so it is imported only when this workload runs.
+        from tenfold.chaos.selftest.workloads.queue.sqs.pipe import SqsChannel
+
         self._channel = SqsChannel(context.processes.variables)
         super().__init__(context, lambda client: self._channel, OPTIONS)
 
@@ -47,5 +45,10 @@ class SqsWorkload(DeliveryWorkload):
 
 
 WORKLOAD = WorkloadSpec(
-    SqsWorkload, check_delivery, simulated=False, guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS), probes=PROBES
+    SqsWorkload,
+    check_delivery,
+    simulated=False,
+    libraries=["boto3"],
+    guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS),
+    probes=PROBES,
 )

@@ -22,7 +22,7 @@ from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, 
 from tenfold.chaos.selftest.workloads.generic.register import FINAL_ATTEMPTS, RegisterOptions, RegisterWorkload
 from tenfold.chaos.selftest.workloads.search.workload import value_of_hits
 from tenfold.client.kv.results import KvValue
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.search.messages import Json
 
 INDEX = "chaos-elastic"
@@ -48,12 +48,9 @@ class ElasticsearchWorkload(RegisterWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:
-            import elasticsearch
-        except ModuleNotFoundError:
-            raise invalid(
-                "load", "elastic needs elasticsearch-py: pip install elasticsearch, or use --workload search"
-            ) from None
+        # elasticsearch is optional, so it is imported only when this workload runs.
+        import elasticsearch
+
         self._library = elasticsearch
         self._drafts: set[str] = set()  # the IDs of drafts that may still exist
         self._reading_back = False
@@ -170,4 +167,6 @@ class ElasticsearchWorkload(RegisterWorkload):
         ]
 
 
-WORKLOAD = WorkloadSpec(ElasticsearchWorkload, check_registers, simulated=False, guarantees=REGISTER_GUARANTEES)
+WORKLOAD = WorkloadSpec(
+    ElasticsearchWorkload, check_registers, simulated=False, libraries=["elasticsearch"], guarantees=REGISTER_GUARANTEES
+)

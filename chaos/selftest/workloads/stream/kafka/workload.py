@@ -15,14 +15,12 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from importlib.util import find_spec
 from typing import Literal
 
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.stream.probes import PROBES
-from tenfold.cluster.errors import invalid
 
 WRITERS = 2
 READERS = 4
@@ -48,8 +46,6 @@ class KafkaWorkload(WorkerPool):
 
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context.recorder)
-        if find_spec("confluent_kafka") is None:
-            raise invalid("load", "kafka needs confluent_kafka: pip install confluent-kafka, or use --workload stream")
         self._context = context
         self._random = random.Random(f"{context.seed}/group")
         self._servers = self._process_context.variables["KAFKA_BOOTSTRAP_SERVERS"]
@@ -141,4 +137,11 @@ class KafkaWorkload(WorkerPool):
         await self.stop_workers()
 
 
-WORKLOAD = WorkloadSpec(KafkaWorkload, check_delivery, simulated=False, guarantees=DELIVERY_GUARANTEES, probes=PROBES)
+WORKLOAD = WorkloadSpec(
+    KafkaWorkload,
+    check_delivery,
+    simulated=False,
+    libraries=["confluent-kafka"],
+    guarantees=DELIVERY_GUARANTEES,
+    probes=PROBES,
+)

@@ -11,7 +11,6 @@ from functools import partial
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
-from tenfold.cluster.errors import invalid
 
 CALLS_PER_S = 80
 OPTIONS = DeliveryOptions(
@@ -33,10 +32,9 @@ class KinesisWorkload(DeliveryWorkload):
 
     def __init__(self, context: WorkloadContext) -> None:
         assert context.processes is not None
-        try:  # boto3 is optional, so it is imported only when this workload runs.
-            from tenfold.chaos.selftest.workloads.stream.kinesis.channel import KinesisChannel
-        except ModuleNotFoundError as error:
-            raise invalid("load", f"kinesis needs {error.name}: pip install boto3, or use --workload stream") from None
+        # boto3 is optional, so it is imported only when this workload runs.
+        from tenfold.chaos.selftest.workloads.stream.kinesis.channel import KinesisChannel
+
         self._channel = KinesisChannel(context.processes.variables, shard_count=OPTIONS.producers)
         one_lane = context._replace(shards=1, rate_per_s=context.processes.intensity * CALLS_PER_S)
         super().__init__(one_lane, lambda client: self._channel, OPTIONS)
@@ -46,5 +44,9 @@ class KinesisWorkload(DeliveryWorkload):
 
 
 WORKLOAD = WorkloadSpec(
-    KinesisWorkload, partial(check_delivery, knows_shards=False), simulated=False, guarantees=DELIVERY_GUARANTEES
+    KinesisWorkload,
+    partial(check_delivery, knows_shards=False),
+    simulated=False,
+    libraries=["boto3"],
+    guarantees=DELIVERY_GUARANTEES,
 )

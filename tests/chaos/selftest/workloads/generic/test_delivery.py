@@ -1,6 +1,5 @@
 """The delivery checker on written histories, and the delivery workload's handling of errors."""
 
-import sys
 import time
 from pathlib import Path
 
@@ -11,9 +10,7 @@ from tenfold.chaos.selftest.checkers.delivery import DRAIN_ABANDONED, check_deli
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, Recorder, make_header
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload, LaneGuarantees
-from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
-from tenfold.chaos.selftest.workloads.queue.sqs import workload as sqs
-from tenfold.chaos.selftest.workloads.stream.kafka import workload as kafka
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.cluster.errors import Code, TenfoldError
 
 GOOD = "0-1 send a.1 | 2-3 send a.2 | 4-5 take a.1 | 6-7 done a.1 | 8-9 take a.2 | 10-11 done a.2"
@@ -173,20 +170,6 @@ def test_an_undrained_lane_is_unknown_and_a_foreign_operation_is_rejected():
     assert check_delivery(parse_story("0-1 send a.1"), Path()).result.verdict is Verdict.UNKNOWN
     with pytest.raises(HistoryError, match="line 2: 'put' is not an operation of a delivery workload"):
         check_delivery(parse_story("0-1 put a.1"), Path())
-
-
-@pytest.mark.parametrize(
-    ("workload_module", "module", "message"),
-    [(sqs, "boto3", "sqs needs boto3: pip install boto3"), (kafka, "confluent_kafka", "kafka needs confluent_kafka")],
-)
-def test_a_missing_client_library_is_named(workload_module, module, message, monkeypatch, tmp_path):
-    monkeypatch.setitem(sys.modules, module, None)
-    for importer in ("queue.sqs.pipe", "generic.aws"):  # Another test may have imported these with the library.
-        monkeypatch.delitem(sys.modules, f"tenfold.chaos.selftest.workloads.{importer}", raising=False)
-    with Recorder(tmp_path / "history", make_header(1, {}, {})) as recorder:
-        context = WorkloadContext(recorder, [], 1, 1, 1.0, ProcessContext({}, tmp_path, 0, ()))
-        with pytest.raises(TenfoldError, match=message):
-            workload_module.WORKLOAD.create(context)
 
 
 async def test_a_batch_in_doubt_is_resent_until_it_is_accepted(tmp_path):
