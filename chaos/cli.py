@@ -50,6 +50,8 @@ if TYPE_CHECKING:
 
 INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
+WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
+"""The services whose workload has another name."""
 ALL_SERVICES = (
     "kv,bank,sqs,s3,redis,postgres,elastic,edge,memcached,kinesis,graph,mongodb,cassandra,kafka,lock,zookeeper"
 )
@@ -64,15 +66,19 @@ DEFAULT_REPLICAS = 3
 
 
 class PresetGroup(Group):
-    """The `chaos run` group. Options without the name of a preset go to the preset `any`."""
+    """The `chaos run` group. It runs `core` without arguments, and `any` for options or the name of a workload."""
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
-        """Parse the command line, after inserting `any` if it starts with a file, or an option other than --help."""
+        """Parse the command line, after inserting the preset if it names none."""
         from tenfold.chaos.nemesis.file_format import SUFFIXES
 
+        if not arguments and not context.resilient_parsing:  # The latter is shell completion.
+            arguments = ["core"]
         first = arguments[0] if arguments else ""
         if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
             arguments = ["any", *arguments]
+        elif first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE):
+            arguments = ["any", "--workload", *arguments]
         return super().parse_args(context, arguments)
 
     def format_help(self, context: Any, formatter: Any) -> None:
@@ -90,7 +96,8 @@ RUN_HELP = (
     "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
     "it injects faults, heals the cluster, and checks the recorded history. "
-    "Name one of the preset experiments, or pass an experiment file or the options of `any` directly.\n\n"
+    "Without arguments, it runs `core`. Otherwise name a preset, a workload or an experiment file, "
+    "or pass the options of `any`.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
 )
@@ -142,8 +149,8 @@ Require = Annotated[
     str | None,
     typer.Option(
         metavar="NAMES",
-        help="Give the verdict unknown unless these comma-separated guarantees, or `all`, were exercised. "
-        "Default: none.",
+        help="Give the verdict unknown unless these comma-separated guarantees were exercised. `all` means those of "
+        "the workloads, and `cluster` those of the cluster. Default: none.",
     ),
 ]
 Rounds = Annotated[
@@ -186,6 +193,14 @@ Sync = Annotated[
         "--faults power then loses."
     ),
 ]
+ShippedLimits = Annotated[
+    bool,
+    typer.Option(
+        "--shipped-limits",
+        help="Keep the usual sizes of the log and the change feed. By default, a temporary cluster gets small ones, "
+        "so that a short run reaches flushes and snapshots.",
+    ),
+]
 RunningCluster = Annotated[
     Path | None,
     typer.Option(
@@ -216,11 +231,21 @@ def _parse_faults(text: str) -> tuple[str, ...]:
     return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
 
 
+def _parse_workloads(text: str) -> tuple[str, ...]:
+    """Parse `--workload`. Raises InvalidArgument for an unknown name, or if libraries are missing."""
+    from tenfold.chaos.selftest.workloads.requirements import require_libraries
+
+    names = (WORKLOADS_BY_SERVICE.get(name.strip(), name) for name in text.split(","))
+    workloads = parse_names("load", ",".join(names), workloads_with("workload"))
+    require_libraries(workloads)
+    return workloads
+
+
 def _parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:
     """Parse `--require`. Raises InvalidArgument for a guarantee that none of the workloads checks."""
-    from tenfold.chaos.selftest.verdict import ALL_GUARANTEES, guarantees_of
+    from tenfold.chaos.selftest.verdict import requirable_names
 
-    return () if text is None else parse_names("require", text, [ALL_GUARANTEES, *guarantees_of(workloads)])
+    return () if text is None else parse_names("require", text, requirable_names(workloads))
 
 
 def _parse_bug(name: str | None) -> str:
@@ -251,6 +276,8 @@ def _reporting_if_aborted(results: Path, output: Output) -> Iterator[None]:
             _print_verdict(findings, output, results / experiment.REPORT)
         if findings.violations and not is_interrupted:
             fail(Exit.FAILED, f"the run ended early: {error!r}")
+        if is_interrupted and not findings.violations:
+            fail(Exit.UNKNOWN, "interrupted")
         raise
 
 
@@ -275,6 +302,7 @@ async def run(
     require: Require = None,
     bug: PlantedBug = None,
     sync: Sync = True,
+    shipped_limits: ShippedLimits = False,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
@@ -292,7 +320,7 @@ async def run(
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
     if "replicas" in kinds and replicas == nodes:
         raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
-    workloads = parse_names("load", load, load_modules("workload"))
+    workloads = _parse_workloads(load)
     if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
         raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
     options = experiment.Options(
@@ -311,6 +339,7 @@ async def run(
         bug=_parse_bug(bug),
         sync=sync,
         file=str(file or ""),
+        small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     if directory is None and not target_in_environment():
@@ -328,7 +357,7 @@ async def run(
         advice = "see `tenfold status`"
     code = _print_verdict(outcome.check, output, results / experiment.REPORT)
     if outcome.recovery_error:
-        note(f"error: the cluster never healed: {outcome.recovery_error}; {advice}")
+        note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
             return Exit.NEVER_HEALED
     return code
@@ -388,9 +417,9 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
     faults = options.faults
     are_defaults = not was_passed(context, "faults") and not options.file
-    joint_faults = (KillAll.name, PowerCut.name)
-    if are_defaults and set(joint_faults) <= set(faults):
-        note(f"{' and '.join(joint_faults)} are left out, because they need a temporary cluster")
+    joint_faults = [fault for fault in faults if fault in (KillAll.name, PowerCut.name)]
+    if joint_faults and are_defaults:
+        note(f"only a temporary cluster gets {' and '.join(joint_faults)}")
         faults = tuple(fault for fault in faults if fault not in joint_faults)
     if round_faults := [fault for fault in faults if fault_named(fault).rounds]:
         name = standard_fault_name(round_faults[0])
@@ -405,7 +434,7 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     await running_cluster.claim_empty_cluster(cluster)
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
-    return msgspec.structs.replace(options, faults=faults, **size)
+    return msgspec.structs.replace(options, faults=faults, small_limits=False, **size)
 
 
 class Preset(NamedTuple):
@@ -420,6 +449,22 @@ class Preset(NamedTuple):
 
 
 CLUSTER_PRESETS = (
+    Preset(
+        "core",
+        """Check keys and locks under kills, pauses, partitions and a power cut, in about a minute.
+
+        This is what `tenfold chaos run` does without arguments.
+        """,
+        defaults=(
+            ("load", "kv,lock"),
+            ("faults", "kill,pause,cut,power"),
+            ("nodes", 3),
+            ("shards", 2),
+            ("duration", "40s"),
+            ("rounds", 1),
+        ),
+        hidden_options="load faults",
+    ),
     Preset(
         "any",
         """Run any combination of workloads and faults.
@@ -541,12 +586,14 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
     import msgspec
 
     from tenfold.chaos.selftest.report import summary
-    from tenfold.chaos.selftest.verdict import EXIT_CODES
+    from tenfold.chaos.selftest.verdict import EXIT_CODES, has_only_failed_to_recover
 
     document = msgspec.to_builtins(findings.result)
     document["guarantees"] = msgspec.to_builtins(findings.guarantees)
     if findings.timeline:
         document["timeline"] = msgspec.to_builtins(findings.timeline)
+    if findings.situations:
+        document["situations"] = dict(findings.situations)
     if findings.faults_not_run:
         document["faults_not_run"] = findings.faults_not_run
     output.result(document, summary.format_summary(findings, report_path))
@@ -555,7 +602,7 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
         if findings.faults_not_run and not findings.violations and not findings.ended_early:
             reason = f"requested faults never ran: {', '.join(map(standard_fault_name, findings.faults_not_run))}"
         note(f"error: verdict {findings.result.verdict}: {reason}")
-    return EXIT_CODES[findings.result.verdict]
+    return Exit.NEVER_HEALED if has_only_failed_to_recover(findings) else EXIT_CODES[findings.result.verdict]
 
 
 @command(app, rich_help_panel=TENFOLD_ITSELF)

@@ -25,6 +25,7 @@ from tenfold.chaos.programs.runtime.clusters import temporary_cluster
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.chaos.programs.runtime.warm_up import warm_up
 from tenfold.chaos.selftest import experiment as chaos_run
+from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
@@ -37,7 +38,14 @@ DOUBLE_SALE = "was sold twice"
 """What the shop's check prints about a seat with two buyers."""
 REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(
-    nodes=3, shards=4, duration_s=13.0, seed=1, rounds=1, faults=("kill", PowerCut.name), workloads=("kv", "lock")
+    nodes=3,
+    shards=4,
+    duration_s=13.0,
+    seed=1,
+    rounds=1,
+    faults=("kill", PowerCut.name),
+    workloads=("kv", "lock"),
+    small_limits=True,
 )
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
@@ -102,7 +110,8 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 
     outcome = await chaos_run.run(KILLS, directory, print_progress)
     print_line("")
-    _print_indented("\n".join([*guarantee_lines(outcome.check.guarantees), ""]))
+    exercised = [row for row in outcome.check.guarantees if row.result is not GuaranteeResult.NOT_EXERCISED]
+    _print_indented("\n".join([*guarantee_lines(exercised), ""]))
     for label, value in describe_kills(read_history(directory / chaos_run.HISTORY), outcome.check).items():
         _print_indented(f"{label:<21}{value}")
     for reason in [*outcome.check.violations, *outcome.check.undecided][:REASONS_SHOWN_MAX]:

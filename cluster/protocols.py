@@ -181,7 +181,7 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     @property
     def has_traps(self) -> bool:
         """Whether an experiment can aim faults at the nodes' failpoints (see cluster/local/traps.py)."""
-        return self.power_cuts is not msgspec.UNSET or self.node_limits is not msgspec.UNSET
+        return self.node_limits is not msgspec.UNSET
 
     def limits_of(self, node: str) -> dict[str, int]:
         """Return the fields of `Limits` that a node of a local cluster overrides."""

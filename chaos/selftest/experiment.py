@@ -25,6 +25,7 @@ import shutil
 import time
 from collections.abc import Coroutine, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -36,6 +37,7 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
 from tenfold.chaos.nemesis.catalog import fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
@@ -59,8 +61,11 @@ from tenfold.chaos.selftest.history import (
     merge_worker_histories,
     read_history,
 )
+from tenfold.chaos.selftest.recovery.limits import use_small_limits
+from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.recovery.stalled_watch import check_stalled_watch
 from tenfold.chaos.selftest.report import summary
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import repeat_command, write_experiment_report
 from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
@@ -96,6 +101,8 @@ The faults wait this long. Otherwise those seconds would be all that a checker s
 FULL_RATE_WORKLOADS_MAX = 4
 REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
+AIMED_RUN_S_MIN = 10.0
+"""A shorter schedule is not prolonged for an aimed kill."""
 HEAL_TIMEOUT_S = 60.0
 READ_BACK_TIMEOUT_S = 600.0
 """The limit for one workload's final reads. It is generous, because a long run leaves many keys to read."""
@@ -132,6 +139,8 @@ class Options(msgspec.Struct, frozen=True):
     """The planted bug with which the nodes and the clients of this process run."""
     sync: bool = True
     """Whether the nodes sync their logs before they acknowledge a write."""
+    small_limits: bool = False
+    """Whether a temporary cluster gets the limits of `recovery/limits.py`, and faults are aimed at its recovery."""
     file: str = ""
     """The experiment file, if there is one."""
     timeline: tuple[Entry, ...] = ()
@@ -182,6 +191,8 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
         async with AsyncExitStack() as stack:
             if options.has_effect(Effect.LOSES_UNSYNCED_DATA) or not options.sync:
                 prepare_for_power_cuts(cluster.launcher, sync=options.sync)
+            if options.small_limits:
+                use_small_limits(cluster.launcher, options.seed)
             if options.bug:
                 _plant_bug(options.bug, cluster, stack)
             await stack.enter_async_context(cluster)
@@ -249,6 +260,7 @@ class _Experiment:
         self._worker_histories = directory / "parts"
         self._logs = directory / "logs"
         self._probes: ProbeRunner | None = None
+        self._monitor: RecoveryMonitor  # created with the history
         self._start_ns = time.monotonic_ns()
 
     async def record_history(self, timeline: ClusterTimeline) -> None:
@@ -267,6 +279,7 @@ class _Experiment:
                     await self._clocks.start()
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
                 stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
+                self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
                 watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
                 await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster)
@@ -345,15 +358,28 @@ class _Experiment:
         nemesis = Nemesis(RealTarget(self._cluster, worker_pools), recorder)
         faults = self._inject_faults(nemesis, recorder, workloads)
         try:
-            await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
+            # A comparison blocks its nodes for a moment, and for long if their feeds have the shipped size.
+            compares_under_load = self._options.small_limits and not self._options.strict_timing
+            async with self._monitor.observing(self._progress, compares_under_load=compares_under_load):
+                await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
             repairs = ChunkInspector(self._cluster, client, recorder).wait_until_intact()
             await wait_with_progress("the repair of blob files", repairs, None, self._progress)
+            if self._options.small_limits and "kv" in self._options.workloads:
+                stalled_watch = check_stalled_watch(client, recorder)
+                await wait_with_progress("a stalled watch", stalled_watch, STEP_TIMEOUT_S, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
             recorder.record_fault("fail", "healed", error=str(error))
             raise
         except asyncio.CancelledError:
             recorder.record_fault("fail", INTERRUPTED)
             raise
+
+    def _create_ambush(self, nemesis: Nemesis) -> Ambush | None:
+        options = self._options
+        if not options.small_limits or not isinstance(self._cluster, LocalCluster):
+            return None
+        may_partition = options.has_effect(Effect.PARTITIONS)
+        return Ambush(nemesis, self._cluster, options.seed, self._monitor.record_hit, may_partition=may_partition)
 
     async def _inject_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
@@ -365,13 +391,15 @@ class _Experiment:
         phase_s = options.duration_s / total_weight
         if len(options.workloads) >= WARM_UP_WORKLOADS_MIN:
             await asyncio.sleep(WARM_UP_S)
+        ambush = self._create_ambush(nemesis)
         if has_schedule:
-            await self._run_schedules(nemesis, options.duration_s if options.timeline else phase_s)
+            await self._run_schedules(nemesis, ambush, options.duration_s if options.timeline else phase_s)
         for create_rounds in all_rounds:
             assert isinstance(self._cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self._cluster.layout, into=self._logs)
             rounds = create_rounds(self._cluster, recorder, options.seed, self._progress, keep_node_log)
             rounds.probes = self._probes
+            rounds.ambush = ambush
             if isinstance(rounds, PowerCuts):
                 await run_together(
                     workload.leave_finished_keys() for workload in workloads if isinstance(workload, RegisterWorkload)
@@ -380,12 +408,16 @@ class _Experiment:
         if self._clocks is not None:
             await self._clocks.reset()
 
-    async def _run_schedules(self, nemesis: Nemesis, duration_s: float) -> None:
+    async def _run_schedules(self, nemesis: Nemesis, ambush: Ambush | None, duration_s: float) -> None:
         """Run the timeline and the random faults side by side, and wait until their nodes have caught up."""
         options = self._options
         timeline = Timeline(nemesis, options.timeline, duration_s, options.seed)
         schedule = RandomSchedule(
-            nemesis, clocks=self._clocks, probes=self._probes, must_wait=timeline.takes_node_down_soon
+            nemesis,
+            clocks=self._clocks,
+            probes=self._probes,
+            ambush=None if options.timeline else ambush,  # An aimed kill could last into a fault of the timeline.
+            must_wait=timeline.takes_node_down_soon,
         )
         await schedule.start()
         await run_together(
@@ -395,6 +427,8 @@ class _Experiment:
         if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
             await wait_until_converged(self._cluster, HEAL_TIMEOUT_S)
             await timeline.settle()
+        if duration_s >= AIMED_RUN_S_MIN:
+            await schedule.add_aimed_kill()
         await schedule.repeat_missed_failovers()
 
 
@@ -511,7 +545,7 @@ def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) ->
     check = check_history(history, path)
     summary.write_report(directory / REPORT, history, check, progress)
     write_experiment_report(directory / HTML_REPORT, history, check, timeline)
-    return check
+    return replace(check, figures=[*check.figures, ("replay", repeat_command(history.header))])
 
 
 def keep_logs(cluster_directory: Path, into: Path) -> None:

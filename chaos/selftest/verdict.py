@@ -129,6 +129,11 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     return guarantees | {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
 
 
+def requirable_names(workloads: Iterable[str]) -> list[str]:
+    """Return the names that `--require` accepts in a run of these workloads."""
+    return [ALL_GUARANTEES, OF_CLUSTER, *guarantees_of(workloads), *CLUSTER_GUARANTEES]
+
+
 def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
     """Return the probes of each workload.
 

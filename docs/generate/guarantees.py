@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from docs.generate.markdown import code_list, paragraph, table
+from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tenfold.chaos.selftest.workloads.registry import load_modules
 
@@ -24,6 +26,14 @@ STREAM_TERMS = paragraph(
 )
 
 
+def _planted_table(guarantees: Mapping[str, Guarantee]) -> str:
+    rows = [
+        (f"`{name}`", guarantee.promise, guarantee.occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`")
+        for name, guarantee in guarantees.items()
+    ]
+    return table(("Guarantee", "Promise", "Occasion", "To break it"), rows)
+
+
 def blocks() -> Iterator[str]:
     yield "# Guarantees"
     yield paragraph(
@@ -32,17 +42,16 @@ def blocks() -> Iterator[str]:
         options in the last column, which plant a bug in the temporary cluster:"""
     )
     yield "```sh\ntenfold chaos run --workload kv --nodes 3 --duration 15s --faults kill --bug commits-alone\n```"
+    yield "## The cluster"
+    yield "Every run checks these guarantees, whatever its workloads. `--require cluster` requires them."
+    yield _planted_table(CLUSTER_GUARANTEES)
     modules = load_modules("workload")
     for workload, heading in HEADINGS_BY_WORKLOAD.items():
         yield f"## {heading}"
         yield f"`--workload {workload}` checks these guarantees."
         if workload == "stream":
             yield STREAM_TERMS
-        rows = [
-            (f"`{name}`", guarantee.promise, guarantee.occasion, f"`--faults {guarantee.faults} --bug {guarantee.bug}`")
-            for name, guarantee in guarantees_of([workload]).items()
-        ]
-        yield table(("Guarantee", "Promise", "Occasion", "To break it"), rows)
+        yield _planted_table(guarantees_of([workload]))
         if promises := modules[workload].WORKLOAD.not_checked:
             yield "`chaos run` does not check these promises:"
             yield "\n".join(f"* {promise}" for promise in promises)

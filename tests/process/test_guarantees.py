@@ -7,6 +7,7 @@ from collections import defaultdict
 import pytest
 
 from docs.generate.guarantees import HEADINGS_BY_WORKLOAD
+from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tests.process.command import running_cluster, start_command, tenfold, wait_until
 
@@ -47,7 +48,7 @@ def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_
 @pytest.mark.parametrize("workloads", ["kv,queue", "stream,blob,redis"])
 def test_a_correct_cluster_holds_every_guarantee_under_kills_and_pauses(workloads, tmp_path):
     code, results, output = run_chaos(tmp_path, "--workload", workloads, "--faults", "kill,pause", "--duration", "6s")
-    assert results.keys() == guarantees_of(workloads.split(",")).keys()
+    assert results.keys() == guarantees_of(workloads.split(",")).keys() | CLUSTER_GUARANTEES.keys()
     results.pop("blob-repaired", None)  # It needs the fault damage.
     assert (code, set(results.values())) == (0, {"held"}), output
 

@@ -41,7 +41,8 @@ class MembershipChanges(FaultRounds):
         steps = self._steps
         replication_factor = (await cluster.shard_map()).replication_factor
         added = await steps.run("add", f"{NODES_ADDED} nodes", cluster.add(NODES_ADDED), within_s=STEP_TIMEOUT_S)
-        await steps.run("rebalance", ", ".join(added), cluster.rebalance(), within_s=STEP_TIMEOUT_S)
+        move = self.ambush.partition_during(cluster.rebalance, added) if self.ambush else cluster.rebalance()
+        await steps.run("rebalance", ", ".join(added), move, within_s=STEP_TIMEOUT_S)
         # A sample of only two nodes would draw fewer random numbers, and so change the later rounds of every seed.
         shuffled_nodes = self._random.sample(cluster.nodes, len(cluster.nodes))
         dead, leaving = shuffled_nodes[:2]

@@ -12,6 +12,7 @@ from itertools import cycle
 from random import Random
 
 from tenfold.chaos.base.convergence import wait_until_converged
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.faults.process import Kill
@@ -39,10 +40,14 @@ class MassKills(FaultRounds):
         ),
     )
     evidence = "kill-all"
+    aims: Sequence[Situation | None] = (None, Situation.CRASH_IN_FLUSH, Situation.CRASH_BEFORE_SYNC)
+    """The moments that the successive rounds wait for."""
     _victim_counts: Iterator[int]
+    _next_aims: Iterator[Situation | None]
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
         self._victim_counts = cycle(self._sizes())
+        self._next_aims = cycle(self.aims)
         await super().run(duration_s, rounds)
         await asyncio.sleep(AFTERMATH_S)
 
@@ -55,6 +60,8 @@ class MassKills(FaultRounds):
         cluster = self._cluster
         await asyncio.sleep(LEAD_IN_S)
         nodes = sorted(self._random.sample(cluster.nodes, next(self._victim_counts)))
+        if self.ambush is not None and (situation := next(self._next_aims)):
+            await self.ambush.freeze(nodes, situation)
         note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), joint_fault=self.evidence)
         self._steps.record_joint_fault(self.evidence, nodes, note)
         await self._steps.run_on_all("restart", nodes, cluster.restart(*nodes))
@@ -76,11 +83,11 @@ class KillAll(Fault):
 
 
 class PowerCuts(MassKills):
-    """Cuts the power of all nodes, a majority and one node in turn. Every cut but the first may tear a write."""
+    """Cuts the power of all nodes, a majority and one node in turn. A cut tears the unsynced writes."""
 
     steps = ()
     evidence = "power"
-    _tears_writes = False
+    aims = (Situation.CRASH_BEFORE_SYNC, Situation.CRASH_IN_FLUSH, Situation.CRASH_BEFORE_SYNC, None)
 
     @property
     def _nodes_sync(self) -> bool:
@@ -95,9 +102,8 @@ class PowerCuts(MassKills):
         launcher = self._cluster.launcher
         launcher.require_processes(nodes)  # The restart would hide that a node had crashed by itself.
         # Its own generator keeps the number of unsynced files from changing the victims of later rounds.
-        tearing = Random(self._random.random()) if self._tears_writes else None
+        tearing = Random(self._random.random()) if self._nodes_sync else None
         lost_bytes = await cut_power(launcher, nodes, tearing)
-        self._tears_writes = self._nodes_sync
         return f"{lost_bytes:,} unsynced bytes were discarded"
 
 

@@ -17,6 +17,7 @@ from contextlib import suppress
 from random import Random
 from typing import Literal, NamedTuple
 
+from tenfold.chaos.nemesis.ambush import AimedKill, Ambush
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS, fault_named, step_named
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.failover import FailoverObserver, stage_failover
@@ -44,6 +45,8 @@ OVERTIME_S = 4 * STATUS_TIMEOUT_S
 """How long the first fault of a kind may look for a victim after the end of the run, once all nodes are back."""
 STAGED_EVERY = 3
 """The first of this many faults of a kind is staged. The others keep their random timing, and may overlap."""
+AIMED_TURN = 1
+"""The kill after each staged one is aimed at a flush and a snapshot."""
 REPEATED_FAILOVERS_MAX = 6
 """On a busy host, a probe can miss its occasion in several failovers in a row."""
 RESERVED_PAUSES = 2
@@ -133,7 +136,8 @@ def choose_victim(
 class RandomSchedule:
     """Carries out a plan. Call `start`, `run` and `settle`, and finally heal the nemesis.
 
-    Clock jumps need `clocks`. With `probes`, some faults are staged. No fault starts while `must_wait` returns true.
+    Clock jumps need `clocks`. With `probes`, some faults are staged, and with `ambush`, some kills are aimed.
+    No fault starts while `must_wait` returns true.
     """
 
     def __init__(
@@ -142,6 +146,7 @@ class RandomSchedule:
         *,
         clocks: ClockFaults | None = None,
         probes: FailoverObserver | None = None,
+        ambush: Ambush | None = None,
         must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
         assert isinstance(nemesis.target, RealTarget), "the simulator draws its own schedules"
@@ -150,6 +155,7 @@ class RandomSchedule:
         self._cluster = nemesis.target.cluster
         self._clocks = clocks
         self._probes = probes
+        self._ambush = ambush
         self._must_wait = must_wait
         self._replica_sets: ReplicaSets = {}
         self._absent_nodes: set[str] = set()
@@ -203,6 +209,15 @@ class RandomSchedule:
         """Wait until every recovering node has caught up. Raises RecoveryError."""
         await asyncio.gather(*self._recoveries)
         self._recoveries.clear()
+
+    async def add_aimed_kill(self) -> None:
+        """Inject an aimed kill if the time was up before the first one. Call `settle` first."""
+        if self._ambush is None or self._stageable_runs[Kill] != AIMED_TURN:
+            return
+        planned = PlannedFault(0.0, "leader", victim_draw=0.0, down_s=max(DOWN_S))
+        if node := await self._wait_for_victim_in_overtime(planned, is_staged=False):
+            await self._inject(planned, node, is_staged=False)
+            await self.settle()
 
     async def repeat_missed_failovers(self) -> None:
         """Stage further pauses or kills, if those have run, while a probe has had no occasion. Call `settle` first."""
@@ -260,7 +275,13 @@ class RandomSchedule:
 
     async def _inject(self, planned: PlannedFault, node: str, *, is_staged: bool) -> None:
         """Inject a fault, and start its recovery."""
-        fault = await self._stage(planned, node) if is_staged else self._draw(planned, node)
+        is_aimed = planned.kind is Kill and self._stageable_runs[Kill] % STAGED_EVERY == AIMED_TURN
+        if is_staged:
+            fault = await self._stage(planned, node)
+        elif is_aimed and self._ambush is not None:
+            fault = AimedKill(self._ambush, node)
+        else:
+            fault = self._draw(planned, node)
         self._kinds_run.add(planned.kind)
         if fault.step.is_staged:
             self._stageable_runs[planned.kind] += 1

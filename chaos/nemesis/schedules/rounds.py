@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 from tenfold.chaos.base.convergence import wait_until_converged
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.effects import Step
 from tenfold.chaos.nemesis.failover import FailoverObserver
 from tenfold.chaos.nemesis.steps import FaultLog, StepRunner
@@ -23,6 +24,14 @@ if TYPE_CHECKING:
 STEP_TIMEOUT_S = 120.0
 LEAD_IN_S = 2.5
 """How long the clients write before a fault that can destroy data, so that there is something to lose."""
+
+
+class RoundAmbush(Protocol):
+    """The part of `ambush.Ambush` that rounds use."""
+
+    async def freeze(self, nodes: Sequence[str], situation: Situation) -> None: ...
+
+    async def partition_during(self, move: Callable[[], Awaitable[object]], new_nodes: Sequence[str]) -> None: ...
 
 
 class FaultRounds:
@@ -38,6 +47,8 @@ class FaultRounds:
     """Its share of a run's duration, relative to that of all scheduled faults together."""
     probes: FailoverObserver | None = None
     """The probes for which a subclass may stage its faults."""
+    ambush: RoundAmbush | None = None
+    """Aims its faults, if the cluster allows that."""
 
     def __init__(
         self,

@@ -17,6 +17,8 @@ from dataclasses import replace
 import msgspec
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.coverage import recovery_problems
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
@@ -107,9 +109,14 @@ def _failed_recoveries(history: History) -> Iterator[Witness]:
 
 
 def _was_damaged(history: History, quarantine: Event) -> bool:
-    return any(event.f == "refill" and event.node == quarantine.node for event in history.faults)
+    return any(has_effect(event.f, Effect.DAMAGES_FILES) and event.node == quarantine.node for event in history.faults)
 
 
 def _had_time_to_recover(history: History, until_ns: int) -> bool:
-    has_active_fault = any(period.end_ns >= until_ns for period in find_fault_periods(history))
+    """Return False if the host was starved, or the run ended without even trying to undo a fault."""
+    failed_steps = {event.f for event in history.faults if event.type == "fail"}
+    has_active_fault = any(
+        period.end_ns >= until_ns and period.step.undo_step not in failed_steps
+        for period in find_fault_periods(history)
+    )
     return not has_active_fault and not was_starved(history, max(0, until_ns - HEALING_NS), until_ns)

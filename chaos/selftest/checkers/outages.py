@@ -11,6 +11,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import accumulate
 from operator import attrgetter
 from typing import NamedTuple
@@ -52,7 +53,7 @@ class FaultOutage(NamedTuple):
 
 
 class UnexplainedOutage(NamedTuple):
-    """A long outage that overlaps no fault."""
+    """A long outage that overlaps no fault, nor a node's recovery from one."""
 
     part: str
     start_ns: int
@@ -103,17 +104,23 @@ def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeri
 
 def find_unexplained_outages(history: History) -> list[UnexplainedOutage]:
     """Return the outages of `LONG_OUTAGE_MS` or more during which there was no fault, longest first."""
-    faults = find_reported_faults(history)
+    faults = [replace(fault, end_ns=max(fault.end_ns, fault.recovered_ns)) for fault in find_reported_faults(history)]
     requests = [request for request in completed_requests(history) if _expects_prompt_answer(request)]
     outages = [
-        UnexplainedOutage(part, wait.start_ns, (wait.end_ns - wait.start_ns) / 1e9)
-        for part, part_requests in _split_by_part(requests)
+        UnexplainedOutage(_name_requests(burst[0]), wait.start_ns, (wait.end_ns - wait.start_ns) / 1e9)
+        for _, part_requests in _split_by_part(requests)
         for burst in _split_at_pauses(part_requests)
         for wait in _find_waits(burst, burst[-1].done_ns)
         if wait.end_ns - wait.start_ns >= LONG_OUTAGE_MS * 1e6
         and not any(_overlapping([wait], fault) for fault in faults)
     ]
     return sorted(outages, key=attrgetter("seconds"), reverse=True)
+
+
+def _name_requests(request: Operation) -> str:
+    """Name the workload as well as the shard, which may have answered other workloads meanwhile."""
+    part = _name_part(request.workload, request.shard)
+    return f"{request.workload} in {part}" if request.workload and request.shard is not None else part
 
 
 def _expects_prompt_answer(request: Operation) -> bool:

@@ -20,10 +20,10 @@ import msgspec
 
 from tenfold.chaos.base.report.markup import Html
 from tenfold.chaos.base.report.page import Page
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
-from tenfold.chaos.selftest.checkers.situations import Situation
 from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code

@@ -4,23 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
-from enum import StrEnum
 
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.history import Event, History
-
-
-class Situation(StrEnum):
-    """The name of a count in `--json`, and of the events of the process `CLUSTER` that it counts."""
-
-    SNAPSHOT_INSTALLED = "snapshots_installed"
-    RESTART_FROM_STATE = "restarts_from_state"
-    TORN_TAIL = "torn_tails"
-    CRASH_BEFORE_SYNC = "crashes_before_sync"
-    CRASH_IN_FLUSH = "crashes_in_flush"
-    CRASH_IN_SNAPSHOT = "crashes_in_snapshot"
-    PARTITION_IN_MOVE = "partitions_in_move"
-    WATCHER_BEHIND_FEED = "watchers_behind_feed"
-
 
 LABELS = {
     Situation.SNAPSHOT_INSTALLED: "snapshots installed",

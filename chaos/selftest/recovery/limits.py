@@ -19,7 +19,7 @@ STORAGE_RANGES = {
     "flush_log_bytes": (8 * KIB, 32 * KIB),
     "snapshot_chunk_bytes": (4 * KIB, 32 * KIB),
 }
-FEED_RANGES = {"feed_records_max": (1500, 3000), "feed_bytes_max": (512 * KIB, MIB)}
+FEED_RANGES = {"feed_records_max": (3000, 5000), "feed_bytes_max": (768 * KIB, MIB)}
 """The feed must still span a failover, because the checks of locks and watches read it."""
 SHORT_LOG = {"log_entries_kept_max": (12, 32)}
 LONG_LOG = {"log_entries_kept_max": (1000, 2000)}

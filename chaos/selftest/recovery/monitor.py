@@ -12,9 +12,9 @@ import msgspec
 
 from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.cluster import CONVERGED, CRASHED, LOST_FOR_GOOD, QUARANTINED
 from tenfold.chaos.selftest.checkers.result import Progress
-from tenfold.chaos.selftest.checkers.situations import Situation
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.chaos.selftest.recovery.comparison import ReplicaComparer
 from tenfold.chaos.selftest.waiting import wait_with_progress
@@ -73,6 +73,10 @@ class RecoveryMonitor:
             if task.done():
                 task.result()  # It ends only with an error.
             await cancel_and_wait([task])
+
+    def record_hit(self, situation: Situation, node: str, note: str) -> None:
+        """Record that an aimed fault has found a node in a situation."""
+        self._recorder.record(CLUSTER, "info", situation, node=node, note=note)
 
     def _record_event(self, event: events.Event) -> None:
         shard = int(event.fields["shard"]) if "shard" in event.fields else None

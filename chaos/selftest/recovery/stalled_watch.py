@@ -11,7 +11,8 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing
 from functools import partial
 
-from tenfold.chaos.selftest.checkers.situations import Situation
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.history import CLUSTER, PROBE, Recorder
 from tenfold.client.client import Client
 from tenfold.client.core.shard_stream import follow_changes
@@ -20,14 +21,22 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, KIB
 from tenfold.proto.gen.kv_pb2 import KvEvent
 
+GUARANTEE = "kv-watched"
 KEY = b"stalled-watch"
 VALUE_BYTES = 512 * KIB
 WRITES = 2 * DEFAULT.frame_bytes_max // VALUE_BYTES
 """Twice the flow-control window of a gRPC stream."""
 
 
-async def check_stalled_watch(client: Client, recorder: Recorder, guarantee: str) -> None:
-    """Record a violation of `guarantee`, or the watchers that fell behind. Raises TenfoldError if a request fails."""
+async def check_stalled_watch(client: Client, recorder: Recorder) -> None:
+    """Record a violation of `GUARANTEE`, or the watchers that fell behind. Raises RecoveryError if a request fails."""
+    try:
+        await _overrun_watches(client, recorder)
+    except TenfoldError as error:
+        raise RecoveryError(f"the check of a stalled watch failed: {error.message}") from error
+
+
+async def _overrun_watches(client: Client, recorder: Recorder) -> None:
     shard = client._router.shard_of(KEY)
     watch_from = partial(follow_changes, client._context, "kv", parse_event, shard, (KEY, KEY + b"\0"))
     async with aclosing(watch_from(None)) as stalled:
@@ -45,7 +54,7 @@ async def check_stalled_watch(client: Client, recorder: Recorder, guarantee: str
                 else:
                     if gap:
                         note = f"a {name} watch fell behind the feed, and {gap} without the error Compacted"
-                        recorder.record(PROBE, "fail", guarantee, shard=shard, note=note)
+                        recorder.record(PROBE, "fail", GUARANTEE, shard=shard, note=note)
 
 
 async def _find_gap(changes: AsyncIterator[tuple[object, KvEvent | None]], versions: Sequence[int]) -> str:

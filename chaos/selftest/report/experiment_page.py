@@ -246,7 +246,7 @@ def _unexplained_outages_section(history: History) -> Html | None:
     rows = [(format_time(outage.start_ns / 1e9), outage.part, format_duration(outage.seconds)) for outage in shown]
     return section(
         "Outages without a fault",
-        "No fault was active at these times. A node may still have been catching up, or the host may have been busy.",
+        "No fault was active at these times. A busy host can cause such outages too.",
         table(["time", "unavailable", "outage"], rows, ("outage",)),
         omission(len(shown), len(outages), "outages"),
     )
@@ -273,14 +273,14 @@ def _run_section(header: Header, check: CheckResult) -> Html:
     return section(
         "Repeat this run",
         "The seed fixes the workload and the schedule of faults. How they interleave depends on the machine.",
-        element("pre", _repeat_command(header)),
+        element("pre", repeat_command(header)),
         element("p.muted", "To check the recorded history again:"),
         element("pre", shlex.join(["tenfold", "chaos", "check", check.result.history])),
         details("All figures of the checker", table(["figure", "value"], rows)),
     )
 
 
-def _repeat_command(header: Header) -> str:
+def repeat_command(header: Header) -> str:
     """Return the `tenfold chaos run` command line for the options and the seed in a history's header."""
     options = header.options
     file = [options["file"]] if options.get("file") else []
@@ -292,6 +292,8 @@ def _repeat_command(header: Header) -> str:
             words += [f"--{name}", str(options[name])]
     if "duration_s" in options:
         words += ["--duration", f"{options['duration_s']:g}s"]
+    if options.get("zones"):
+        words += ["--zones", ",".join(options["zones"])]
     if options.get("strict_timing"):
         words.append("--strict-timing")
     if options.get("fencing") is False:

@@ -70,13 +70,11 @@ EXPIRES = kv_guarantee(
 WATCHED = kv_guarantee(
     "watched",
     "A watch reports every put, delete and expiry once and in order, also when it resumes from a token.",
-    "A key changes during a failover, while one watch is open and another is stopped.",
+    "A key changes during a failover, while one watch is open and another is stopped. In the end, two watches "
+    "fall behind the change feed, and must get `Compacted` instead of a gap.",
     bug="watch-skips",
 )
-NOT_CHECKED = (
-    "A scan that resumes from its cursor after a failover misses no key.",
-    "A watch whose changes were discarded raises `Compacted`. The simulator checks this.",
-)
+NOT_CHECKED = ("A scan that resumes from its cursor after a failover misses no key.",)
 
 
 async def write_to_doomed_leader(trial: Trial) -> None:

@@ -1,0 +1,16 @@
+"""The situations that put a node's recovery to the test. Faults are aimed at them, and a run counts them."""
+
+from enum import StrEnum
+
+
+class Situation(StrEnum):
+    """The name of a count in `--json`, and of the events of the process `CLUSTER` that it counts."""
+
+    SNAPSHOT_INSTALLED = "snapshots_installed"
+    RESTART_FROM_STATE = "restarts_from_state"
+    TORN_TAIL = "torn_tails"
+    CRASH_BEFORE_SYNC = "crashes_before_sync"
+    CRASH_IN_FLUSH = "crashes_in_flush"
+    CRASH_IN_SNAPSHOT = "crashes_in_snapshot"
+    PARTITION_IN_MOVE = "partitions_in_move"
+    WATCHER_BEHIND_FEED = "watchers_behind_feed"

@@ -1,0 +1,82 @@
+"""The guarantees of the cluster, from histories of a kill."""
+
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, WATCH, Event, History, Operation, make_header
+from tenfold.chaos.selftest.verdict import check_history, has_only_failed_to_recover
+
+SECOND = 10**9
+KILL = ["invoke kill", "ok kill"]
+RESTART = [*KILL, "invoke restart", "ok restart"]
+HEALED = [*RESTART, "ok healed"]
+UNHEALED = [*RESTART, "fail healed"]
+HEALTHY = ["ok converged", "ok compared"]
+
+
+def events(process, lines, start_s):
+    return [
+        Event(0, second * SECOND, process, *line.split(), node="n1", note=line)
+        for second, line in enumerate(lines, start_s)
+    ]
+
+
+def check(faults, observations, *, watch=(), require=()):
+    put = Operation(1, "put", "k", "ok", 0, 1, 0, 1, value="a", version=1)
+    get = Operation(1, "get", "k", "ok", 2, 3, 80 * SECOND, 80 * SECOND, value="a", version=1, final=True)
+    header = make_header(1, {"faults": [], "require": require}, {})
+    history = History(header, [put, get], events(NEMESIS, faults, 1), 80 * SECOND, watch=[*watch])
+    history.cluster_events = events(CLUSTER, observations, 70)
+    return check_history(history, Path())
+
+
+@pytest.mark.parametrize(
+    ("faults", "observations", "expected"),
+    [
+        (HEALED, HEALTHY, "ok held held"),
+        (["ok healed"], HEALTHY, "ok not-exercised not-exercised"),
+        (HEALED, [], "ok not-exercised not-exercised"),
+        (HEALED, ["fail compared", *HEALTHY], "violation held violated"),
+        (HEALED, [*HEALTHY, "info compared"], "unknown held undecided"),
+        (HEALED, ["info quarantined", *HEALTHY], "violation violated held"),
+        (["invoke refill", "ok refill", *HEALED], ["info quarantined", *HEALTHY], "ok held held"),
+        (HEALED, ["fail crashed", *HEALTHY], "violation violated held"),
+        (UNHEALED, ["fail converged"], "violation violated undecided"),
+        (UNHEALED, ["fail lost-for-good"], "violation violated undecided"),
+        (UNHEALED, [], "unknown undecided undecided"),  # A step timed out, but the nodes were healthy.
+        ([*KILL, "fail healed"], ["fail converged"], "unknown undecided undecided"),  # Nothing started the node.
+        ([*KILL, "invoke restart", "fail restart"], ["fail converged"], "violation violated undecided"),
+    ],
+)
+def test_the_verdict_and_both_rows_follow_from_the_observations(faults, observations, expected):
+    checked = check(faults, observations)
+    rows = {row.name: row.result for row in checked.guarantees}
+    assert f"{checked.result.verdict} {rows['cluster-recovers']} {rows['replicas-agree']}" == expected
+
+
+def test_a_starved_cluster_is_not_blamed_for_being_late():
+    lag = Event(0, 65 * SECOND, WATCH, "info", "lag", lag_ms=50_000)
+    assert check(UNHEALED, ["fail converged"], watch=[lag]).result.verdict == "unknown"
+
+
+def test_only_an_unhealed_cluster_without_another_violation_has_its_own_exit_code():
+    assert has_only_failed_to_recover(check(UNHEALED, ["fail converged"]))
+    assert not has_only_failed_to_recover(check(UNHEALED, ["fail compared", "fail converged"]))
+    assert not has_only_failed_to_recover(check(HEALED, ["info quarantined", *HEALTHY]))
+
+
+def test_all_and_cluster_require_different_guarantees():
+    def unmet(name):
+        return {line.partition("-")[0] for line in check(HEALED, [], require=[name]).undecided}
+
+    assert (unmet("all"), unmet("cluster")) == ({"kv"}, {"cluster", "replicas"})
+
+
+def test_the_headline_does_not_claim_a_guarantee_without_an_occasion():
+    assert check(HEALED, HEALTHY).promise.startswith("no violation was found, with 1 of ")
+
+
+def test_situations_are_counted():
+    counts = check(HEALED, ["info torn_tails", "info torn_tails", *HEALTHY]).situations
+    assert (counts["torn_tails"], counts["snapshots_installed"]) == (2, 0)
