@@ -87,7 +87,8 @@ class MissingBatches:
         if header.producer_id < 0:
             return Arrival()
         key = (op.topic, op.partition, header.producer_id, header.producer_epoch)
-        producer = self._producers[key] = self._producers.pop(key, None) or _Producer()
+        producer = self._producers.setdefault(key, _Producer())
+        self._producers.move_to_end(key)
         if len(self._producers) > ENTRIES_MAX:
             self._producers.popitem(last=False)
         insists = producer.note_attempt(header.base_sequence, now_ms)

@@ -48,7 +48,7 @@ def test_a_flag_shows_no_type(command, capsys):
 def test_every_help_page_fits_80_columns_and_shows_each_option_whole(capsys, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     for path, command in COMMANDS.items():
-        command.get_help(command.context_class(command, info_name=path))
+        command.get_help(command.context_class(command, info_name=path, **command.context_settings))
         page = capsys.readouterr().out
         assert max(map(len, page.splitlines())) <= 80, path
         options = [option for option in command.params if option.param_type_name == "option" and not option.hidden]
