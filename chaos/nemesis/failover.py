@@ -122,12 +122,17 @@ class FailoverObserver(Protocol):
         """Wait for the running probes, and return whether one that suits such a fault has had no occasion yet."""
 
 
+async def led_data_shards(cluster: ClusterHandle, node: str, probes: FailoverObserver) -> list[int]:
+    """Return the data shards that a node leads. The probes use the first, so those that they want come first."""
+    shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
+    return sorted(shards, key=lambda shard: shard not in probes.wanted_shards)
+
+
 async def stage_failover(
     cluster: ClusterHandle, node: str, probes: FailoverObserver, *, is_pause: bool = False, is_clean: bool = False
 ) -> Failover:
     """Prepare the probes for a fault of `node`, if it leads a data shard."""
-    shards = [shard for shard, leader in sorted((await cluster.leaders()).items()) if shard and leader == node]
-    shards.sort(key=lambda shard: shard not in probes.wanted_shards)  # The probes use the first.
+    shards = await led_data_shards(cluster, node, probes)
     failover = Failover(node, shards, is_pause=is_pause, is_clean=is_clean)
     if shards:
         await probes.prepare(failover)

@@ -47,6 +47,7 @@ from tenfold.chaos.nemesis.faults.outages import PowerCuts
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
+from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
 from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
@@ -337,11 +338,10 @@ class _Experiment:
             for probe in probes:
                 recorder.record(PROBE, "info", probe.name, note=advice)
             return None
-        if options.timeline and not options.faults:  # A probe would have to change the faults and their times.
+        if options.timeline and not options.faults:  # This is shown if the timeline gives a probe no occasion.
             for probe in probes:
                 advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
                 recorder.record(PROBE, "info", probe.name, note=advice)
-            return None
         new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
         runner = ProbeRunner(
             recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.all_faults
@@ -411,7 +411,8 @@ class _Experiment:
     async def _run_schedules(self, nemesis: Nemesis, ambush: Ambush | None, duration_s: float) -> None:
         """Run the timeline and the random faults side by side, and wait until their nodes have caught up."""
         options = self._options
-        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed)
+        probes = None if self._probes is None else TimelineProbes(nemesis, self._probes, self._cluster)
+        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed, probes)
         schedule = RandomSchedule(
             nemesis,
             clocks=self._clocks,

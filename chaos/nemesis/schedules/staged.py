@@ -6,8 +6,9 @@ import asyncio
 import time
 
 from tenfold.chaos.nemesis.effects import Effect, Step
-from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver
+from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver, led_data_shards
 from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.faults.kinds import Direction, Kind
 from tenfold.cluster.faults.rule import Rule
@@ -67,3 +68,41 @@ class StagedFault(NodeFault):
         else:
             await self.remove_rules()
             await self._fault.undo()
+
+
+class TimelineProbes:
+    """Runs probes around the faults of a timeline, which are neither changed nor delayed for them.
+
+    The victim is not cut off first, so only the probes take part that a clean restart would exercise too.
+    """
+
+    def __init__(self, nemesis: Nemesis, probes: FailoverObserver, cluster: ClusterHandle) -> None:
+        self._nemesis = nemesis
+        self._probes = probes
+        self._cluster = cluster
+        self._failovers: dict[int, Failover] = {}  # by the position of the entry
+
+    async def prepare(self, fault: NodeFault, position: int) -> None:
+        """Start the probes for a fault that is due soon, if it will depose one leader of an otherwise whole cluster."""
+        if not fault.step.is_staged or len(fault.nodes) > 1 or self._nemesis.down or self._failovers:
+            return
+        if shards := await led_data_shards(self._cluster, fault.nodes[0], self._probes):
+            self._failovers[position] = Failover(fault.nodes[0], shards, is_clean=True)
+            self._nemesis.start_task(self._probes.prepare(self._failovers[position]), "probes")
+
+    async def inject(self, fault: NodeFault, position: int) -> None:
+        """Inject a fault, and let its probes go on after the failover. One that is not ready misses its occasion."""
+        failover = self._failovers.get(position)
+        if failover is None or failover.node not in fault.nodes:
+            await self._nemesis.inject(fault, position)
+            return
+        await failover.confirm_leader(self._cluster)
+        failover.prepared.has_passed = True
+        await self._nemesis.inject(fault, position)
+        failover.injected_at = time.monotonic()
+        self._nemesis.start_task(self._failovers.pop(position).wait_for_successors(self._cluster), "failover")
+
+    def release(self, position: int) -> None:
+        """Let the probes go on that still wait for a fault, because it was skipped or hit another node."""
+        if position in self._failovers:
+            self._failovers.pop(position).end(moved_shards=())

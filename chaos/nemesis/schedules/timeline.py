@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import takewhile
 from math import inf
@@ -17,9 +18,10 @@ from typing import NamedTuple
 from tenfold.chaos.nemesis.aiming import NodeChooser, create_fault, random_for, shuffled_cycle
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.entry import Entry, NodeChoice
 from tenfold.chaos.nemesis.fault import NodeFault
 from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.target import Target
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -30,6 +32,8 @@ LATE_S = 1.0
 """A fault waits until its target has been found, which takes less than this unless the host or the cluster is busy."""
 SAME_TIME_S = 0.2
 """Faults that are due together begin within about this time of each other."""
+PROBE_LEAD_S = 1.0
+"""How long before a fault its probes begin to prepare their data."""
 LENGTH_S = (1.0, 2.5)
 RECOVERY_S = 2.0
 """The time in which a node usually restarts and catches up."""
@@ -76,8 +80,16 @@ def draw_length_s(generator: Random) -> float:
 class Timeline:
     """Injects the `entries` within `duration_s`. Call `run` and `settle`, and finally heal the nemesis."""
 
-    def __init__(self, nemesis: Nemesis, entries: Sequence[Entry], duration_s: float, seed: int) -> None:
+    def __init__(
+        self,
+        nemesis: Nemesis,
+        entries: Sequence[Entry],
+        duration_s: float,
+        seed: int,
+        probes: TimelineProbes | None = None,
+    ) -> None:
         self._nemesis = nemesis
+        self._probes = probes
         self._target = nemesis.target
         self._entries = entries
         self._duration_s = duration_s
@@ -113,7 +125,7 @@ class Timeline:
         return False
 
     async def _follow(self, position: int) -> None:
-        entry = self._entries[position]
+        entry = await self._prepare_probes(position)
         async for at_s in due_times(entry, self._elapsed_s, self._duration_s):
             for_s = min(entry.for_s or inf, self._duration_s - at_s)
             try:
@@ -121,6 +133,9 @@ class Timeline:
             except TenfoldError as error:
                 self._nemesis.log.record_fault("info", SKIPPED, entry=position, note=error.message)
                 continue
+            finally:
+                if self._probes is not None:
+                    self._probes.release(position)
             self._planned_ends_s[fault] = at_s + for_s
             is_late = self._elapsed_s() - at_s > min(LATE_S, for_s / 2)  # Ending on time would then leave too little.
             await asyncio.sleep(for_s if is_late else at_s + for_s - self._elapsed_s())
@@ -130,6 +145,21 @@ class Timeline:
             del self._planned_ends_s[fault]
             self._recoveries.append(self._nemesis.start_task(self._nemesis.recover(fault, position), "recovery"))
 
+    async def _prepare_probes(self, position: int) -> Entry:
+        """Start the probes shortly before an entry's first time. Return the entry, with a random target now chosen."""
+        entry = self._entries[position]
+        is_random = not {"", NodeChoice.RANDOM}.isdisjoint(entry.targets)
+        is_predictable = len(entry.targets) == 1 and not (is_random and entry.every_s)
+        if self._probes is None or not is_predictable or entry.at_s < PROBE_LEAD_S:
+            return entry
+        await asyncio.sleep(entry.at_s - PROBE_LEAD_S - self._elapsed_s())
+        with suppress(TenfoldError, TimeoutError):
+            async with asyncio.timeout(PROBE_LEAD_S / 2):
+                names = await self._chooser.choose(entry)
+                entry = entry.aimed_at(names) if is_random else entry
+                await self._probes.prepare(create_fault(self._target, entry, names), position)
+        return entry
+
     async def _inject(self, entry: Entry, position: int) -> NodeFault:
         """Inject an entry that is due. Raises a TenfoldError that says why that is not possible."""
         nodes = self._target.expand(await self._chooser.choose(entry))
@@ -137,7 +167,7 @@ class Timeline:
             await asyncio.sleep(POLL_S)
         async with self._injecting:
             fault = create_fault(self._target, entry, susceptible_nodes(self._target, entry.kind, nodes))
-            await self._nemesis.inject(fault, position)
+            await (self._probes or self._nemesis).inject(fault, position)
         return fault
 
     def _are_returning(self, nodes: Collection[str], at_s: float) -> bool:
