@@ -23,6 +23,7 @@ class TimedFault(msgspec.Struct):
     """Empty if the fault was not injected."""
     start_s: float
     end_s: float
+    due_s: float
     note: str = ""
     no_effect: str = ""
     """Why it could have no effect, or "" if it could."""
@@ -55,7 +56,9 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
             continue
         entry = entries[event.entry]
         now_s = on_clock(event.time)
-        fault = TimedFault(event.entry, entry.kind, "+".join(entry.targets), [], now_s, now_s)
+        repeats = int(round((now_s - entry.at_s) / entry.every_s, 2)) if entry.every_s else 0
+        due_s = entry.at_s + repeats * (entry.every_s or 0.0)
+        fault = TimedFault(event.entry, entry.kind, "+".join(entry.targets), [], now_s, now_s, round(due_s, 3))
         if event.f == SKIPPED:
             fault.no_effect = event.note or ""
             faults.append(fault)

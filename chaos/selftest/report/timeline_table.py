@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from tenfold.chaos.base.report.markup import Html, format_time, section, table
+from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
 from tenfold.chaos.selftest.history import History
@@ -67,4 +68,5 @@ def _length(fault: TimedFault) -> str:
 
 
 def _remark(fault: TimedFault) -> str:
-    return f"no effect, because {fault.no_effect}" if fault.no_effect else fault.note
+    remark = f"no effect, because {fault.no_effect}" if fault.no_effect else fault.note
+    return f"{remark}; late, it was due at {fault.due_s:g} s" if fault.start_s - fault.due_s > LATE_S else remark
