@@ -86,15 +86,19 @@ class Nemesis:
         self._tasks.append(task)
         return task
 
+    async def stop(self) -> None:
+        """End the background tasks of the schedules."""
+        tasks, self._tasks = self._tasks, []
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
     async def heal(self) -> None:
         """Stop the schedules and undo all active faults, without waiting for the nodes to catch up.
 
         Raises RecoveryError at the end if a fault could not be undone.
         """
-        tasks, self._tasks = self._tasks, []
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await self.stop()
         failures = []
         for fault in reversed([*self._active]):
             try:

@@ -89,7 +89,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
     entries = entries_of(history)
     timeline = find_timed_faults(history, entries)
-    undecided += describe_ineffective(entries, timeline)
+    undecided += describe_ineffective(entries, timeline).values()
     undecided += unexplained_errors(history)
     undecided += _unmet_requirements(check, history.header.options.get("require", ()))
     verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
@@ -211,11 +211,11 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     checks = {}
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
-        checks[name] = add_probe_findings(_check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
+        checks[name] = add_probe_findings(check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
     return _claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
 
 
-def _check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:
+def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:
     """Run the checker of one workload, and give its guarantees their full names."""
     check = spec.check(history, path)
     full_names = {guarantee.name: guarantee.full_name(name) for guarantee in spec.guarantees}

@@ -79,14 +79,14 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
     return faults
 
 
-def describe_ineffective(entries: Sequence[Entry], faults: Iterable[TimedFault]) -> list[str]:
+def describe_ineffective(entries: Sequence[Entry], faults: Iterable[TimedFault]) -> dict[Entry, str]:
     """Return a line for each entry of which no fault could have an effect."""
     reasons = dict.fromkeys(range(len(entries)), "the run ended before its turn")
     for fault in faults:
         if reasons[fault.entry]:
             reasons[fault.entry] = fault.no_effect
-    return [
-        f"{entry.label} at {entry.at_s:g} s had no effect: {reason}"
+    return {
+        entry: f"{entry.label} at {entry.at_s:g} s had no effect: {reason}"
         for entry, reason in zip(entries, reasons.values(), strict=True)
         if reason
-    ]
+    }

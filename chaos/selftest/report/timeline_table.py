@@ -14,11 +14,11 @@ COLUMNS = ("at", "for", "fault", "note", "time of the run")
 TERMINAL_FAULTS_MAX = 20
 
 
-def timeline_lines(faults: Sequence[TimedFault]) -> Iterator[str]:
+def timeline_lines(faults: Sequence[TimedFault], heading: str = "timeline") -> Iterator[str]:
     """Yield the lines for a terminal, ending with an empty one, or nothing if there is no fault."""
     if not faults:
         return
-    yield "  timeline"
+    yield f"  {heading}"
     for fault in faults[:TERMINAL_FAULTS_MAX]:
         length = f" for {_length(fault)}" if fault.nodes else ""
         yield "    " + one_line(f"{_label(fault)} at {fault.start_s:.1f} s{length}: {_remark(fault)}")

@@ -18,7 +18,8 @@ from typing import Any
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, Fault, abbreviate_kinds
+from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kinds
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
 from tenfold.cluster.errors import invalid

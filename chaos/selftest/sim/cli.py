@@ -11,18 +11,21 @@ from __future__ import annotations
 
 import re
 import secrets
+import shlex
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
+from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
-from tenfold.chaos.selftest.sim.knobs import CLIENTS
-from tenfold.client.cli.command import command
+from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
+from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import SIMULATE, describe_other_commands
@@ -39,7 +42,6 @@ SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
 NODES_MIN = 3
 """Every shard has three replicas, each on a different node."""
-NODES_MAX = 9
 OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
 """The options that do not affect the run itself."""
 
@@ -52,23 +54,61 @@ Minutes = Annotated[
 Faults = Annotated[
     str,
     typer.Option(
-        help="Inject these comma-separated faults, such as kill,partition, or the groups all, usual, damage, "
-        "members or none. Default: usual, plus damage and members for two in five seeds each."
+        help=f"Inject these comma-separated faults: {', '.join(NODE_FAULTS)}, the simulator's own in "
+        "`tenfold docs reference/faults`, or the groups all, usual, damage, members or none. "
+        "Default: usual, plus damage and members for two in five seeds each."
     ),
 ]
 Workload = Annotated[
-    str, typer.Option(help="Run this workload: kv, bank, blob, items, kafka, lock, queue, search, sql, stream or all.")
+    str,
+    typer.Option(
+        help="Run these comma-separated workloads: kv, bank, blob, items, kafka, lock, queue, search, sql, "
+        "stream or all."
+    ),
 ]
 Nodes = Annotated[
     int, typer.Option(help=f"Simulate this many nodes, from {NODES_MIN} to {NODES_MAX}. With 0, the seed decides.")
 ]
 Shards = Annotated[
-    int, typer.Option("--data-shards", help="Simulate this many data shards. With 0, the seed decides.", min=0, max=15)
+    int,
+    typer.Option(
+        "--data-shards", help="Simulate this many data shards. With 0, the seed decides.", min=0, max=SHARDS_MAX
+    ),
 ]
 Clients = Annotated[
     int, typer.Option(help="Simulate this many clients, in addition to two that send raw requests.", min=1, max=64)
 ]
 Bug = Annotated[str, typer.Option(help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")]
+
+
+class _Settings(NamedTuple):
+    """What all seeds of a command share. An empty `faults`, or 0 for `nodes` or `data_shards`, lets the seed choose."""
+
+    duration_s: float
+    faults: str
+    workload: str
+    nodes: int
+    data_shards: int
+    clients: int
+
+    def to_options(self, seed: int) -> Options:
+        """Validate the settings and return the options of one run. Raises InvalidArgument."""
+        from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
+        from tenfold.chaos.selftest.sim.run import Options
+        from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+
+        load_workload(self.workload)
+        kinds = expand_groups(_fault_names(self.faults)) if self.faults else kinds_for_seed(seed)
+        if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
+            names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
+            elsewhere = describe_other_commands(unknown[0], SIMULATE)
+            raise invalid("faults", elsewhere or f"{unknown[0]!r} is not one of {names}")
+        if self.nodes and not NODES_MIN <= self.nodes <= NODES_MAX:
+            advice = "use 0 to let the seed decide"
+            raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {self.nodes}; {advice}")
+        return Options(
+            seed, self.duration_s, self.nodes, self.data_shards, self.clients, kinds=kinds, workload=self.workload
+        )
 
 
 @app.callback()
@@ -80,6 +120,10 @@ def group() -> None:
 def run(
     context: typer.Context,
     output: Output,
+    file: Annotated[
+        Path | None,
+        typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
+    ] = None,
     seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
     seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
     minutes: Minutes = 2.0,
@@ -116,39 +160,64 @@ def run(
 
     if page is not None and (seeds or budget):
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
+    settings = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients)
     if case is not None:
         _reject_options_with_case(context)
         to_run: Iterable[Case] = [cases.read(case)]
+        run_report = RunReport(str(case))
     else:
+        check_minutes(minutes)
         cases.check_bug_name(bug)  # check now, because in a worker it would crash every seed
-        all_options = (
-            _build_options(
-                number,
-                minutes=minutes,
-                faults=faults,
-                workload=workload,
-                nodes=nodes,
-                shards=data_shards,
-                clients=clients,
-            )
-            for number in parse_seeds(seed, seeds, endless=bool(budget))
-        )
-        to_run = (cases.Case(options, bug) for options in all_options)
-    requested_faults = _fault_names(faults)
-    run_report = RunReport(str(case) if case is not None else "", quiet=bool(budget), requested_faults=requested_faults)
+        if file is None:
+            all_options = map(settings.to_options, parse_seeds(seed, seeds, endless=bool(budget)))
+            to_run = (cases.Case(options, bug) for options in all_options)
+            run_report = RunReport(quiet=bool(budget), requested_faults=_fault_names(faults))
+        else:
+            to_run, run_report = _plan_experiment(context, file, settings)
     budget_s = parse_duration(budget, "for") if budget else None
     if page is None:
         run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report.add)
     else:
         _run_with_page(next(iter(to_run)), page, run_report)
-    output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.summary())
-    not_run = run_report.faults_not_run()
-    if not_run and run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
-        note(
-            f"error: requested faults never ran: {', '.join(map(standard_fault_name, not_run))}; "
-            "raise --minutes or run more --seeds"
-        )
+    output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.final_text())
+    if run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
+        for doubt in run_report.doubts():
+            note(f"error: {doubt}")
     return run_report.exit_code()
+
+
+def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[Iterable[Case], RunReport]:
+    """Return the runs of an experiment file and their report. The options that the user `typed` replace its values."""
+    from tenfold.chaos.selftest.sim.case import Case
+    from tenfold.chaos.selftest.sim.commands.experiment import ExperimentReport, complete_options, read_file
+    from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+
+    file = read_file(path)
+    if typed.faults:
+        file.replace_faults(typed.faults.split(","))
+    settings = _Settings(
+        duration_s=typed.duration_s if was_passed(context, "minutes") else file.duration_s,
+        faults=",".join(file.faults) or "none",
+        workload=typed.workload if was_passed(context, "workload") else ",".join(file.workloads(load_workload)),
+        nodes=typed.nodes or file.cluster.nodes,
+        data_shards=typed.data_shards or file.cluster.shards,
+        clients=typed.clients,
+    )
+    seed, seeds, budget, bug = (context.params[name] for name in ("seed", "seeds", "budget", "bug"))
+    numbers = parse_seeds(file.seed if seed is None and not seeds else seed, seeds, endless=bool(budget))
+    to_run = (Case(complete_options(settings.to_options(number), file), bug) for number in numbers)
+    repeated = _typed_options(context, except_for={*OPTIONS_ALLOWED_WITH_CASE, "file", "seed", "seeds", "budget"})
+    repeat_command = shlex.join([*SIMULATE.split(), str(path), *chain.from_iterable(repeated.items())])
+    return to_run, ExperimentReport(repeat_command, quiet=bool(budget), requested_faults=_fault_names(settings.faults))
+
+
+def _typed_options(context: typer.Context, except_for: Container[str]) -> dict[str, str]:
+    """Return the options on the command line with their values, except for these parameters."""
+    return {
+        parameter.opts[0]: str(context.params[parameter.name])
+        for parameter in context.command.params
+        if parameter.name and parameter.name not in except_for and was_passed(context, parameter.name)
+    }
 
 
 def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
@@ -189,9 +258,8 @@ def shrink(
     from tenfold.chaos.selftest.sim import case as cases
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
-    options = _build_options(
-        seed, minutes=minutes, faults=faults, workload=workload, nodes=nodes, shards=data_shards, clients=clients
-    )
+    check_minutes(minutes)
+    options = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients).to_options(seed)
     path = out or Path("build/sim") / f"case-{seed}.json"
     cases.check_writable(path)  # before the search, whose result would be lost
     shrinker = Shrinker(cases.Case(options, bug), note, tries)
@@ -204,17 +272,8 @@ def shrink(
 
 
 def _reject_options_with_case(context: typer.Context) -> None:
-    """Raise InvalidArgument if the command line has an option that the case file would override.
-
-    An option counts whenever the user typed it, even with its default value.
-    """
-    conflicting: list[str] = []
-    for parameter in context.command.params:
-        source = context.get_parameter_source(parameter.name or "")
-        is_on_command_line = source is not None and source.name == "COMMANDLINE"
-        if is_on_command_line and parameter.name not in OPTIONS_ALLOWED_WITH_CASE:
-            conflicting.append(parameter.opts[0])
-    if conflicting:
+    """Raise InvalidArgument if the user typed an option that the case file would override, even with its default."""
+    if conflicting := _typed_options(context, except_for=OPTIONS_ALLOWED_WITH_CASE):
         raise invalid("case", f"a case file has its own options and cannot be combined with {', '.join(conflicting)}")
 
 
@@ -239,37 +298,6 @@ def parse_seeds(seed: int | None, seeds: str, *, endless: bool) -> Iterable[int]
     if not first <= last < first + SEEDS_MAX:
         raise invalid("seeds", f"{seeds} must contain 1 to {SEEDS_MAX} seeds")
     return range(first, last + 1)
-
-
-def _build_options(
-    seed: int, *, minutes: float, faults: str, workload: str, nodes: int, shards: int, clients: int
-) -> Options:
-    """Validate the command-line options and return the options of one run. Raises InvalidArgument.
-
-    An empty `faults` lets the seed choose the kinds of fault. Likewise, 0 for `nodes` or `shards` lets the seed choose
-    that number.
-    """
-    from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-    from tenfold.chaos.selftest.sim.run import Options, load_workload
-
-    load_workload(workload)
-    check_minutes(minutes)
-    kinds = expand_groups(_fault_names(faults)) if faults else kinds_for_seed(seed)
-    if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
-        names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
-        elsewhere = describe_other_commands(unknown[0], SIMULATE)
-        raise invalid("faults", elsewhere or f"{unknown[0]!r} is not one of {names}")
-    if nodes and not NODES_MIN <= nodes <= NODES_MAX:
-        raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {nodes}; use 0 to let the seed decide")
-    return Options(
-        seed,
-        duration_s=minutes * 60,
-        nodes=nodes,
-        shards=shards,
-        clients=clients,
-        kinds=kinds,
-        workload=workload,
-    )
 
 
 def _fault_names(faults: str) -> list[str]:

@@ -14,7 +14,7 @@ import random
 from collections.abc import Sequence
 
 from tenfold.chaos.selftest.sim.cluster import SimCluster
-from tenfold.chaos.selftest.sim.faults.damage import damaged_nodes, unmark_repaired_nodes
+from tenfold.chaos.selftest.sim.faults.damage_budget import damaged_nodes, unmark_repaired_nodes
 from tenfold.proto.gen.meta_pb2 import Replica
 
 APPLY_LAG_MAX = 200

@@ -16,6 +16,8 @@ from tenfold.cluster.limits import DEFAULT, Limits, check
 
 CLIENTS = 8
 """The default number of simulated clients."""
+NODES_MAX = 9
+SHARDS_MAX = 15
 
 FLOORS = {
     "key_bytes_max": 64,

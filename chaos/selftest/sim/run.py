@@ -18,24 +18,30 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from types import MappingProxyType
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
-from tenfold.chaos.selftest.sim.faults.profiles import profile_for_seed
-from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, Fault, draw_schedule
+from tenfold.chaos.selftest.sim.faults.profiles import MIXED, profile_for_seed
+from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, draw_schedule
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
-from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
-from tenfold.cluster.errors import invalid
+from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 from tenfold.cluster.limits import DEFAULT
 
 CHECK_INTERVAL_S = 0.1
@@ -53,9 +59,7 @@ SHARD_COUNTS = (1, 2, 3)
 REPLICATION_FACTOR = 3
 SHUFFLED_CALLBACKS_SHARE = 0.85
 """The share of seeds that run callbacks in random order. The others keep asyncio's order."""
-
-if TYPE_CHECKING:
-    from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload
+INVARIANTS = "simulator-invariants"
 
 T = TypeVar("T")
 
@@ -77,17 +81,9 @@ class Options(msgspec.Struct, frozen=True):
     schedule: tuple[Fault, ...] | None = None
     shipped_limits: bool = False  # use the production defaults instead of drawing limits
     workload: str = "kv"
-
-
-def load_workload(name: str) -> type[SimulatedWorkload | CombinedWorkload]:
-    """Return the class of a workload, or of "all". Raises InvalidArgument if the simulator has no such workload."""
-    if workload_class := find_workload_class(name):
-        return workload_class
-    from tenfold.chaos.selftest.sim.workloads import combined  # It imports every workload.
-
-    if name != "all":
-        raise invalid("workload", f"{name!r} is not one of {', '.join(combined.WORKLOAD_CLASSES)}, all")
-    return combined.CombinedWorkload
+    replicas: int = REPLICATION_FACTOR
+    timeline: tuple[Entry, ...] = ()
+    assesses_guarantees: bool = False
 
 
 class SeedResult(msgspec.Struct):
@@ -111,6 +107,8 @@ class SeedResult(msgspec.Struct):
     reasons: list[str] = []
     tail: list[str] = []
     fault_kinds: list[str] = []
+    guarantees: list[Assessment] = []
+    timeline: list[TimedFault] = []
     failure_kind: FailureKind | None = None
 
 
@@ -140,7 +138,8 @@ class Run:
     def __init__(self, options: Options) -> None:
         self.options = options
         self.rng = random.Random(f"{options.seed}/knobs")
-        profile = profile_for_seed(options.seed)
+        # A profile may keep the clients idle, which would leave a guarantee without its occasions.
+        profile = MIXED if options.assesses_guarantees else profile_for_seed(options.seed)
         nodes = options.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
         shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
         workload_class = load_workload(options.workload)
@@ -157,7 +156,7 @@ class Run:
             self.limits,
             nodes=nodes,
             shards=shards,
-            replicas=REPLICATION_FACTOR,
+            replicas=options.replicas,
         )
         self.schedule: Sequence[Fault]
         if options.schedule is None:
@@ -172,7 +171,8 @@ class Run:
             rate_per_s=options.rate_per_s or workload_class.rate_per_s,
             duration_s=options.duration_s,
         )
-        self.nemesis = Nemesis(self.cluster, self.workload.recorder)
+        recorders = [part.recorder for part in self.workload.parts]
+        self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
         self._final_reads_started = False
 
     def execute(self) -> SeedResult:
@@ -184,12 +184,12 @@ class Run:
         except Exception as error:
             final = _Assessment(Verdict.CRASH, [_crash(error)])
         failures = simulation.failures + final.failures
-        return SeedResult(
+        result = SeedResult(
             seed=self.options.seed,
             verdict=final.verdict,
             trace_hash=self.transcript.hash(),
             operations=self.workload.operations,
-            faults=self.nemesis.injected,
+            faults=self.nemesis.injected + self.nemesis.shared.injected.total(),
             virtual_s=round(self.loop.now, 3),
             wall_s=round(time.perf_counter() - started, 3),
             unknown=final.unknown_operations,
@@ -200,6 +200,23 @@ class Run:
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
+        if self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
+            result.timeline = find_timed_faults(self.workload.parts[0].history(), self.options.timeline)
+            result.guarantees = [row for part in self.workload.parts for row in part.assess_guarantees()]
+            result.guarantees.append(self._assess_invariants(result))
+        return result
+
+    def _assess_invariants(self, result: SeedResult) -> Assessment:
+        """Return the row for what only the simulator checks, so that every violation appears in the table."""
+        problems = [failure.text for failure in (*self.cluster.oracles.violations, *self.workload.violations())]
+        has_violated_row = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
+        if result.verdict == Verdict.VIOLATION and not has_violated_row:
+            problems += result.reasons
+        if problems:
+            return Assessment(INVARIANTS, GuaranteeResult.VIOLATED, 1, problems[0])
+        outcome = GuaranteeResult.HELD if result.applied else GuaranteeResult.NOT_EXERCISED
+        evidence = f"checked inside the nodes, over {result.applied:,} applied entries and {result.elections} elections"
+        return Assessment(INVARIANTS, outcome, result.applied, evidence)
 
     def _simulate(self) -> _Assessment:
         """Run the event loop to the end, and return the verdict so far with its failures."""
@@ -234,6 +251,7 @@ class Run:
         self.transcript.record_bytes(self.workload.file.getvalue())
         # The age that a stale read reports is reliable only if no fault has delayed a message.
         no_delays = NON_DELAYING_KINDS.issuperset(fault.kind for fault in self.schedule)
+        no_delays &= all(has_effect(entry.kind, Effect.KILLS) for entry in self.options.timeline)
         stale_reads = self.workload.check_stale() if no_delays else []
         if history_verdict is Verdict.VIOLATION or stale_reads:
             return _Assessment(Verdict.VIOLATION, failures + stale_reads, unknown)
@@ -254,10 +272,14 @@ class Run:
             monitor = self.loop.create_task(self._monitor(), name="oracles")
             monitor.add_done_callback(lambda _: clients.cancel())  # a violation stops the clients at once
             self.nemesis.run(self.schedule)
+            if entries := self.options.timeline:
+                timeline = Timeline(self.nemesis.shared, entries, self.options.duration_s, self.options.seed)
+                self.nemesis.start_shared(timeline.run())
             try:
                 await self._sleep_until(self.loop.now + self.options.duration_s, monitor)
                 await self._check_recovery(clients, monitor)
             finally:  # Both tasks use the cluster, so they must end before it is closed.
+                await self.nemesis.shared.stop()
                 monitor.cancel()
                 clients.cancel()
                 await asyncio.gather(clients, monitor, return_exceptions=True)
@@ -310,7 +332,7 @@ class Run:
 
         `clients` is the task that runs the workload, and `monitor` is the task that runs the periodic checks.
         """
-        self.nemesis.heal()
+        await self.nemesis.heal()
         quorum = self._reduce_to_minimal_quorum()
         await self._converge(str(quorum), lambda: describe_unconverged(self.cluster, quorum), monitor)
         self.workload.stop()

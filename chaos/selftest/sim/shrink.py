@@ -17,7 +17,8 @@ import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case, expected_from
-from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
+from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 
 MARGIN_S = 0.5

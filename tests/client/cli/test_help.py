@@ -7,7 +7,7 @@ import pytest
 
 from docs.generate import __main__ as generator
 from tenfold import LocalCluster, SyncLocalCluster, compose
-from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES
+from tenfold.chaos.selftest.sim.workloads.combined import all_workloads
 from tenfold.client.cache import Cache, SyncCache
 from tenfold.client.cli.output import run_app
 from tenfold.client.edge import Edge
@@ -63,7 +63,7 @@ def test_chaos_run_shows_its_presets_and_options(capsys):
 
 def test_the_help_names_every_workload_of_the_simulator():
     (option,) = (parameter for parameter in COMMANDS["tenfold sim run"].params if parameter.name == "workload")
-    assert {*WORKLOAD_CLASSES, "all"} <= set(re.findall(r"\w+", option.help))
+    assert {*all_workloads(), "all"} <= set(re.findall(r"\w+", option.help))
 
 
 OLD_OPTIONS = {

@@ -18,6 +18,7 @@ from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, r
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.client.cli.output import Exit, note
+from tenfold.cluster.renamed import standard_fault_name
 
 TAIL_LINES = 60
 """How many of the last lines of its transcript are printed for a failing seed."""
@@ -114,16 +115,24 @@ class RunReport:
         requested = (name for name in dict.fromkeys(self._requested_faults) if name != "none")
         return [name for name in requested if injected.isdisjoint(expand_groups([name]))]
 
+    def doubts(self) -> list[str]:
+        """Return why the verdict is not ok even if every seed passed."""
+        not_run = ", ".join(map(standard_fault_name, self.faults_not_run()))
+        return [f"requested faults never ran: {not_run}; raise --minutes or run more --seeds"] if not_run else []
+
     def worst_verdict(self) -> Verdict:
         """Return the worst verdict of all seeds. A requested fault that never ran counts as "unknown"."""
         verdicts = {result.verdict for result in self.results}
-        if self.faults_not_run():
+        if self.doubts():
             verdicts.add(Verdict.UNKNOWN)
         return worst_verdict(verdicts)
 
     def exit_code(self) -> int:
         """Return the exit code of the worst verdict."""
         return int(EXIT_CODES[self.worst_verdict()])
+
+    def final_text(self) -> str:
+        return self.summary()
 
     def summary(self) -> str:
         """Return one line with the overall verdict and the totals."""

@@ -14,9 +14,9 @@ one direction of the network between two hosts. A host is the machine of a node 
 from __future__ import annotations
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
 from tenfold.chaos.selftest.sim.faults.toolkit import (
     CLOCK_DRIFT_MAX,
+    Fault,
     FaultScript,
     FaultToolkit,
     Links,

@@ -1,9 +1,4 @@
-"""Faults that destroy data on disk, within a budget: only a minority of each shard's replicas is damaged at a time.
-
-A node counts as damaged from the moment of the fault, whether or not it has noticed. It is repaired once it has
-restarted and again holds every replica that the shard map and the voters' configurations expect of it.
-The shard map is the cluster's record of which node holds which replica. Blob files hold the data of S3-style objects,
-and are copied between nodes outside the Raft log.
+"""Faults that destroy data on disk, within the limits of `damage_budget.py`.
 
 These faults spare the end of the log, because a power cut may follow and take the sync mark with it. The settled bytes
 of a log file are those before that end. `stopped_files.py` damages the end and the mark.
@@ -19,12 +14,11 @@ from __future__ import annotations
 
 import random
 
-from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import FaultToolkit, NoTarget, pick, rng_for
+from tenfold.chaos.selftest.sim.cluster import Termination
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, NoTarget, pick, rng_for
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import LOG_PREFIX
-from tenfold.node.replication.replica import Replica
 from tenfold.node.storage.sync_mark import LOG_MARK_PATH
 
 BLOCK_BYTES = (64, 512, 4096)
@@ -36,103 +30,11 @@ CRASH_SHARE = 0.6
 POWER_CUT_SHARE = 0.5
 """The share of those crashes that are power cuts instead of kills."""
 
-# -- the budget --------------------------------------------------------------------------------------------------------
-
-
-def unmark_repaired_nodes(cluster: SimCluster) -> None:
-    """Stop counting the nodes that have been repaired as damaged."""
-    for name, host in cluster.hosts.items():
-        if host.damaged_incarnation is not None and _is_repaired(cluster, name, host):
-            host.damaged_incarnation = None
-            cluster.oracles.damaged_hosts.remove(name)
-            cluster.transcript.note(name, "is whole again")
-
-
-def damaged_nodes(cluster: SimCluster) -> set[str]:
-    """Return the nodes that are marked as damaged or lost for good. Call `unmark_repaired_nodes` first."""
-    damaged = {name for name, host in cluster.hosts.items() if host.damaged_incarnation is not None}
-    return {*cluster.lost_nodes, *damaged}
-
-
-def _is_repaired(cluster: SimCluster, name: str, host: Host) -> bool:
-    """Return whether a damaged node has restarted and everything that it lost has been copied again."""
-    node = host.node
-    if node is None or host.damaged_incarnation is None or host.incarnation <= host.damaged_incarnation:
-        return False
-    if name in cluster.oracles.outdated_hosts:
-        return False
-    # The node has a corrupt replica, has not rejoined after losing its data, or has a sidecar that still copies data.
-    if node.shards.quarantined or node.shards.lost or host.is_catching_up():
-        return False
-    copies = _intact_blob_copies(cluster)
-    # A blob with one copy is still being repaired. A blob with none was deleted.
-    if any(len(copies.get(path, ())) == 1 for path in host.blobs_at_damage):
-        return False
-    return all(
-        _has_expected_replica(cluster, name, shard, node.shards.replicas.get(shard))
-        for shard in range(cluster.shards + 1)
-    )
-
-
-def _has_expected_replica(cluster: SimCluster, name: str, shard: int, replica: Replica | None) -> bool:
-    """Return whether the node's replica, or its absence, is what the map and all active configurations expect.
-
-    `replica` is None if the node holds no replica of the shard. A replica that the map assigns to the node must also
-    be a voter in its own configuration.
-    """
-    assigned = {row.id for row in cluster.shard_placement(shard).replicas if row.node == name}
-    expected = set(assigned)
-    for voters in cluster.voters_in_force(shard):
-        expected.update(replica_id for replica_id, node in voters.items() if node == name)
-    if replica is None:
-        return not expected
-    if any(replica_id != replica.core.replica for replica_id in expected):
-        return False
-    return all(replica.core.configuration.votes(replica_id) for replica_id in assigned)
-
-
-def can_damage(cluster: SimCluster, candidate: str) -> bool:
-    """Return whether damaging `candidate` too leaves every majority intact, before and after any move in progress.
-
-    If more than one node would be damaged, every blob file must also have an intact copy on another node. The
-    voters of each sidecar must keep their majority too. Nodes that have been repaired are unmarked first.
-    """
-    unmark_repaired_nodes(cluster)
-    damaged = {*damaged_nodes(cluster), candidate}
-    if len(damaged) > 1 and any(holders <= damaged for holders in _intact_blob_copies(cluster).values()):
-        return False
-    for host in cluster.hosts.values():
-        voters = host.sidecar_voters()
-        if voters and 2 * len(voters & damaged) >= len(voters):
-            return False
-    healthy = set(cluster.hosts) - damaged
-    groups = (group for shard in range(cluster.shards + 1) for group in cluster.voter_groups(shard))
-    return all(group.has_majority_in(healthy) for group in groups)
-
-
-def _intact_blob_copies(cluster: SimCluster) -> dict[str, set[str]]:
-    """Return the nodes that hold an intact copy of each blob file."""
-    copies: dict[str, set[str]] = {}
-    for name, host in cluster.hosts.items():
-        for path in set(host.storage.blob_paths()) - host.storage.corrupted_blobs:
-            copies.setdefault(path, set()).add(name)
-    return copies
-
 
 def pick_victim(toolkit: FaultToolkit, fault: Fault) -> Host:
     """Choose a node that the budget allows to be damaged. Raises NoTarget if there is none."""
     candidates = [name for name in toolkit.cluster.hosts if can_damage(toolkit.cluster, name)]
     return toolkit.host(pick(candidates, fault.draws[0]))
-
-
-def mark_damaged(toolkit: FaultToolkit, host: Host) -> None:
-    """Count the host against the budget, and tell the invariant checks that it may report corrupt replicas."""
-    host.damaged_incarnation = host.incarnation
-    host.blobs_at_damage = host.storage.blob_paths()
-    toolkit.cluster.oracles.damaged_hosts.add(host.name)
-
-
-# -- the faults --------------------------------------------------------------------------------------------------------
 
 
 def flip_data_bit(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -209,7 +111,7 @@ def _finish_damage(toolkit: FaultToolkit, fault: Fault, host: Host, description:
 
     Return `description`, extended with the host's name and any crash.
     """
-    mark_damaged(toolkit, host)
+    mark_damaged(toolkit.cluster, host)
     if host.process is not None and fault.draws[1] < CRASH_SHARE:
         how = Termination.POWER if fault.draws[2] < POWER_CUT_SHARE else Termination.KILL
         description += f"; {toolkit.crash(host.name, how, fault.for_s)}"
@@ -227,6 +129,6 @@ def wipe_disk(toolkit: FaultToolkit, fault: Fault) -> str:
     crash_description = "while it is down"
     if host.process is not None:
         crash_description = toolkit.crash(host.name, Termination.POWER, fault.for_s)
-    mark_damaged(toolkit, host)
+    mark_damaged(toolkit.cluster, host)
     host.storage.wipe()
     return f"the disk of {host.name} is wiped; {crash_description}"

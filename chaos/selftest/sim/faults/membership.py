@@ -19,9 +19,8 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tenfold.chaos.selftest.sim.cluster import SimCluster
-from tenfold.chaos.selftest.sim.faults.damage import can_damage
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import FaultToolkit, NoTarget, pick
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, NoTarget, pick
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken

@@ -7,95 +7,58 @@ step.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from types import MappingProxyType
+import asyncio
+from collections.abc import Coroutine, Sequence
+from typing import Any, NamedTuple
 
-from tenfold.chaos.selftest.sim.faults import (
-    basic,
-    damage,
-    membership,
-    reconfiguration,
-    replication,
-    stopped_files,
-    traps,
-)
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import FaultScript, FaultToolkit, NoTarget
+from tenfold.chaos.nemesis import runner
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.schedules.timeline import susceptible_nodes
+from tenfold.chaos.selftest.history import EventType, Recorder
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget, rng_for
+from tenfold.cluster.errors import TenfoldError
 
-FaultHandler = Callable[[FaultToolkit, Fault], str | FaultScript]
 
-HANDLERS: Mapping[str, FaultHandler] = MappingProxyType(
-    {
-        "kill": basic.kill_node,
-        "kill-leader": basic.kill_leader,
-        "power": basic.cut_power,
-        "power-all": basic.cut_all_power,
-        "move": basic.change_address,
-        "move-all": basic.change_all_addresses,
-        "stop": basic.stop_gracefully,
-        "pause": basic.pause_node,
-        "pause-leader": basic.pause_leader,
-        "cut": basic.partition_pair,
-        "isolate": basic.isolate_leader,
-        "deafen": basic.isolate_one_way,
-        "split": basic.split_cluster,
-        "client-cut": basic.partition_client,
-        "reset": basic.reset_connections,
-        "linger": basic.linger_connections,
-        "clog": basic.clog_links,
-        "slow-link": basic.slow_links,
-        "slow-disk": basic.slow_disk,
-        "stall-disk": basic.stall_disk,
-        "stall-state": basic.stall_state,
-        "full-disk": basic.fill_disk,
-        "failed-sync": basic.fail_sync,
-        "unreadable": basic.fail_reads,
-        "clock-jump": basic.jump_wall_clock,
-        "clock-rate": basic.change_clock_rate,
-        "flip": damage.flip_data_bit,
-        "flip-sealed": damage.flip_metadata_bit,
-        "stale-block": damage.lose_log_write,
-        "wipe": damage.wipe_disk,
-        "corrupt": stopped_files.corrupt_file,
-        "older-folder": stopped_files.restore_older_folder,
-        "join": membership.join_node,
-        "drain": membership.drain_node,
-        "replicas": membership.change_replication_factor,
-        "bury": membership.lose_node,
-        "at-election": traps.attack_at_election,
-        "at-vote": traps.attack_at_vote,
-        "at-commit": traps.attack_at_commit,
-        "at-flush": traps.attack_at_flush,
-        "at-roll": traps.attack_at_segment_roll,
-        "at-snapshot": traps.attack_at_snapshot,
-        "at-sync": traps.cut_power_during_sync,
-        "hunt": traps.attack_every_leader,
-        "seesaw": traps.alternate_leaders,
-        "strand": traps.strand_leader,
-        "old-leader": traps.isolate_slow_leader,
-        "slow-answers": traps.delay_follower_replies,
-        "rival": replication.provoke_rival_candidate,
-        "client-away": replication.outlast_client_sessions,
-        "laggard": replication.force_snapshot,
-        "old-word": replication.deliver_stale_replies,
-        "lost-answers": replication.drop_follower_replies,
-        "at-change": reconfiguration.attack_at_configuration_change,
-    }
-)
-"""The handler of each kind of fault in `schedule.py`. The keys are stored in saved runs, so they do not change."""
+class _AllHistories(NamedTuple):
+    """A `FaultLog` that writes to the history of every workload."""
+
+    recorders: Sequence[Recorder]
+
+    def record_fault(self, type: EventType, f: str, **fields: Any) -> None:
+        for recorder in self.recorders:
+            recorder.record_fault(type, f, **fields)
+
+    def record_probe(self, type: EventType, f: str, **fields: Any) -> None:
+        for recorder in self.recorders:
+            recorder.record_probe(type, f, **fields)
 
 
 class Nemesis(FaultToolkit):
     """Calls the handler of each fault when it is due."""
+
+    def __init__(self, cluster: SimCluster, recorders: Sequence[Recorder], *, counts_occasions: bool = False) -> None:
+        """`recorders` has one history for each workload. The descriptions of faults go only to the first."""
+        log = _AllHistories(recorders)
+        super().__init__(cluster, recorders[0], log if counts_occasions else None)
+        self.shared = runner.Nemesis(self.target, log, lambda line: cluster.transcript.note("nemesis", f"  {line}"))
+        """Injects the faults that have no handler, and those of a timeline."""
+
+    def start_shared(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run a schedule of `shared` in the background. An exception in it fails the run."""
+        task = self.shared.start_task(work, "shared faults")
+        task.add_done_callback(lambda _: task.cancelled() or task.result())
 
     def run(self, schedule: Sequence[Fault]) -> None:
         """Schedule all faults on the loop. Their times count from now."""
         for fault in schedule:
             self.loop.schedule_at(self.loop.now + fault.at_s, self._inject, fault)
 
-    def heal(self) -> None:
-        """Undo all active faults and inject no more. Nodes that are down stay down."""
+    async def heal(self) -> None:
+        """Undo all active faults and inject no more. Nodes that a handler has crashed stay down."""
         self.healed = True
+        await self.shared.heal()
         for undo in list(self._pending_undos.values()):
             undo()
         self._pending_undos.clear()
@@ -113,14 +76,34 @@ class Nemesis(FaultToolkit):
         if self.healed:
             return
         self.cluster.transcript.note("nemesis", f"{fault.kind} {fault.for_s}")
+        handler = ALL_KINDS[fault.kind].handler
+        if handler is None:
+            self.start_shared(self._inject_shared(fault))
+            return
         try:
-            outcome = HANDLERS[fault.kind](self, fault)
+            outcome = handler(self, fault)
         except NoTarget:
             return
         if isinstance(outcome, str):
             self.record(fault.kind, outcome)
         else:
             self._step(outcome)
+
+    async def _inject_shared(self, fault: Fault) -> None:
+        """Inject a fault of `chaos/nemesis` into a leader that has no such fault yet, and undo it."""
+        kind = NODE_FAULTS[fault.kind]
+        try:
+            (node,) = susceptible_nodes(self.target, kind.name, [self.pick_leader(fault)])
+        except (NoTarget, TenfoldError):
+            return
+        if node not in self.shared.down:
+            form = rng_for(fault).choice(kind.forms() or [kind.plain_step()])
+            injection = kind.draw(self.target, node, form, fault.draws[2])
+            self.injected_kinds.add(fault.kind)
+            await self.shared.inject(injection)
+            await asyncio.sleep(fault.for_s)
+            await self.shared.undo(injection)
+            await self.shared.recover(injection)
 
     def _step(self, script: FaultScript) -> None:
         """Run the next step of a fault script, and schedule the one after it."""

@@ -4,7 +4,7 @@ A seed is one simulated run, named after the random seed that determines it. A r
 nothing in depth. Most seeds are therefore dominated by a few related faults, with the limits and the request rate that
 make those faults effective. The limits are the cluster's tunable sizes and timeouts in `cluster/limits.py`.
 
-Profile names are stored in histories, so they do not change. `nemesis.HANDLERS` maps each kind of fault to the function
+Profile names are stored in histories, so they do not change. `schedule.py` maps each kind of fault to the function
 that implements and describes it.
 """
 

@@ -21,8 +21,7 @@ import random
 from collections.abc import Iterator
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import POLL_S, ChangeId, FaultScript, FaultToolkit, rng_for
+from tenfold.chaos.selftest.sim.faults.toolkit import POLL_S, ChangeId, Fault, FaultScript, FaultToolkit, rng_for
 from tenfold.chaos.selftest.sim.faults.traps import TRAP_TIMEOUT_S
 from tenfold.cluster.types import Role
 from tenfold.node.replication.replica import Replica

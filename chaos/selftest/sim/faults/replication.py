@@ -13,8 +13,7 @@ To mute a node is to block its outgoing traffic. A node's state engine is the st
 from __future__ import annotations
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import FaultScript, FaultToolkit, log_uniform, rng_for
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, log_uniform, rng_for
 from tenfold.cluster.raft import read_index
 from tenfold.cluster.types import Role
 

@@ -7,18 +7,30 @@ failing run can be reduced to the few faults that it needs.
 Each seed has a profile, which favours a few related kinds of faults (see `profiles.py`), and a mix, which is the set
 of kinds that may occur at all.
 
-To add a kind of fault, add a row here and a handler to `nemesis.HANDLERS`. The names of the kinds are stored in
-the case files that save a run, so they do not change. Each handler describes what its kind does.
+The kinds in this module choose their victims from the simulator's inside view, and each handler describes its kind.
+Case files store their names, so those do not change. Any other fault of `chaos/nemesis` needs no row here.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from types import MappingProxyType
 from typing import NamedTuple
 
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.selftest.sim.faults import (
+    basic,
+    damage,
+    membership,
+    reconfiguration,
+    replication,
+    stopped_files,
+    traps,
+)
 from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PROFILES, profile_for_seed
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit
+from tenfold.cluster.renamed import standard_fault_name
 
 
 class FaultKind(NamedTuple):
@@ -28,75 +40,77 @@ class FaultKind(NamedTuple):
     weight: float
     duration_range_s: tuple[float, float]
     """The range of how long the fault lasts, or how long a node stays down. It is (0, 0) if the handler needs none."""
+    handler: Callable[[FaultToolkit, Fault], str | FaultScript] | None = None
+    """None for a fault of `chaos/nemesis` that is injected just as on real processes."""
 
 
 COMMON_KINDS = (
-    FaultKind("kill", 3.0, (0.05, 3.0)),
-    FaultKind("kill-leader", 3.0, (0.05, 3.0)),
-    FaultKind("power", 2.0, (0.05, 4.0)),
-    FaultKind("power-all", 0.5, (0.05, 1.0)),
-    FaultKind("stop", 2.0, (0.05, 1.0)),
-    FaultKind("pause", 2.0, (0.02, 5.0)),
-    FaultKind("pause-leader", 2.0, (0.02, 5.0)),
-    FaultKind("cut", 2.0, (0.1, 8.0)),
-    FaultKind("isolate", 1.5, (0.1, 8.0)),
-    FaultKind("deafen", 1.0, (0.1, 6.0)),
-    FaultKind("split", 1.0, (0.5, 6.0)),
-    FaultKind("client-cut", 1.0, (0.1, 4.0)),
-    FaultKind("reset", 3.0, (0.0, 0.0)),
-    FaultKind("linger", 2.0, (0.01, 2.0)),
-    FaultKind("clog", 1.5, (0.3, 5.0)),
-    FaultKind("slow-link", 1.5, (0.2, 5.0)),
-    FaultKind("slow-disk", 1.5, (0.2, 5.0)),
-    FaultKind("stall-disk", 1.5, (0.05, 4.0)),
-    FaultKind("stall-state", 1.0, (0.1, 3.0)),
-    FaultKind("full-disk", 0.7, (0.2, 3.0)),
-    FaultKind("failed-sync", 0.5, (0.05, 2.0)),
-    FaultKind("unreadable", 0.5, (0.05, 2.0)),
-    FaultKind("clock-jump", 0.5, (0.0, 0.0)),
-    FaultKind("clock-rate", 1.0, (0.0, 0.0)),
-    FaultKind("move", 0.7, (0.05, 2.0)),
-    FaultKind("at-election", 1.0, (0.05, 3.0)),
-    FaultKind("at-vote", 0.7, (0.05, 3.0)),
-    FaultKind("at-commit", 0.7, (0.05, 3.0)),
-    FaultKind("at-flush", 0.5, (0.05, 2.0)),
-    FaultKind("at-sync", 0.7, (0.05, 1.0)),
-    FaultKind("at-roll", 0.5, (0.05, 2.0)),
-    FaultKind("at-snapshot", 0.7, (0.05, 2.0)),
-    FaultKind("hunt", 0.4, (1.0, 6.0)),
-    FaultKind("seesaw", 0.4, (2.0, 8.0)),
-    FaultKind("strand", 1.0, (0.1, 5.0)),
-    FaultKind("old-leader", 0.7, (0.5, 6.0)),
-    FaultKind("slow-answers", 0.7, (0.1, 4.0)),
-    FaultKind("rival", 0.7, (0.6, 3.0)),
-    FaultKind("old-word", 0.7, (0.0, 0.0)),
-    FaultKind("client-away", 0.5, (0.0, 0.0)),
-    FaultKind("laggard", 0.7, (0.3, 2.5)),
-    FaultKind("lost-answers", 0.7, (0.5, 4.0)),
+    FaultKind("kill", 3.0, (0.05, 3.0), basic.kill_node),
+    FaultKind("kill-leader", 3.0, (0.05, 3.0), basic.kill_leader),
+    FaultKind("power", 2.0, (0.05, 4.0), basic.cut_power),
+    FaultKind("power-all", 0.5, (0.05, 1.0), basic.cut_all_power),
+    FaultKind("stop", 2.0, (0.05, 1.0), basic.stop_gracefully),
+    FaultKind("pause", 2.0, (0.02, 5.0), basic.pause_node),
+    FaultKind("pause-leader", 2.0, (0.02, 5.0), basic.pause_leader),
+    FaultKind("cut", 2.0, (0.1, 8.0), basic.partition_pair),
+    FaultKind("isolate", 1.5, (0.1, 8.0), basic.isolate_leader),
+    FaultKind("deafen", 1.0, (0.1, 6.0), basic.isolate_one_way),
+    FaultKind("split", 1.0, (0.5, 6.0), basic.split_cluster),
+    FaultKind("client-cut", 1.0, (0.1, 4.0), basic.partition_client),
+    FaultKind("reset", 3.0, (0.0, 0.0), basic.reset_connections),
+    FaultKind("linger", 2.0, (0.01, 2.0), basic.linger_connections),
+    FaultKind("clog", 1.5, (0.3, 5.0), basic.clog_links),
+    FaultKind("slow-link", 1.5, (0.2, 5.0), basic.slow_links),
+    FaultKind("slow-disk", 1.5, (0.2, 5.0), basic.slow_disk),
+    FaultKind("stall-disk", 1.5, (0.05, 4.0), basic.stall_disk),
+    FaultKind("stall-state", 1.0, (0.1, 3.0), basic.stall_state),
+    FaultKind("full-disk", 0.7, (0.2, 3.0), basic.fill_disk),
+    FaultKind("failed-sync", 0.5, (0.05, 2.0), basic.fail_sync),
+    FaultKind("unreadable", 0.5, (0.05, 2.0), basic.fail_reads),
+    FaultKind("clock-jump", 0.5, (0.0, 0.0), basic.jump_wall_clock),
+    FaultKind("clock-rate", 1.0, (0.0, 0.0), basic.change_clock_rate),
+    FaultKind("move", 0.7, (0.05, 2.0), basic.change_address),
+    FaultKind("at-election", 1.0, (0.05, 3.0), traps.attack_at_election),
+    FaultKind("at-vote", 0.7, (0.05, 3.0), traps.attack_at_vote),
+    FaultKind("at-commit", 0.7, (0.05, 3.0), traps.attack_at_commit),
+    FaultKind("at-flush", 0.5, (0.05, 2.0), traps.attack_at_flush),
+    FaultKind("at-sync", 0.7, (0.05, 1.0), traps.cut_power_during_sync),
+    FaultKind("at-roll", 0.5, (0.05, 2.0), traps.attack_at_segment_roll),
+    FaultKind("at-snapshot", 0.7, (0.05, 2.0), traps.attack_at_snapshot),
+    FaultKind("hunt", 0.4, (1.0, 6.0), traps.attack_every_leader),
+    FaultKind("seesaw", 0.4, (2.0, 8.0), traps.alternate_leaders),
+    FaultKind("strand", 1.0, (0.1, 5.0), traps.strand_leader),
+    FaultKind("old-leader", 0.7, (0.5, 6.0), traps.isolate_slow_leader),
+    FaultKind("slow-answers", 0.7, (0.1, 4.0), traps.delay_follower_replies),
+    FaultKind("rival", 0.7, (0.6, 3.0), replication.provoke_rival_candidate),
+    FaultKind("old-word", 0.7, (0.0, 0.0), replication.deliver_stale_replies),
+    FaultKind("client-away", 0.5, (0.0, 0.0), replication.outlast_client_sessions),
+    FaultKind("laggard", 0.7, (0.3, 2.5), replication.force_snapshot),
+    FaultKind("lost-answers", 0.7, (0.5, 4.0), replication.drop_follower_replies),
 )
 DAMAGE_KINDS = (
-    FaultKind("flip", 3.0, (0.05, 2.0)),
-    FaultKind("stale-block", 2.0, (0.05, 2.0)),
-    FaultKind("flip-sealed", 1.0, (0.05, 2.0)),
-    FaultKind("wipe", 2.0, (0.05, 3.0)),
+    FaultKind("flip", 3.0, (0.05, 2.0), damage.flip_data_bit),
+    FaultKind("stale-block", 2.0, (0.05, 2.0), damage.lose_log_write),
+    FaultKind("flip-sealed", 1.0, (0.05, 2.0), damage.flip_metadata_bit),
+    FaultKind("wipe", 2.0, (0.05, 3.0), damage.wipe_disk),
 )
 """Faults that destroy data; see `damage.py`."""
 STOPPED_FILE_KINDS = (
-    FaultKind("corrupt", 3.0, (1.0, 3.0)),
-    FaultKind("older-folder", 1.0, (0.5, 2.0)),
+    FaultKind("corrupt", 3.0, (1.0, 3.0), stopped_files.corrupt_file),
+    FaultKind("older-folder", 1.0, (0.5, 2.0), stopped_files.restore_older_folder),
 )
 """Damage to the files of a stopped node; see `stopped_files.py`."""
 MEMBERSHIP_KINDS = (
-    FaultKind("join", 3.0, (0.0, 0.0)),
-    FaultKind("drain", 2.0, (0.0, 0.0)),
-    FaultKind("bury", 1.0, (0.0, 0.0)),
+    FaultKind("join", 3.0, (0.0, 0.0), membership.join_node),
+    FaultKind("drain", 2.0, (0.0, 0.0), membership.drain_node),
+    FaultKind("bury", 1.0, (0.0, 0.0), membership.lose_node),
 )
 """Nodes that join and leave; see `membership.py`. Each operation lasts until it is done."""
-REPLICAS = FaultKind("replicas", 1.0, (0.0, 0.0))
+REPLICAS = FaultKind("replicas", 1.0, (0.0, 0.0), membership.change_replication_factor)
 """Changes the replication factor. It is in no group, so it runs only if it is named."""
-AT_CHANGE = FaultKind("at-change", 1.0, (0.8, 4.0))
+AT_CHANGE = FaultKind("at-change", 1.0, (0.8, 4.0), reconfiguration.attack_at_configuration_change)
 """Attacks a shard while its voters change, so it is useful only with membership changes; see `reconfiguration.py`."""
-MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0))
+MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0), basic.change_all_addresses)
 """Restarts every node at a new address. It is rare because it ends whatever other faults have built up."""
 
 
@@ -123,6 +137,15 @@ RARE_FAULTS = (
     RareFaults((REPLICAS,), latest_first_s=2.0, mean_pause_s=4.0),
     RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
 )
+OWN_KINDS = (*COMMON_KINDS, *DAMAGE_KINDS, *(kind for rare in RARE_FAULTS for kind in rare.kinds))
+SHARED_KINDS = tuple(
+    FaultKind(name, 1.0, (0.5, 4.0))
+    for name in NODE_FAULTS
+    if name not in {standard_fault_name(kind.name) for kind in OWN_KINDS}
+)
+"""The remaining faults of `chaos/nemesis`. They are in no group, so a new one changes no seed."""
+SHARED_FAULTS = tuple(RareFaults((kind,), latest_first_s=2.0, mean_pause_s=2.0) for kind in SHARED_KINDS)
+ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS)})
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
 GROUPS = MappingProxyType(
     {
@@ -162,17 +185,6 @@ message arrives, not from when it was sent.
 """
 MIXES = (("usual",), ("usual", "damage"), ("usual", "members"), ("all",), ("prompt",))
 """The combinations of groups that seeds use in turn if `--faults` is not given."""
-ALL_KINDS = (*USUAL_KINDS, *GROUPS["damage"], *GROUPS["members"], REPLICAS.name)
-
-
-class Fault(NamedTuple):
-    """One fault, due `at_s` virtual seconds after the start. `draws` are in [0, 1) and choose its target."""
-
-    at_s: float
-    kind: str
-    for_s: float
-    """How long the fault lasts, or how long a node stays down."""
-    draws: tuple[float, float, float]
 
 
 def kinds_for_seed(seed: int) -> tuple[str, ...]:
@@ -217,7 +229,7 @@ def draw_schedule(seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_K
         weights = {kind: kind.weight for kind in weights}
     mean_pause_s = profile.pause_factor * 10 ** rng.uniform(*PAUSE_EXPONENTS)
     faults = _draw_faults(rng, weights, FIRST_FAULT_S, mean_pause_s, duration_s)
-    for rare in RARE_FAULTS:
+    for rare in (*RARE_FAULTS, *SHARED_FAULTS):
         faults += _draw_rare_faults(seed, rare, kinds, duration_s)
     return sorted(faults)
 

@@ -14,9 +14,9 @@ from copy import deepcopy
 from enum import StrEnum
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.damage import can_damage, mark_damaged, pick_victim
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
-from tenfold.chaos.selftest.sim.faults.toolkit import FaultScript, FaultToolkit, NoTarget, pick, rng_for
+from tenfold.chaos.selftest.sim.faults.damage import pick_victim
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget, pick, rng_for
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX, LOG_PREFIX
 
@@ -50,7 +50,7 @@ def corrupt_file(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
         path = max(path for path, data in files.items() if data and path.startswith(LOG_PREFIX))
     damage = pick(list(Damage), fault.draws[2])
     damaged = _apply(damage, files.pop(path), older_files.get(path), rng)
-    mark_damaged(toolkit, host)
+    mark_damaged(toolkit.cluster, host)
     host.storage.replace_files(files if damaged is None else {**files, path: damaged})
     if path.startswith(BLOB_PREFIX) and damage is not Damage.OLDER:  # A blob file never changes.
         host.storage.corrupted_blobs.add(path)
@@ -99,7 +99,7 @@ def restore_older_folder(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     if not are_all_witnesses():
         return
     description = toolkit.crash(host.name, Termination.KILL, DOWN_S)
-    mark_damaged(toolkit, host)
+    mark_damaged(toolkit.cluster, host)
     blobs = {path: data for path, data in host.storage.read_files().items() if path.startswith(BLOB_PREFIX)}
     others = {path: data for path, data in older_files.items() if not path.startswith(BLOB_PREFIX)}
     host.storage.replace_files(others | blobs)
@@ -113,7 +113,7 @@ def restore_older_folder(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     def wipe_unless_noticed() -> None:
         if host.name in outdated and host.name in cluster.hosts:
             toolkit.crash(host.name, Termination.KILL, DOWN_S)
-            mark_damaged(toolkit, host)
+            mark_damaged(toolkit.cluster, host)
             host.storage.wipe()
             outdated.remove(host.name)
             cluster.transcript.note(host.name, "is given an empty disk")

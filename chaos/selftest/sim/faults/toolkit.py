@@ -1,6 +1,6 @@
 """The building blocks of faults: choosing a target, acting on it, and undoing the action later.
 
-A fault handler is a function `(toolkit, fault)`, listed in `nemesis.py`. A simple handler returns a description of what
+A handler is a function `(toolkit, fault)`, listed in `schedule.py`. A simple handler returns a description of what
 it did, or "" if it did nothing. A handler with several steps is a generator (`FaultScript`): it yields the seconds
 until its next step, calls `record` itself, and is abandoned when the cluster is healed.
 
@@ -16,16 +16,24 @@ operations. Both feed the trace hash that identifies a run, so rewording a descr
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
+from contextlib import suppress
 from itertools import count
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.chaos.nemesis.faults.network import Partition
+from tenfold.chaos.nemesis.faults.outages import PowerCut
+from tenfold.chaos.nemesis.faults.process import Kill, Pause
+from tenfold.chaos.nemesis.steps import FaultLog
 from tenfold.chaos.selftest.history import Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
+from tenfold.chaos.selftest.sim.faults.target import SimulatedTarget
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process
+from tenfold.cluster.renamed import stored_fault_name
 
 POLL_S = 0.002
 CLOCK_DRIFT_MAX = 0.045
@@ -39,6 +47,16 @@ Links = list[tuple[str, str]]
 """Network directions, as (source host, target host)."""
 FaultScript = Generator[float, None, None]
 Undo = Callable[[], None]
+
+
+class Fault(NamedTuple):
+    """One fault, due `at_s` virtual seconds after the start. `draws` are in [0, 1) and choose its target."""
+
+    at_s: float
+    kind: str
+    for_s: float
+    """How long the fault lasts, or how long a node stays down."""
+    draws: tuple[float, float, float]
 
 
 class NoTarget(Exception):
@@ -70,6 +88,13 @@ def pick(candidates: Sequence[T], draw: float) -> T:
     return candidates[int(draw * len(candidates))]
 
 
+def _complete(action: Coroutine[Any, Any, None]) -> None:
+    """Run an action that takes no simulated time, without a task. A task would let other callbacks come first."""
+    with suppress(StopIteration):
+        action.send(None)
+        raise AssertionError("the action has to wait")
+
+
 def both_ways(host: str, others: Iterable[str]) -> Links:
     """Return both directions between `host` and each of `others`."""
     links: Links = []
@@ -86,7 +111,10 @@ class FaultToolkit:
     `record`. A `name` is the name of a node.
     """
 
-    def __init__(self, cluster: SimCluster, recorder: Recorder) -> None:
+    def __init__(self, cluster: SimCluster, recorder: Recorder, log: FaultLog | None = None) -> None:
+        """`log` also gets each kill, pause and partition as a step, from which checkers count their occasions."""
+        self.target = SimulatedTarget(cluster)
+        self._log = log
         self.cluster = cluster
         self.loop = cluster.loop
         self.injected = 0
@@ -101,7 +129,7 @@ class FaultToolkit:
         self.operator = Process("operator", HostClock(cluster.loop))
         """The process of the simulated administrator, who adds and removes nodes."""
         self._recorder = recorder
-        self._pending_undos: dict[int, Undo] = {}  # the subclass `Nemesis` runs them when it heals the cluster
+        self._pending_undos: dict[int, Undo] = {}  # they run at the latest when the cluster is healed
         self._undo_ids = count(1)
 
     def record(self, kind: str, description: str) -> None:
@@ -168,29 +196,35 @@ class FaultToolkit:
     # -- actions -------------------------------------------------------------------------------------------------------
 
     def crash(self, name: str, how: Termination, for_s: float) -> str:
-        """Terminate a node, and boot it again after `for_s`.
-
-        The boot is skipped if the node was booted or removed in the meantime, or if the cluster has been healed.
-        """
-        self.cluster.terminate(name, how)
-        incarnation = self.host(name).incarnation
-
-        def boot() -> None:
-            host = self.cluster.hosts.get(name)
-            if host is not None and not self.healed and host.process is None and host.incarnation == incarnation:
-                self.cluster.boot(name)
-
-        self.undo_after(for_s, boot)
+        """Kill a node or cut its power, and boot it again after `for_s`."""
+        self._stop(PowerCut if how is Termination.POWER else Kill, name, for_s)
         return f"{how} {name} for {for_s}"
 
     def pause(self, name: str, for_s: float) -> str:
         """Pause a node's process. Return "" if it is down or already paused."""
-        process = self.cluster.hosts[name].process if name in self.cluster.hosts else None
-        if process is None or process.paused:
+        if name not in self.cluster.running_nodes() or name in self.target.paused:
             return ""
-        self.loop.pause(process)
-        self.undo_after(for_s, lambda: self.loop.resume(process))
+        self._stop(Pause, name, for_s)
         return f"pause {name} for {for_s}"
+
+    def _stop(self, kind: type[NodeFault], name: str, for_s: float) -> None:
+        """Inject a fault that stops a node. It is not undone if the node has a new process by then."""
+        fault = kind(self.target, [name])
+        host = self.host(name)
+        incarnation = host.incarnation
+        _complete(fault.inject())
+        self._log_step(kind.name)
+
+        def undo() -> None:
+            stays_down = self.healed and Effect.KILLS in kind.effects
+            if host.incarnation == incarnation and not stays_down:
+                _complete(fault.undo())
+
+        self.undo_after(for_s, undo)
+
+    def _log_step(self, name: str) -> None:
+        if self._log is not None:
+            self._log.record_fault("ok", stored_fault_name(name))
 
     def stall_state(self, name: str, for_s: float) -> str:
         """Stall a node's state engine, the store that holds its applied state, so that it cannot apply entries."""
@@ -211,6 +245,8 @@ class FaultToolkit:
         newly_blocked = [link for link in links if not network.link(*link).blocked]
         for link in newly_blocked:
             network.block(*link)
+        if any(self.cluster.hosts.keys() >= set(link) for link in newly_blocked):
+            self._log_step(Partition.name)
 
         def unblock() -> None:
             for link in newly_blocked:

@@ -18,9 +18,9 @@ import random
 from collections.abc import Callable, Sequence
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
 from tenfold.chaos.selftest.sim.faults.toolkit import (
     CLOCK_DRIFT_MAX,
+    Fault,
     FaultScript,
     FaultToolkit,
     Undo,

@@ -20,6 +20,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ports import StorageFailed
 from tenfold.node.storage.memory import CrashableDisk, CrashableState, Inode, MemoryDisk, MemoryFile, MemoryState
 
@@ -57,6 +58,8 @@ class HostStorage:
         """The mean duration of a sync."""
         self.slowdown = 1.0
         """The factor by which a fault lengthens each sync."""
+        self.delay_rules: list[Rule] = []
+        """Each of these adds its delay to every sync."""
         self.stalled_until = 0.0
         """No sync finishes before this true time."""
         self.unreadable_until = 0.0
@@ -106,7 +109,8 @@ class HostStorage:
     async def wait_for_sync(self, now: Callable[[], float]) -> None:
         """Sleep for as long as the device takes for one sync, including any stall."""
         jitter_factor = 0.5 + self.rng.expovariate(2.0)  # at least a half, and 1 on average
-        await asyncio.sleep(self.slowdown * self.sync_s * jitter_factor)
+        added_s = sum(rule.amount_s + rule.jitter_s * self.rng.uniform(-1, 1) for rule in self.delay_rules)
+        await asyncio.sleep(self.slowdown * self.sync_s * jitter_factor + added_s)
         while now() < self.stalled_until:
             await asyncio.sleep(self.stalled_until - now())
 

@@ -20,7 +20,8 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from math import log
 from typing import Any, Protocol
 
@@ -28,6 +29,7 @@ from google.protobuf.message import Message
 
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.limits import Limits
 
 CONNECT_TIMEOUT_S = 0.1
@@ -56,6 +58,8 @@ class Link:
     def __init__(self, seed: int, source: str, target: str, base_s: float, jitter_s: float) -> None:
         self.blocked = False
         self.block_count = 0  # how often it has been blocked, which identifies the current period of blocking
+        self.partitions = 0  # how many rules keep it blocked
+        self.delay_rules: list[Rule] = []
         self.slowdown = 1.0
         self._base_s = base_s
         self._jitter_s = jitter_s
@@ -64,7 +68,10 @@ class Link:
     def delay_s(self) -> float:
         """Draw the latency of one message."""
         jitter_s = -self._jitter_s * log(1.0 - self._draw())  # like `expovariate`, but cheaper
-        return self.slowdown * (self._base_s + jitter_s)
+        delay_s = self.slowdown * (self._base_s + jitter_s)
+        for rule in self.delay_rules:
+            delay_s += rule.amount_s + rule.jitter_s * (2 * self._draw() - 1)
+        return delay_s
 
 
 class Lane:
@@ -338,6 +345,16 @@ class Network:
             self.loop.now + self.keepalive_s, self._expire_keepalive, source, target, link.block_count
         )
 
+    @contextmanager
+    def partitioned(self, source: str, target: str) -> Iterator[None]:
+        """Keep one direction blocked during the block, even if another fault of that link ends meanwhile."""
+        link = self.link(source, target)
+        link.partitions += 1
+        self.block(source, target)
+        yield
+        link.partitions -= 1
+        self.unblock(source, target)
+
     def _expire_keepalive(self, source: str, target: str, block_count: int) -> None:
         """Break the connections between two hosts if their link has been blocked without interruption.
 
@@ -351,7 +368,7 @@ class Network:
     def unblock(self, source: str, target: str) -> None:
         """Unblock one direction, and deliver the messages that waited and the resets of stale connections."""
         link = self.link(source, target)
-        if link.blocked:
+        if link.blocked and not link.partitions:
             link.blocked = False
             for connection in self.connections_between(source, target):
                 lane = connection.to_server if connection.client.host == source else connection.to_client

@@ -16,13 +16,16 @@ from types import MappingProxyType
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import CheckResult
-from tenfold.chaos.selftest.history import History, Recorder, make_header, parse_history
+from tenfold.chaos.selftest.history import PROBE, Event, History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+from tenfold.chaos.selftest.verdict import check_workload
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
+from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.node.engines.database import leader
 from tenfold.node.engines.two_phase_commit import participant
@@ -43,6 +46,7 @@ SHORT_DECISION_RETENTION_MS = 10_000
 HISTORY_GROWTH_FACTOR = 1.5
 """An unfinished history is checked again once it has grown by this factor."""
 CLIENT_DEADLINE_S = 8.0
+NO_PROBES = "needs a staged failover, which only `tenfold chaos run` has"
 
 KIND_BY_WORKLOAD = MappingProxyType(
     {
@@ -89,6 +93,11 @@ class SimulatedWorkload:
         self._rate_per_s = rate_per_s * profile.rate_factor
         self._driver: BaseWorkload | None = None  # issues the operations, once `start` has created it
         self._operations_checked = 0
+
+    @property
+    def parts(self) -> list[SimulatedWorkload]:
+        """The workloads of the run, each with its own history. `CombinedWorkload` has several."""
+        return [self]
 
     @property
     def patches(self) -> list[Patch]:
@@ -169,6 +178,14 @@ class SimulatedWorkload:
         check = self._run_checker()
         undecided = FailureKind.UNDECIDED.failures(self._prefix_with_name(check.undecided))
         return check.result.verdict, check.result.unknown, self._violations_in(check) + undecided
+
+    def assess_guarantees(self) -> Sequence[Assessment]:
+        """Return the workload's rows for the table of guarantees."""
+        history = self.history()
+        probes = self.adapter.probes
+        history.probes += [Event(0, 0, PROBE, "info", probe.name, note=NO_PROBES) for probe in probes]
+        check = check_workload(self.name, self.adapter, history, Path(f"seed-{self._seed}"))
+        return add_probe_findings(check, history, probes).guarantees
 
     def _run_checker(self) -> CheckResult:
         # A checker takes the path of the history's file. This history is in memory, so the path is only a label.

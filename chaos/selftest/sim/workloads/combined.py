@@ -1,4 +1,4 @@
-"""The workload "all": every workload on one cluster, each with its own history and checker.
+"""Several workloads, or "all", on one cluster, each with its own history and checker.
 
 A workload issues client operations against one service and records them in a history, which its checker searches for
 violations. Running all workloads in one simulation finds interference between the services, which share each shard's
@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Sequence
 from types import MappingProxyType
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
@@ -21,9 +21,12 @@ from tenfold.chaos.selftest.sim.oracles.failures import Failure
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.registry import load_modules
+from tenfold.cluster.errors import invalid
+
+ALL_RATE_PER_S = 36
 
 
-def _discover_workloads() -> dict[str, type[SimulatedWorkload]]:
+def all_workloads() -> dict[str, type[SimulatedWorkload]]:
     """Import every workload, and return those that can be simulated."""
     names = [name for name, module in load_modules("workload").items() if module.WORKLOAD.simulated]
     classes = {name: find_workload_class(name) for name in (*names, *load_modules("simulation"))}
@@ -42,79 +45,94 @@ def _merge_ranges(classes: Iterable[type[SimulatedWorkload]]) -> LimitRanges:
     return MappingProxyType({name: bounds for name, bounds in merged.items() if not name.startswith("feed_")})
 
 
-WORKLOAD_CLASSES: Mapping[str, type[SimulatedWorkload]] = MappingProxyType(_discover_workloads())
-"""The workloads by name. In a combined run, the first one starts the clients that all share."""
-
-
 class CombinedWorkload:
-    """Runs all workloads behind the interface of `SimulatedWorkload`. Faults are recorded in the first history."""
+    """Runs the workloads `classes` behind the interface of `SimulatedWorkload`. The first starts the clients."""
 
-    ranges = _merge_ranges(WORKLOAD_CLASSES.values())
-    rate_per_s = 36
+    classes: Sequence[type[SimulatedWorkload]]
+    ranges: LimitRanges
+    rate_per_s: int
     """The default total rate of operations, which is divided equally among the workloads."""
 
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
     ) -> None:
-        rate_per_workload = max(1, rate_per_s // len(WORKLOAD_CLASSES))
-        self._workloads = [
+        rate_per_workload = max(1, rate_per_s // len(self.classes))
+        self.parts = [
             workload_class(cluster, seed, profile, clients=clients, rate_per_s=rate_per_workload, duration_s=duration_s)
-            for workload_class in WORKLOAD_CLASSES.values()
+            for workload_class in self.classes
         ]
 
     @property
     def patches(self) -> list[Patch]:
-        return [patch for workload in self._workloads for patch in workload.patches]
+        return [patch for workload in self.parts for patch in workload.patches]
 
     @property
     def recorder(self) -> Recorder:
-        return self._workloads[0].recorder
+        return self.parts[0].recorder
 
     @property
     def file(self) -> io.BytesIO:
         """The concatenation of all histories."""
-        return io.BytesIO(b"".join(workload.file.getvalue() for workload in self._workloads))
+        return io.BytesIO(b"".join(workload.file.getvalue() for workload in self.parts))
 
     @property
     def operations(self) -> int:
-        return sum(workload.operations for workload in self._workloads)
+        return sum(workload.operations for workload in self.parts)
 
     async def start(self) -> asyncio.Task[None]:
         """Start the workloads one after another, and return one task that runs them all."""
-        tasks = [await workload.start() for workload in self._workloads]
+        tasks = [await workload.start() for workload in self.parts]
         return asyncio.get_running_loop().create_task(run_together(tasks), name="loads")
 
     def stop(self) -> None:
-        for workload in self._workloads:
+        for workload in self.parts:
             workload.stop()
 
     async def read_back(self) -> None:
-        for workload in self._workloads:
+        for workload in self.parts:
             await workload.read_back()
 
     async def close(self) -> None:
-        for workload in self._workloads:
+        for workload in self.parts:
             await workload.close()
 
     # -- checks --------------------------------------------------------------------------------------------------------
 
     def violations(self) -> list[Failure]:
-        return [violation for workload in self._workloads for violation in workload.violations()]
+        return [violation for workload in self.parts for violation in workload.violations()]
 
     def check_stale(self) -> list[Failure]:
-        return [violation for workload in self._workloads for violation in workload.check_stale()]
+        return [violation for workload in self.parts for violation in workload.check_stale()]
 
     def check_partial_history(self) -> list[Failure]:
-        return [violation for workload in self._workloads for violation in workload.check_partial_history()]
+        return [violation for workload in self.parts for violation in workload.check_partial_history()]
 
     def check_history(self, *, complete: bool) -> tuple[Verdict, int, list[Failure]]:
         """Return the worst verdict, the total of unknown outcomes, and all failures."""
         verdicts: list[Verdict] = []
         total_unknown = 0
         all_failures: list[Failure] = []
-        for workload in self._workloads:
+        for workload in self.parts:
             verdict, unknown, failures = workload.check_history(complete=complete)
             verdicts.append(verdict)
             total_unknown += unknown
             all_failures += failures
         return worst_verdict(verdicts), total_unknown, all_failures
+
+
+def load_workload(names: str) -> type[SimulatedWorkload | CombinedWorkload]:
+    """Return the class of comma-separated workloads, or of "all". Raises InvalidArgument for an unknown name."""
+    if names == "all":
+        return _combine([*all_workloads().values()], ALL_RATE_PER_S)
+    classes = []
+    for name in dict.fromkeys(name.strip() for name in names.split(",")):
+        workload_class = find_workload_class(name)
+        if workload_class is None:
+            raise invalid("workload", f"{name!r} is not one of {', '.join(all_workloads())}, all")
+        classes.append(workload_class)
+    return classes[0] if len(classes) == 1 else _combine(classes, sum(part.rate_per_s for part in classes))
+
+
+def _combine(classes: Sequence[type[SimulatedWorkload]], rate_per_s: int) -> type[CombinedWorkload]:
+    attributes = {"classes": classes, "ranges": _merge_ranges(classes), "rate_per_s": rate_per_s}
+    return type("combined_workload", (CombinedWorkload,), attributes)

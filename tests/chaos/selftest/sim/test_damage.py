@@ -5,9 +5,10 @@ import re
 
 import pytest
 
-from tenfold.chaos.selftest.sim.faults.damage import damaged_nodes, unmark_repaired_nodes
-from tenfold.chaos.selftest.sim.faults.schedule import GROUPS, Fault
+from tenfold.chaos.selftest.sim.faults.damage_budget import damaged_nodes, unmark_repaired_nodes
+from tenfold.chaos.selftest.sim.faults.schedule import GROUPS
 from tenfold.chaos.selftest.sim.faults.stopped_files import Damage
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tenfold.chaos.selftest.sim.runtime.disk import HostStorage
 from tenfold.cluster.ports import StorageFailed

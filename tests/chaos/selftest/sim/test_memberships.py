@@ -3,7 +3,8 @@
 import pytest
 
 from tenfold.chaos.selftest.sim.cluster import Termination
-from tenfold.chaos.selftest.sim.faults.schedule import GROUPS, Fault, draw_schedule, expand_groups
+from tenfold.chaos.selftest.sim.faults.schedule import GROUPS, draw_schedule, expand_groups
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.oracles.configurations import quorums_intersect
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.run import Options, Run

@@ -9,7 +9,7 @@ import pytest
 
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.cli import app
-from tenfold.chaos.selftest.sim.faults.schedule import Fault
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.replay import steps as recorded
 from tenfold.chaos.selftest.sim.replay.lessons import LESSONS, lesson_command
 from tenfold.chaos.selftest.sim.replay.page import write_page

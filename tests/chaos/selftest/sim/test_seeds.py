@@ -15,16 +15,16 @@ from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PR
 from tenfold.chaos.selftest.sim.faults.schedule import (
     GROUPS,
     MIXES,
-    Fault,
     abbreviate_kinds,
     draw_schedule,
     expand_groups,
     kinds_for_seed,
 )
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import FLOORS, draw_limits
 from tenfold.chaos.selftest.sim.run import Options, Run, run_seed
 from tenfold.chaos.selftest.sim.services.kv.simulation import KvWorkload
-from tenfold.chaos.selftest.sim.workloads.combined import WORKLOAD_CLASSES
+from tenfold.chaos.selftest.sim.workloads.combined import all_workloads
 from tenfold.cluster.raft import appends, election
 from tenfold.cluster.raft.state import reset_election_timer
 from tenfold.node.app import Node
@@ -101,7 +101,7 @@ def test_all_workloads_at_once(seed):
     run, result = run_passing_seed(seed, 4.0, workload="all")
     assert result.operations / result.virtual_s > 20
     histories = run.workload.file.getvalue()
-    assert histories.count(b'"format"') == len(WORKLOAD_CLASSES)
+    assert histories.count(b'"format"') == len(all_workloads())
     assert all(b'"f":"%s"' % operation in histories for operation in (b"cas", b"acquire", b"believe", b"release"))
 
 
@@ -231,7 +231,7 @@ def test_a_follower_that_receives_no_entries_never_converges(monkeypatch):
 
     def healing(nemesis):
         healed.append(1)
-        heal(nemesis)
+        return heal(nemesis)
 
     def replicated(state):
         peers = state.peers

@@ -7,7 +7,8 @@ import pytest
 
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome
-from tenfold.chaos.selftest.sim.faults.schedule import Fault, draw_schedule
+from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker

@@ -1,0 +1,111 @@
+"""`tenfold sim run FILE`: turns an experiment file into the options of runs, and reports their guarantees."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.timeline import describe_ineffective
+from tenfold.chaos.selftest.experiment_file import ExperimentFile
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
+from tenfold.chaos.selftest.report.timeline_table import timeline_lines
+from tenfold.chaos.selftest.sim.case import Case, JsonObject
+from tenfold.chaos.selftest.sim.commands.report import RunReport
+from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS
+from tenfold.chaos.selftest.sim.faults.target import check_roles
+from tenfold.chaos.selftest.sim.knobs import NODES_MAX, SHARDS_MAX
+from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import SIMULATE
+from tenfold.cluster.renamed import standard_fault_name
+
+DECIDING_RESULTS = (
+    GuaranteeResult.VIOLATED,
+    GuaranteeResult.UNDECIDED,
+    GuaranteeResult.HELD,
+    GuaranteeResult.NOT_EXERCISED,
+)
+"""The first of these that any seed has is the result of a guarantee."""
+
+
+def read_file(path: Path) -> ExperimentFile:
+    """Read an experiment file. Raises InvalidArgument for anything in it that the simulator cannot do."""
+    file = ExperimentFile(path, SIMULATE, [*GROUPS, *map(standard_fault_name, ALL_KINDS)])
+    file.check_entries(check_roles)
+    limits = {
+        "nodes": (REPLICATION_FACTOR, NODES_MAX),
+        "replicas": (REPLICATION_FACTOR, NODES_MAX),
+        "shards": (1, SHARDS_MAX),
+    }
+    for key, value in (file.fields["cluster"].entries() if "cluster" in file.fields else {}).items():
+        if key not in limits:
+            raise value.error(f"the simulator has no {key}; use `tenfold chaos run`")
+        lowest, highest = limits[key]
+        if not lowest <= int(value.text()) <= highest:
+            raise value.error(f"the simulator needs {lowest} to {highest}; use `tenfold chaos run` for {value.text()}")
+    return file
+
+
+def complete_options(options: Options, file: ExperimentFile) -> Options:
+    """Add what no option of the command can say. The limits are the shipped ones, so that times mean the same."""
+    replicas = file.cluster.replicas or REPLICATION_FACTOR
+    if options.nodes < replicas:
+        raise invalid("nodes", f"must be at least {replicas}, the replication factor of the experiment")
+    nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
+    timeline = file.timeline(nodes, (), options.duration_s, options.seed)
+    return msgspec.structs.replace(
+        options, replicas=replicas, timeline=timeline, shipped_limits=True, assesses_guarantees=True
+    )
+
+
+class ExperimentReport(RunReport):
+    """Adds the table of guarantees and the timeline. `command` repeats the experiment if a seed is added to it."""
+
+    def __init__(self, command: str, *, quiet: bool, requested_faults: Sequence[str]) -> None:
+        super().__init__(quiet=quiet, requested_faults=requested_faults)
+        self._command = command
+        self._ineffective: dict[Entry, str] = {}  # the entries that have had an effect in no seed
+
+    def add(self, case: Case, result: SeedResult) -> None:
+        ineffective = describe_ineffective(case.options.timeline, result.timeline)
+        self._ineffective = {
+            entry: line for entry, line in ineffective.items() if not self.results or entry in self._ineffective
+        }
+        super().add(case, result)
+
+    def command_for(self, case: Case) -> str:
+        return f"{self._command} --seed {case.options.seed}"
+
+    def doubts(self) -> list[str]:
+        return [*super().doubts(), *self._ineffective.values()]
+
+    def document(self) -> JsonObject:
+        tables = {"guarantees": self._guarantees(), "timeline": self._shown_seed().timeline}
+        return {**super().document(), **msgspec.to_builtins(tables)}
+
+    def final_text(self) -> str:
+        table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
+        shown = self._shown_seed()
+        return "\n".join(
+            [*table, "", *timeline_lines(shown.timeline, f"timeline of seed {shown.seed}"), self.summary()]
+        )
+
+    def _shown_seed(self) -> SeedResult:
+        """Return the first seed that failed, or else the first."""
+        return min(self.results, key=lambda result: (result.verdict == Verdict.OK, result.seed))
+
+    def _guarantees(self) -> list[Assessment]:
+        """Return each guarantee with the evidence of the first seed that decides its result."""
+        deciding: dict[str, Assessment] = {}
+        for result in sorted(self.results, key=lambda result: result.seed):
+            prefix = f"seed {result.seed}: " if len(self.results) > 1 else ""
+            for row in result.guarantees:
+                labelled = msgspec.structs.replace(row, evidence=prefix + row.evidence)
+                candidates = (deciding.get(row.name, labelled), labelled)
+                deciding[row.name] = min(candidates, key=lambda row: DECIDING_RESULTS.index(row.result))
+        return list(deciding.values())

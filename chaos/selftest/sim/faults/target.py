@@ -1,0 +1,165 @@
+"""A simulated cluster as the target of the faults in `chaos/nemesis`. No action takes any time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from contextlib import AsyncExitStack, contextmanager
+from itertools import permutations
+
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.convergence import describe_unconverged
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.client.node_roles import LEADER, is_role
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.handles import Handle
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ring.ring import shard_of
+
+POLL_S = 0.1
+KEYED_ROLES = ("key:", "lock:")
+
+
+def check_roles(entry: Entry) -> None:
+    """Raise InvalidArgument if an entry aims at a role that the simulator cannot look up."""
+    for target in entry.targets:
+        if is_role(target) and target != LEADER and not target.startswith(KEYED_ROLES):
+            advice = "use a node, leader, key:NAME or lock:NAME, or `tenfold chaos run`"
+            raise invalid("target", f"the simulator cannot aim at {target}; {advice}")
+
+
+class SimulatedTarget:
+    """Implements `Target`."""
+
+    def __init__(self, cluster: SimCluster) -> None:
+        self._cluster = cluster
+        self._full_disks: Counter[Host] = Counter()  # with the number of rules that fill each
+
+    @property
+    def nodes(self) -> list[str]:
+        return list(self._cluster.hosts)
+
+    @property
+    def killed(self) -> list[str]:
+        return [name for name, host in self._cluster.hosts.items() if host.process is None]
+
+    @property
+    def paused(self) -> list[str]:
+        return [name for name, host in self._cluster.hosts.items() if host.process is not None and host.process.paused]
+
+    def _hosts(self, nodes: Sequence[str]) -> list[Host]:
+        """Return the machines of those nodes that have not left the cluster."""
+        return [self._cluster.hosts[node] for node in nodes if node in self._cluster.hosts]
+
+    def expand(self, names: Iterable[str]) -> list[str]:
+        return list(names)
+
+    async def leaders(self) -> dict[int, str]:
+        return {shard: leader for shard in range(self._cluster.shards + 1) if (leader := self._cluster.leader(shard))}
+
+    async def find_node(self, role: str) -> str:
+        _, _, key = role.partition(":")
+        if leader := self._cluster.leader(shard_of(key.encode(), self._cluster.shards)):
+            return leader
+        raise TenfoldError(Code.UNAVAILABLE, f"no node led the shard of {role}")
+
+    async def kill(self, nodes: Sequence[str]) -> None:
+        for host in self._hosts(nodes):
+            self._cluster.terminate(host.name, Termination.KILL)
+
+    async def cut_power(self, nodes: Sequence[str]) -> None:
+        for host in self._hosts(nodes):
+            self._cluster.terminate(host.name, Termination.POWER)
+
+    async def wipe(self, nodes: Sequence[str]) -> None:
+        await self.kill(nodes)
+        for host in self._hosts(nodes):
+            mark_damaged(self._cluster, host)
+            host.storage.wipe()
+
+    def check_damage(self, nodes: Sequence[str]) -> None:
+        """Refuse what exceeds the budget, because the invariants of Raft assume that a majority keeps its data."""
+        if not can_damage(self._cluster, *nodes) or not all(host.has_served for host in self._hosts(nodes)):
+            raise TenfoldError(
+                Code.UNAVAILABLE, "the simulator damages only a minority of a shard's replicas at a time"
+            )
+
+    async def start(self, nodes: Sequence[str]) -> None:
+        for host in self._hosts(nodes):
+            if host.process is None:
+                self._cluster.boot(host.name)
+
+    async def pause(self, nodes: Sequence[str]) -> None:
+        for host in self._hosts(nodes):
+            if host.process is not None:
+                self._cluster.loop.pause(host.process)
+
+    async def resume(self, nodes: Sequence[str]) -> None:
+        for host in self._hosts(nodes):
+            if host.process is not None:
+                self._cluster.loop.resume(host.process)
+
+    def pause_client(self, draw: float) -> Callable[[], None]:
+        processes = self._cluster.client_processes
+        process = processes[int(draw * len(processes))]
+        self._cluster.loop.pause(process)
+        return lambda: self._cluster.loop.resume(process)
+
+    async def add_rule(self, rule: Rule) -> Handle:
+        network = self._cluster.network
+        links = [link for link in permutations(self.nodes, 2) if rule.affects_link(*link)]
+        hosts = self._hosts(rule.nodes)
+        match rule.kind:
+            case Kind.PARTITION:
+                changes = [network.partitioned(*link) for link in links]
+            case Kind.LATENCY:
+                changes = [_listed(rule, network.link(*link).delay_rules) for link in links]
+            case Kind.SLOW_DISK:
+                changes = [_listed(rule, host.storage.delay_rules) for host in hosts]
+            case Kind.DISK_FULL:
+                changes = [self._full_disk(host) for host in hosts]
+            case Kind.CLOCK:
+                changes = [_wrong_clock(host, rule) for host in hosts]
+            case _:
+                raise invalid("fault", f"the simulator cannot inject {rule.kind}")
+        stack = AsyncExitStack()
+        for change in changes:
+            stack.enter_context(change)
+        return Handle(stack.aclose)
+
+    @contextmanager
+    def _full_disk(self, host: Host) -> Iterator[None]:
+        self._full_disks[host] += 1
+        host.storage.disk.capacity = host.storage.disk.used_bytes()
+        yield
+        self._full_disks[host] -= 1
+        if not self._full_disks[host]:
+            host.storage.disk.capacity = None
+
+    async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
+        """Wait without a limit. The run itself reports a node that exits or never converges."""
+        while describe_unconverged(self._cluster, [node]):
+            await asyncio.sleep(POLL_S)
+
+
+@contextmanager
+def _listed(rule: Rule, rules: list[Rule]) -> Iterator[None]:
+    rules.append(rule)
+    yield
+    rules.remove(rule)
+
+
+@contextmanager
+def _wrong_clock(host: Host, rule: Rule) -> Iterator[None]:
+    skew_ms = round(rule.amount_s * 1000)
+    host.clock.wall_offset_ms += skew_ms
+    if rule.clock_rate != 1:
+        host.clock.set_rate(rule.clock_rate)
+    yield
+    host.clock.wall_offset_ms -= skew_ms
+    if rule.clock_rate != 1:
+        host.clock.set_rate(1.0)
