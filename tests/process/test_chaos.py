@@ -44,6 +44,21 @@ def test_nodes_killed_under_load_lose_nothing(tmp_path):
     assert stale_check.returncode == 1 and json.loads(stale_check.stdout)["verdict"] == "violation"
 
 
+@pytest.mark.long
+def test_an_experiment_file_runs_its_timeline(tmp_path):
+    file = tmp_path / "a.yaml"
+    file.write_text("""
+cluster: {nodes: 3, shards: 1}
+duration: 6s
+timeline:
+  - {at: 2s, for: 2s, fault: kill, target: "key:x"}
+  - {at: 5s, fault: partition, target: n2, from: n3}
+""")
+    result, _ = run_experiment(tmp_path / "run", file, "--require", "kv-durable")
+    assert [(fault["kind"], fault["due_s"]) for fault in result["timeline"]] == [("kill", 2), ("partition", 5)]
+    assert result["faults"] == 2 and "<h2>Timeline</h2>" in (tmp_path / "run/report.html").read_text()
+
+
 def _make_final_read_stale(history, into):
     """Copy a history, but make one final read return a value that had been overwritten."""
     lines = history.read_bytes().splitlines()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import pairwise
 
 from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
@@ -14,7 +15,18 @@ def injected_faults(events: Iterable[Event]) -> list[Event]:
 
     A joint fault counts once, without the kills of which it consists.
     """
-    return [event for event in events if _is_node_fault(event) and event.type == _counted_phase(event)]
+    return [
+        event
+        for previous, event in pairwise([None, *events])
+        if event and _is_node_fault(event) and event.type == _counted_phase(event) and not _continues(previous, event)
+    ]
+
+
+def _continues(previous: Event | None, event: Event) -> bool:
+    """Return whether an event only names another node that the same fault of a timeline hit."""
+    if previous is None or event.entry is None:
+        return False
+    return (previous.entry, previous.f, previous.type) == (event.entry, event.f, event.type)
 
 
 def _is_node_fault(event: Event) -> bool:

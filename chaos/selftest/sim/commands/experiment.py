@@ -17,7 +17,7 @@ from tenfold.chaos.selftest.report.timeline_table import timeline_lines
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
 from tenfold.chaos.selftest.sim.commands.report import RunReport
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS
-from tenfold.chaos.selftest.sim.faults.target import check_roles
+from tenfold.chaos.selftest.sim.faults.target import check_simulated
 from tenfold.chaos.selftest.sim.knobs import NODES_MAX, SHARDS_MAX
 from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult
 from tenfold.cluster.errors import invalid
@@ -36,7 +36,6 @@ DECIDING_RESULTS = (
 def read_file(path: Path) -> ExperimentFile:
     """Read an experiment file. Raises InvalidArgument for anything in it that the simulator cannot do."""
     file = ExperimentFile(path, SIMULATE, [*GROUPS, *map(standard_fault_name, ALL_KINDS)])
-    file.check_entries(check_roles)
     limits = {
         "nodes": (REPLICATION_FACTOR, NODES_MAX),
         "replicas": (REPLICATION_FACTOR, NODES_MAX),
@@ -48,6 +47,7 @@ def read_file(path: Path) -> ExperimentFile:
         lowest, highest = limits[key]
         if not lowest <= int(value.text()) <= highest:
             raise value.error(f"the simulator needs {lowest} to {highest}; use `tenfold chaos run` for {value.text()}")
+    file.check_entries(lambda entry: check_simulated(entry, file.cluster.replicas or REPLICATION_FACTOR))
     return file
 
 

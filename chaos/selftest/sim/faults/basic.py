@@ -319,7 +319,7 @@ def jump_wall_clock(toolkit: FaultToolkit, fault: Fault) -> str:
 
 
 def change_clock_rate(toolkit: FaultToolkit, fault: Fault) -> str:
-    """Make a node's clock run fast or slow, by at most `CLOCK_DRIFT_MAX`."""
+    """Make a node's clock run fast or slow, within what leases tolerate."""
     name = toolkit.pick_node(fault)
     rate = 1.0 + CLOCK_DRIFT_MAX * (2 * fault.draws[1] - 1)
     toolkit.host(name).clock.set_rate(rate)

@@ -8,6 +8,8 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from itertools import permutations
 
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import describe_unconverged
@@ -21,11 +23,14 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ring.ring import shard_of
 
 POLL_S = 0.1
+DAMAGE_LIMIT = "the simulator damages only a minority of a shard's replicas at a time"
 KEYED_ROLES = ("key:", "lock:")
 
 
-def check_roles(entry: Entry) -> None:
-    """Raise InvalidArgument if an entry aims at a role that the simulator cannot look up."""
+def check_simulated(entry: Entry, replicas: int) -> None:
+    """Raise InvalidArgument if the simulator cannot inject an entry into a cluster with this replication factor."""
+    if has_effect(entry.kind, Effect.DAMAGES_FILES) and 2 * len(entry.targets) >= replicas:
+        raise invalid("target", f"{DAMAGE_LIMIT}; use `tenfold chaos run` for this {entry.kind}")
     for target in entry.targets:
         if is_role(target) and target != LEADER and not target.startswith(KEYED_ROLES):
             advice = "use a node, leader, key:NAME or lock:NAME, or `tenfold chaos run`"
@@ -84,9 +89,7 @@ class SimulatedTarget:
     def check_damage(self, nodes: Sequence[str]) -> None:
         """Refuse what exceeds the budget, because the invariants of Raft assume that a majority keeps its data."""
         if not can_damage(self._cluster, *nodes) or not all(host.has_served for host in self._hosts(nodes)):
-            raise TenfoldError(
-                Code.UNAVAILABLE, "the simulator damages only a minority of a shard's replicas at a time"
-            )
+            raise TenfoldError(Code.UNAVAILABLE, DAMAGE_LIMIT)
 
     async def start(self, nodes: Sequence[str]) -> None:
         for host in self._hosts(nodes):

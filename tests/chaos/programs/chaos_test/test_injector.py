@@ -49,3 +49,16 @@ async def test_a_fault_that_waited_for_its_target_is_reported_as_late(tmp_path, 
     await subject.stop()
     notes = Report(Outcome(experiment, 0, 1, subject.injected), tmp_path, "repeat").document()["notes"]
     assert notes == [f"{timeline[1].label} came 2.5 s later than in the timeline"]
+
+
+def test_the_report_uses_the_clock_of_the_timeline_and_names_a_fault_of_a_dead_node(tmp_path):
+    timeline = (Fault("kill", "n2", at_s=3, for_s=4), Fault("partition", "n2", at_s=5, for_s=1))
+    records = [
+        injector.FaultRecord(entry, entry, "n2", 102 + entry.at_s, 102 + entry.at_s + entry.for_s, nodes=("n2",))
+        for entry in timeline
+    ]
+    outcome = Outcome(Experiment("test", Path(), 1, timeline=timeline), 100, 110, records, timeline_start_s=102)
+    report = Report(outcome, tmp_path, "repeat")
+    assert "kill n2 at 3.0 s for 4.0 s" in report.summary()
+    assert "partition:n2 at 5.0 s had no effect: n2 was down for as long as it lasted" in report.summary()
+    assert [(fault["at_s"], fault["start_s"]) for fault in report.document()["faults"]] == [(3, 5), (5, 7)]

@@ -1,0 +1,110 @@
+"""Experiment files with built-in workloads: their spellings, their mistakes, and whole runs in the simulator."""
+
+import json
+import shlex
+from pathlib import Path
+
+import pytest
+
+from tenfold import compose
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest.experiment_file import ExperimentFile
+from tenfold.client.cli.output import run_app
+
+FAILOVER = """
+cluster: {nodes: 3, shards: 1}
+duration: 4s
+timeline:
+  - {at: 1s, for: 2s, fault: kill, target: "key:x"}
+"""
+
+
+@pytest.fixture
+def run(capsys, tmp_path, monkeypatch):
+    """Return a function that writes a.yaml, runs a command line, and returns its exit code and both outputs."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("TENFOLD_ADDRESS", raising=False)
+
+    def run_line(line, text):
+        Path("a.yaml").write_text(text)
+        words = shlex.split(line)
+        return run_app(compose(words), words, "tenfold"), *capsys.readouterr()
+
+    return run_line
+
+
+def test_the_words_of_the_command_line_are_accepted(tmp_path):
+    text = """workloads: kv, lock
+faults: [cut, "kill:leader"]
+timeline:
+  - {at: 1s, fault: partition, target: n1, from: n2}
+  - {at: 2s, fault: latency, target: n1, to: [n3], for: 9s}
+  - {at: 3s, fault: kill, target: n2}
+  - {at: 6s, fault: heal}
+  - {at: 4s, fault: restart, target: n2}
+  - {at: 6s, fault: clock, target: n3}
+"""
+    (tmp_path / "a.yaml").write_text(text, encoding="utf-8-sig", newline="\r\n")
+    file = ExperimentFile(tmp_path / "a.yaml", "tenfold chaos run")
+    assert (file.workloads(str), file.faults) == (["kv", "lock"], ["partition"])
+    timeline = file.timeline(["n1", "n2", "n3"], (), file.duration_s, seed=1)
+    assert timeline[:4] == (
+        Entry("partition", "n1", 1, 5, peers=("n2",)),
+        Entry("latency", "n1", 2, 4, peers=("n3",)),
+        Entry("kill", "n2", 3, 1),
+        Entry("clock", "n3", 6),
+    )
+    assert {entry.label for entry in timeline[4:]} == {"kill:leader"}
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("command", "text", "message"),
+    [
+        ("chaos run", "command: ls", "`tenfold chaos test a.yaml`"),
+        ("chaos test", "workload: kv", "`tenfold chaos run a.yaml`"),
+        ("chaos run", "workload: kvs", "'kvs' is not one of"),
+        ("chaos run", "timeline: [{fault: kil}]", "did you mean kill?"),
+        ("chaos run", "timeline: [{fault: kill, target: n4}]", "'n4' is not a target"),
+        ("chaos run", "timeline: [{fault: rolling}]", "list only its name, under `faults`"),
+        ("chaos run", "timeline: [{fault: heal, at: 1s}]", "follows no entry"),
+        ("chaos run", "timeline: [{fault: partition, from: n1, peers: n2}]", "`from` means `peers`"),
+        ("chaos run --duration 2s", "timeline: [{fault: kill, at: 3s}]", "not within the duration"),
+        ("sim run", "timeline: [{fault: throttle}]", "cannot inject throttle"),
+        ("sim run", "faults: [standby]", "cannot inject standby"),
+        ("sim run", "timeline: [{fault: kill, target: primary}]", "cannot aim at primary"),
+        ("sim run", "timeline: [{fault: wipe, target: [n1, n2]}]", "only a minority"),
+        ("sim run", "cluster: {zones: [a, b, c]}", "the simulator has no zones"),
+        ("sim run", "workload: s3", "'s3' is not one of"),
+    ],
+)
+def test_a_mistake_is_refused_with_its_line_before_anything_starts(run, command, text, message):
+    code, _, error = run(f"{command} a.yaml", f"name: x\n{text}")
+    assert code == 64 and "a.yaml: line 2: " in error and message in error
+    assert [path.name for path in Path().iterdir()] == ["a.yaml"]
+
+
+@pytest.mark.long
+def test_the_simulator_gives_the_table_of_guarantees(run):
+    code, output, _ = run("sim run a.yaml --seed 1 --clients 2 --json", f"{FAILOVER}workload: [lock, kv]")
+    result = json.loads(output)
+    held = {row["name"] for row in result["guarantees"] if row["result"] == "held"}
+    assert code == 0 and held >= {"kv-durable", "lock-exclusive", "simulator-invariants"}
+    [kill] = result["timeline"]
+    assert (round(kill["start_s"], 1), round(kill["end_s"], 1)) == (1, 3) and "1" in kill["note"]
+
+
+@pytest.mark.long
+def test_a_violation_is_in_the_table_and_its_command_repeats_it(run):
+    code, output, error = run("sim run a.yaml --seeds 2..2 --clients 2 --bug commits-without-majority --json", FAILOVER)
+    result = json.loads(output)
+    assert code == 1 and "violated" in {row["result"] for row in result["guarantees"]}
+    command = error.partition("reproduce with: tenfold ")[2].splitlines()[0]
+    assert json.loads(run(f"{command} --json", FAILOVER)[1])["trace_hash"] == result["trace_hash"]
+
+
+@pytest.mark.long
+def test_a_fault_without_an_effect_is_no_pass(run):
+    text = "duration: 1s\ntimeline: [{fault: kill, target: n1}, {at: 0.5s, fault: partition, target: n1}]"
+    code, _, error = run("sim run a.yaml --seed 1 --clients 1 --data-shards 1", text)
+    assert code == 2 and "partition:n1 at 0.5 s had no effect: n1 was down" in error
