@@ -30,17 +30,13 @@ JITTER_SHARE = 0.5
 
 
 class Fault:
-    """A name that `--faults` accepts. The first line of a subclass's docstring describes it in the reference."""
+    """A name that `--faults` accepts. A subclass's docstring describes it in the reference."""
 
     name: ClassVar[str]
     rounds: ClassVar[type[FaultRounds] | None] = None
     """If set, `chaos run --faults` repeats this sequence of steps, instead of injecting the fault at random times."""
     advice: ClassVar[str] = "raise --duration, and use at least three nodes and replicas so that one node can fail"
     """What to change if a run never injected it."""
-
-    @classmethod
-    def summary(cls) -> str:
-        return (cls.__doc__ or "").partition("\n")[0]
 
     @classmethod
     def forms(cls) -> Sequence[Step]:

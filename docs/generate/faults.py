@@ -5,9 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from docs.generate.markdown import code_list, paragraph, table
+from tenfold.chaos.nemesis.catalog import FAULTS, NODE_FAULTS
+from tenfold.chaos.selftest.sim.faults import schedule
 from tenfold.cluster.faults.behaviours import UNIVERSAL_KINDS, Behaviour, faults_file
 from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.parameters import Parameter
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, operations_for
+from tenfold.cluster.renamed import standard_fault_name
 
 GROUPS = {"all": "all", "reads": "reads of data", "writes": "writes of data"}
 
@@ -19,7 +23,12 @@ def blocks() -> Iterator[str]:
         parameter has the same name in Python and in experiment files. The value in parentheses applies if a file leaves
         it out."""
     )
-    yield table(("Fault", "Effect", "Parameters", "Targets"), map(_kind_row, Kind))
+    yield from _node_blocks()
+    yield from _simulator_blocks()
+    yield "## Endpoint faults"
+    yield table(
+        ("Fault", "Effect", "Parameters", "Targets"), (_kind_row(kind) for kind in Kind if kind.spec.at_endpoint)
+    )
     on_request = [kind for kind in UNIVERSAL_KINDS if not kind.spec.explored_by_default]
     yield paragraph(
         f"""The sections below list what each protocol has besides {code_list(UNIVERSAL_KINDS)}. A fault hits only a
@@ -43,12 +52,53 @@ def blocks() -> Iterator[str]:
 
 def _kind_row(kind: Kind) -> Sequence[str]:
     protocols = [protocol for protocol in sorted(PROTOCOL_NAMES) if operations_for(kind, protocol)]
-    targets = "every protocol" if len(protocols) == len(PROTOCOL_NAMES) else ", ".join(protocols) or "nodes"
-    parameters = [
+    targets = "every protocol" if len(protocols) == len(PROTOCOL_NAMES) else ", ".join(protocols)
+    return f"`{kind}`", kind.spec.summary, _parameters(kind.spec.parameters), targets
+
+
+def _parameters(parameters: Sequence[Parameter]) -> str:
+    return ", ".join(
         f"`{parameter.name}` ({parameter.typical})" if parameter.typical else f"`{parameter.name}`"
-        for parameter in kind.spec.parameters
-    ]
-    return f"`{kind}`", kind.spec.summary, ", ".join(parameters), targets
+        for parameter in parameters
+    )
+
+
+def _first_line(documented: object) -> str:
+    return (documented.__doc__ or "").partition("\n")[0]
+
+
+def _node_blocks() -> Iterator[str]:
+    yield "## Faults of nodes"
+    yield paragraph("`chaos run`, `chaos test` and `sim run` take these, in `--faults` and in a timeline.")
+    rows = (
+        (f"`{name}`", fault.__doc__ or fault.meaning, _parameters(fault.parameters))
+        for name, fault in NODE_FAULTS.items()
+    )
+    yield table(("Fault", "Effect", "Parameters"), rows)
+    yield paragraph("`chaos run --faults` injects some of them in several forms, which its reports name:")
+    forms = (form for fault in NODE_FAULTS.values() for form in fault.forms() if form.name != fault.name)
+    yield table(("Form", "What happened"), ((f"`{form.name}`", form.meaning) for form in forms))
+    for name, fault in FAULTS.items():
+        if name not in NODE_FAULTS and fault.rounds is None:
+            yield paragraph(f"`{name}`: {_first_line(fault)}")
+    yield "## Rounds"
+    yield paragraph("`chaos run --faults` repeats these sequences, on a temporary cluster only.")
+    rounds = ((f"`{name}`", _first_line(fault.rounds)) for name, fault in FAULTS.items() if fault.rounds)
+    yield table(("Fault", "What it does"), rounds)
+
+
+def _simulator_blocks() -> Iterator[str]:
+    yield "## Random faults of the simulator"
+    yield paragraph("`sim run --faults` draws these. Any other fault of nodes hits a leader, and is in no group.")
+    rows = (
+        (
+            f"`{standard_fault_name(kind.name)}`",
+            _first_line(kind.handler),
+            code_list(group for group, kinds in schedule.GROUPS.items() if kind.name in kinds and group != "all"),
+        )
+        for kind in schedule.OWN_KINDS
+    )
+    yield table(("Fault", "Effect", "Groups"), rows)
 
 
 def _behaviour_row(behaviour: Behaviour) -> Sequence[str]:

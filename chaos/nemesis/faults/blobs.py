@@ -23,7 +23,7 @@ POLL_S = 1.0
 
 
 class ChunkDamage(FaultRounds):
-    """Alternately deletes a node's chunk folder and corrupts another node's files.
+    """Alternately deletes a node's chunk folder and corrupts another node's files. Use it with `blob` or `s3`.
 
     The base class repeats `run_round`. Its `_steps` runs a step and records it in the history of the run.
     """

@@ -18,7 +18,7 @@ CLIENT_FAULT_MEANINGS = {
 
 
 class Holder(Fault):
-    """Kill only lock holders, so that no leader changes."""
+    """Kill only lock holders, so that no leader changes. Only for `chaos run --workload lock`."""
 
     name = "holder"
     advice = "it needs `--workload lock` and a --duration of a few seconds"

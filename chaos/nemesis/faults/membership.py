@@ -79,7 +79,7 @@ class Members(Fault):
 
 
 class ReplicationChanges(FaultRounds):
-    """Raises the replication factor and lowers it again. A node is killed and restarted during each change."""
+    """Raises the replication factor by up to two and lowers it again. A node is killed during each change."""
 
     steps = (Step("replicas", "The replication factor changed to this number.", Effect.MOVES_REPLICAS),)
     evidence = first_sign = "replicas"

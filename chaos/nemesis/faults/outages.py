@@ -121,7 +121,7 @@ class PowerCut(Kill):
 
 
 class ZoneOutages(FaultRounds):
-    """Kills all nodes of each zone in turn. Every shard must have a leader while the zone is down."""
+    """Kills all nodes of each of the `--zones` in turn, for 10 s. Every shard must have a leader without them."""
 
     steps = (Step("outage", "All nodes of the zone were down."),)
     evidence = first_sign = "outage"

@@ -22,7 +22,7 @@ FILL_BUFFERS_AND_WAIT = "select pg_logical_emit_message(true, 'chaos', repeat('-
 
 
 class LaggingStandbyRounds(FaultRounds):
-    """Each round pauses a standby, kills the primary, resumes the standby and restarts the old primary."""
+    """Kills the Postgres primary while a standby lags by seconds, and restarts it. Use it with `postgres`."""
 
     steps = (Step("lag", "A Postgres standby fell behind the primary.", Effect.DELAYS),)
     evidence = "lag"
