@@ -36,6 +36,7 @@ from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import MIXED, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
+from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
@@ -59,7 +60,6 @@ SHARD_COUNTS = (1, 2, 3)
 REPLICATION_FACTOR = 3
 SHUFFLED_CALLBACKS_SHARE = 0.85
 """The share of seeds that run callbacks in random order. The others keep asyncio's order."""
-INVARIANTS = "simulator-invariants"
 
 T = TypeVar("T")
 
@@ -201,22 +201,16 @@ class Run:
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
         if self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
-            result.timeline = find_timed_faults(self.workload.parts[0].history(), self.options.timeline)
+            history = self.workload.parts[0].history()
+            result.timeline = find_timed_faults(history, self.options.timeline)
             result.guarantees = [row for part in self.workload.parts for row in part.assess_guarantees()]
-            result.guarantees.append(self._assess_invariants(result))
+            result.guarantees += assess_cluster(
+                history, simulation.failures, has_finished=simulation.verdict == Verdict.OK
+            )
+            is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
+            own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
+            result.guarantees.append(assess_invariants(own_failures, result.applied))
         return result
-
-    def _assess_invariants(self, result: SeedResult) -> Assessment:
-        """Return the row for what only the simulator checks, so that every violation appears in the table."""
-        problems = [failure.text for failure in (*self.cluster.oracles.violations, *self.workload.violations())]
-        has_violated_row = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
-        if result.verdict == Verdict.VIOLATION and not has_violated_row:
-            problems += result.reasons
-        if problems:
-            return Assessment(INVARIANTS, GuaranteeResult.VIOLATED, 1, problems[0])
-        outcome = GuaranteeResult.HELD if result.applied else GuaranteeResult.NOT_EXERCISED
-        evidence = f"checked inside the nodes, over {result.applied:,} applied entries and {result.elections} elections"
-        return Assessment(INVARIANTS, outcome, result.applied, evidence)
 
     def _simulate(self) -> _Assessment:
         """Run the event loop to the end, and return the verdict so far with its failures."""

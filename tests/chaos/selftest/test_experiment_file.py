@@ -89,7 +89,13 @@ def test_the_simulator_gives_the_table_of_guarantees(run):
     code, output, _ = run("sim run a.yaml --seed 1 --clients 2 --json", f"{FAILOVER}workload: [lock, kv]")
     result = json.loads(output)
     held = {row["name"] for row in result["guarantees"] if row["result"] == "held"}
-    assert code == 0 and held >= {"kv-durable", "lock-exclusive", "simulator-invariants"}
+    assert code == 0 and held >= {
+        "kv-durable",
+        "lock-exclusive",
+        "cluster-recovers",
+        "replicas-agree",
+        "simulator-invariants",
+    }
     [kill] = result["timeline"]
     assert (round(kill["start_s"], 1), round(kill["end_s"], 1)) == (1, 3) and "1" in kill["note"]
 
@@ -98,7 +104,8 @@ def test_the_simulator_gives_the_table_of_guarantees(run):
 def test_a_violation_is_in_the_table_and_its_command_repeats_it(run):
     code, output, error = run("sim run a.yaml --seeds 2..2 --clients 2 --bug commits-without-majority --json", FAILOVER)
     result = json.loads(output)
-    assert code == 1 and "violated" in {row["result"] for row in result["guarantees"]}
+    rows = {row["name"]: row["result"] for row in result["guarantees"]}
+    assert code == 1 and (rows["simulator-invariants"], rows["cluster-recovers"]) == ("violated", "undecided")
     command = error.partition("reproduce with: tenfold ")[2].splitlines()[0]
     assert json.loads(run(f"{command} --json", FAILOVER)[1])["trace_hash"] == result["trace_hash"]
 

@@ -1,0 +1,50 @@
+"""The rows that the simulator's own checks add to the table of guarantees."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.occasions import NodeFaults
+from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+
+INVARIANTS = Guarantee(
+    "simulator-invariants",
+    "The rules of Raft, reads and storage hold inside every node, and so does all else that only the simulator checks.",
+    "A replica applies an entry.",
+)
+GUARANTEE_BY_KIND = {
+    FailureKind.NO_CONVERGENCE: RECOVERS,
+    FailureKind.NODE_EXITED: RECOVERS,
+    FailureKind.FALSE_QUARANTINE: RECOVERS,
+    FailureKind.STATE_MISMATCH: REPLICAS_AGREE,
+    FailureKind.WRONG_ENTRY_APPLIED: REPLICAS_AGREE,
+}
+
+
+def assess_cluster(history: History, failures: Sequence[Failure], *, has_finished: bool) -> list[Assessment]:
+    """Return the guarantees of the cluster. Only a run that `has_finished` has recovered and compared its replicas."""
+    faults = NodeFaults(history)
+    violations = _to_witnesses(failures)
+    undecided = [] if has_finished else ["the run ended at its first failure"]
+    return [
+        RECOVERS.assess(len(faults), f"every replica caught up after {faults}", violations, undecided),
+        REPLICAS_AGREE.assess(len(faults), f"all replicas had the same state after {faults}", violations, undecided),
+    ]
+
+
+def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Assessment:
+    """Return the row for the failures that break no guarantee of a workload or of the cluster."""
+    evidence = f"checked inside the nodes while they applied {applied_entries:,} entries"
+    return INVARIANTS.assess(applied_entries, evidence, _to_witnesses(failures))
+
+
+def _to_witnesses(failures: Sequence[Failure]) -> list[Witness]:
+    return [
+        Witness(failure.text, guarantee=GUARANTEE_BY_KIND.get(failure.kind, INVARIANTS).name)
+        for failure in failures
+        if failure.kind is not FailureKind.UNDECIDED
+    ]
