@@ -12,7 +12,7 @@ from typing import Protocol, runtime_checkable
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.target import NotCaughtUp
+from tenfold.chaos.nemesis.target import KEYED_ROLES, NotCaughtUp, leader_of_key
 from tenfold.client.node_roles import find_node
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.handles import Handle
@@ -78,6 +78,8 @@ class RealTarget:
         return await self.cluster.leaders()
 
     async def find_node(self, role: str) -> str:
+        if role.startswith(KEYED_ROLES):
+            return leader_of_key(role, await self.leaders(), self.cluster.settings.shards)
         return await find_node(self.cluster, role)
 
     async def kill(self, nodes: Sequence[str]) -> None:

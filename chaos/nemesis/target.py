@@ -5,12 +5,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
 from typing import Protocol
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ring.ring import shard_of
+
+KEYED_ROLES = ("key:", "lock:")
+"""The roles that follow from the leaders alone. Looking them up needs no client, which would delay the fault."""
+
+
+def leader_of_key(role: str, leaders: Mapping[int, str], shards: int) -> str:
+    """Return the node that has one of the `KEYED_ROLES`. Raises a TenfoldError if its shard has no leader."""
+    _, _, key = role.partition(":")
+    if leader := leaders.get(shard_of(key.encode(), shards)):
+        return leader
+    raise TenfoldError(Code.UNAVAILABLE, f"no node led the shard of {role}")
 
 
 class NotCaughtUp(RecoveryError):

@@ -96,9 +96,8 @@ class TimelineProbes:
         if failover is None or failover.node not in fault.nodes:
             await self._nemesis.inject(fault, position)
             return
-        await failover.confirm_leader(self._cluster)
         failover.prepared.has_passed = True
-        await self._nemesis.inject(fault, position)
+        await asyncio.gather(failover.confirm_leader(self._cluster), self._nemesis.inject(fault, position))
         failover.injected_at = time.monotonic()
         self._nemesis.start_task(self._failovers.pop(position).wait_for_successors(self._cluster), "failover")
 

@@ -32,7 +32,7 @@ LATE_S = 1.0
 """A fault waits until its target has been found, which takes less than this unless the host or the cluster is busy."""
 SAME_TIME_S = 0.2
 """Faults that are due together begin within about this time of each other."""
-PROBE_LEAD_S = 1.0
+PROBE_LEAD_S = 2.0
 """How long before a fault its probes begin to prepare their data."""
 LENGTH_S = (1.0, 2.5)
 RECOVERY_S = 2.0
@@ -150,7 +150,7 @@ class Timeline:
         entry = self._entries[position]
         is_random = not {"", NodeChoice.RANDOM}.isdisjoint(entry.targets)
         is_predictable = len(entry.targets) == 1 and not (is_random and entry.every_s)
-        if self._probes is None or not is_predictable or entry.at_s < PROBE_LEAD_S:
+        if self._probes is None or not is_predictable or entry.at_s < PROBE_LEAD_S / 2:
             return entry
         await asyncio.sleep(entry.at_s - PROBE_LEAD_S - self._elapsed_s())
         with suppress(TenfoldError, TimeoutError):

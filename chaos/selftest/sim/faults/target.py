@@ -11,6 +11,7 @@ from itertools import permutations
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.target import KEYED_ROLES, leader_of_key
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import describe_unconverged
 from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
@@ -20,11 +21,9 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
-from tenfold.cluster.ring.ring import shard_of
 
 POLL_S = 0.1
 DAMAGE_LIMIT = "the simulator damages only a minority of a shard's replicas at a time"
-KEYED_ROLES = ("key:", "lock:")
 
 
 def check_simulated(entry: Entry, replicas: int) -> None:
@@ -67,10 +66,7 @@ class SimulatedTarget:
         return {shard: leader for shard in range(self._cluster.shards + 1) if (leader := self._cluster.leader(shard))}
 
     async def find_node(self, role: str) -> str:
-        _, _, key = role.partition(":")
-        if leader := self._cluster.leader(shard_of(key.encode(), self._cluster.shards)):
-            return leader
-        raise TenfoldError(Code.UNAVAILABLE, f"no node led the shard of {role}")
+        return leader_of_key(role, await self.leaders(), self._cluster.shards)
 
     async def kill(self, nodes: Sequence[str]) -> None:
         for host in self._hosts(nodes):
