@@ -1,6 +1,7 @@
 """Which commands inject which fault, so that a command that cannot inject one can name those that can.
 
-The commands' own lists are in packages that this one must not import. A test compares them with this table.
+The commands' own lists are in packages that this one must not import. This table only gives advice, so a new
+fault works without a row here. A test checks that the advice is true.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ SIMULATE = "tenfold sim run"
 TOP_LEVEL_FAULTS = ("kill", "pause")
 """These are injected by hand with a command of their own, such as `tenfold kill`."""
 
-_OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full")
+_OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full", "clock")
 _IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power")
 _OF_HTTP_REQUESTS = ("double-submit", "overlap", "resend")
 _ONLY_SIMULATED = """
@@ -34,7 +35,7 @@ FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall", *_OF_HTTP_REQUESTS),
         TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", *Kind),
-        RUN: (*_OF_NODES, "clock", "holder", *_IN_ROUNDS),
+        RUN: (*_OF_NODES, "holder", *_IN_ROUNDS),
         SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", "power", *_ONLY_SIMULATED.split()),
     }
 )
@@ -46,7 +47,6 @@ NEAREST = MappingProxyType(
         (TEST, "stall"): "here, pause:PROCESS freezes one of your processes at a random time",
         (BY_HAND, "stop"): "`tenfold stop` stops a node, and `tenfold heal` ends all faults",
         (BY_HAND, "reset"): "`tenfold heal` ends all faults",
-        (SIMULATE, "clock"): "here, it has the forms clock-jump and clock-rate",
     }
 )
 """What comes closest to a fault in a command that lacks it."""
