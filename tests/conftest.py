@@ -11,6 +11,7 @@ from hypothesis import is_hypothesis_test, settings
 from xdist.scheduler import LoadScopeScheduling
 
 from tenfold.cluster.wire.core_settings import add_core_settings
+from tenfold.node.engines.postgres.programs import find
 
 add_core_settings(os.environ)  # Some tests run a node's server in this process.
 
@@ -161,3 +162,12 @@ class GroupScheduler(LoadScopeScheduling):
 
 def pytest_xdist_make_scheduler(config, log):
     return GroupScheduler(config, log)
+
+
+@pytest.fixture(scope="session")
+def postgres(tmp_path_factory):
+    """The host's Postgres programs. The test is skipped if they are not installed."""
+    try:
+        return find(tmp_path_factory.mktemp("no-cluster"))
+    except LookupError as error:
+        pytest.skip(str(error))

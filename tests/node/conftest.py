@@ -8,7 +8,6 @@ import pytest
 import uvloop
 
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
-from tenfold.node.engines.postgres.programs import find
 from tests.node.cluster_world import TIMEOUT_S, ClusterWorld
 from tests.timeouts import add_timeouts
 
@@ -43,15 +42,6 @@ async def client(world):
         await world.wait_for_leader()
         await world.advance_time(1)
         yield client
-
-
-@pytest.fixture
-def postgres(tmp_path):
-    """The host's Postgres programs. The test is skipped if they are not installed."""
-    try:
-        return find(tmp_path)
-    except LookupError as error:
-        pytest.skip(str(error))
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.engines.postgres.errors import ServerError
-from tenfold.node.engines.postgres.programs import DATA, find
+from tenfold.node.engines.postgres.programs import DATA
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 from tenfold.node.engines.postgres.superuser import query
 from tests.process.test_chaos import run_experiment
@@ -30,13 +30,7 @@ SUMS = """select
 """
 
 
-@pytest.fixture(autouse=True)
-def postgres(tmp_path):
-    """The host's Postgres programs. The test is skipped if they are not installed."""
-    try:
-        return find(tmp_path)
-    except LookupError as error:
-        pytest.skip(str(error))
+pytestmark = pytest.mark.usefixtures("postgres")
 
 
 @pytest.mark.alone
@@ -113,4 +107,5 @@ async def test_the_sums_of_pgbench_agree_after_repeated_kills_of_the_primary(pos
         assert await cluster.down() == []
         for node in cluster.nodes:
             assert "shut down" in cluster_state(postgres, cluster.layout.node_directory(node)), node
+            assert "Postgres data is damaged" not in (cluster.layout.node_directory(node) / "node.log").read_text()
     assert len(set(sums)) == 1 and count >= committed > 0, (sums, count, committed)

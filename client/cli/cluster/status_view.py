@@ -121,6 +121,8 @@ def node_document(
     }
     if status.reply is not None and status.reply.counters.get("disk_full"):
         document["trouble"] = DISK_FULL
+    elif status.reply is not None and status.reply.postgres_trouble:
+        document["trouble"] = status.reply.postgres_trouble
     elif status.trouble:
         document["trouble"] = status.trouble
     if status.reply is not None:

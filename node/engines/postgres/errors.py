@@ -8,6 +8,9 @@ CANNOT_CONNECT_NOW = "57P03"  # the server is starting or stopping
 SYSTEM_ERROR = "58000"
 IO_ERROR = "58030"
 UNDEFINED_FILE = "58P01"
+INTERNAL_ERROR = "XX000"
+DATA_CORRUPTED = "XX001"
+INDEX_CORRUPTED = "XX002"
 
 
 class ServerError(Exception):

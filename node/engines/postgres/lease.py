@@ -28,6 +28,8 @@ LEASE_KEY = f"{KEY_PREFIX}lease"
 """Holds `State.lease_value`, and expires unless the primary renews it."""
 PROMISE_KEY_PREFIX = f"{KEY_PREFIX}promise/"
 """Followed by a node's name, holds that node's latest `election.Promise`."""
+DAMAGE_KEY_PREFIX = f"{KEY_PREFIX}damage/"
+"""Followed by a node's name, exists while that node's data is damaged, and holds the cause."""
 
 log = structlog.get_logger("postgres")
 

@@ -32,7 +32,14 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.postgres import election, timing
 from tenfold.node.engines.postgres.election import Promise, State
 from tenfold.node.engines.postgres.errors import TOO_MANY_CONNECTIONS, ServerError
-from tenfold.node.engines.postgres.lease import KEY_PREFIX, LEASE_KEY, PROMISE_KEY_PREFIX, STATE_KEY, Lease
+from tenfold.node.engines.postgres.lease import (
+    DAMAGE_KEY_PREFIX,
+    KEY_PREFIX,
+    LEASE_KEY,
+    PROMISE_KEY_PREFIX,
+    STATE_KEY,
+    Lease,
+)
 from tenfold.node.engines.postgres.ports import Ports, ReplicationStatus
 from tenfold.node.engines.postgres.standby import Standby
 
@@ -86,6 +93,7 @@ class Member:
         self._now = ports.clock.monotonic
         self._secret = secret
         self._standby = Standby(ports)
+        self._damage_policy = self._standby.damage_policy
         self._lease = Lease(ports.client, ports.clock)
 
         self._phase = Phase.STANDBY
@@ -98,6 +106,7 @@ class Member:
         self._seen_lease_version = 0
         self._seen_lease_at = NEVER  # when the last read that saw the lease of another primary began
         self._election_reason = ""
+        self._damaged_nodes: set[str] = set()  # only to explain an election
 
         # Meaningful only after winning a term.
         self._term = 0
@@ -115,6 +124,11 @@ class Member:
         if not self._ready:
             return True
         return bool(self.voters - {self._primary, *self._ports.members()})
+
+    @property
+    def trouble(self) -> str:
+        """What `tenfold status` shows about damage to the server's data, or ""."""
+        return self._damage_policy.trouble
 
     @property
     def _is_primary(self) -> bool:
@@ -135,7 +149,9 @@ class Member:
 
     async def run(self) -> None:
         """Take part in the election until cancelled, or until the node's folder is removed."""
-        tasks = [asyncio.create_task(self._watch_keys()), asyncio.create_task(self._keep_proxy_lease_fresh())]
+        background = (self._watch_keys(), self._keep_proxy_lease_fresh(), self._damage_policy.watch(self._step_now.set))
+        tasks = [asyncio.create_task(work) for work in background]
+        last_error = ""
         try:
             while self.server.node_exists:
                 self._step_now.clear()
@@ -143,8 +159,11 @@ class Member:
                 try:
                     await self._restart_stopped_server()
                     delay_s = await self._step()
+                    last_error = ""
                 except (TenfoldError, ServerError, TimeoutError) as error:
-                    log.info("election step postponed", error=str(error))  # expected during failures
+                    if str(error) != last_error:
+                        last_error = str(error)
+                        log.info("election step postponed", error=last_error)  # expected during failures
                 except Exception as error:  # a bug here must not stop the node's other services
                     log.error("a step of the election loop failed", exc_info=error)
                 await asyncio.sleep(0)  # since Python 3.12, `wait_for` does not yield if the event is already set
@@ -165,12 +184,21 @@ class Member:
             with contextlib.suppress(TenfoldError):
                 async with self.client.kv.watch(prefix=KEY_PREFIX) as watch:
                     async for event in watch:
-                        if event.key != LEASE_KEY.encode():
+                        if event.key.startswith(DAMAGE_KEY_PREFIX.encode()):
+                            self._note_damage_report(event.key, has_ended=event.change in ELECTION_REASONS)
+                        elif event.key != LEASE_KEY.encode():
                             self._step_now.set()
                         elif event.change in ELECTION_REASONS:
                             self._election_reason = ELECTION_REASONS[event.change]
                             self._step_now.set()
             await asyncio.sleep(timing.TICK_S)
+
+    def _note_damage_report(self, key: bytes, *, has_ended: bool) -> None:
+        node = key.decode(errors="replace").removeprefix(DAMAGE_KEY_PREFIX)
+        if has_ended:
+            self._damaged_nodes.discard(node)
+        else:
+            self._damaged_nodes.add(node)
 
     async def _keep_proxy_lease_fresh(self) -> None:
         """Keep clients served by the primary while a step is busy starting this node's server or copying data."""
@@ -240,8 +268,12 @@ class Member:
 
     async def _follow(self, state: State, lease_version: int) -> float:
         """Stream from the primary, or end its lease early if its node is certainly dead."""
+        if self.server.damage:
+            self._ready = False
+            await self._standby.repair(state)
         if self._standby.check_streaming(state):
             self._ready = True
+            self._damage_policy.note_caught_up()
             return timing.TICK_S
         if await self.server.probe_listening(state.primary):
             await self._standby.catch_up(state)
@@ -269,7 +301,7 @@ class Member:
             promise = await self._publish_promise(state.term + 1)
         promises = await self._read_promises(state.voters)
         promises[self.node] = promise
-        if not election.wins(state, self.node, promises):
+        if not election.wins(state, self.node, promises) or self._damage_policy.should_defer(state):
             return timing.RETRY_S
         await self._take_term(state, state_version, promise)
         return 0
@@ -298,6 +330,8 @@ class Member:
         """
         requested_at = self._now()
         reason = self._election_reason if previous else ""
+        if previous and previous.primary in self._damaged_nodes:
+            reason = "the previous primary's data was damaged"
         state = election.next_state(previous, self.node, promise, self._ports.clock.wall_ms(), reason)
         if not await self._lease.acquire(state, state_version, requested_at):
             return
@@ -336,6 +370,10 @@ class Member:
     async def _lead(self, state: State, state_version: int) -> float:
         """Check the server's health, bring the voters in line with the cluster, and open for clients."""
         replication = await self._check_health()
+        if await self._damage_policy.should_resign(state, replication.streaming):
+            log.warning("resigning as primary", term=state.term, cause=self.server.damage)
+            await self._step_down(signal.SIGINT)  # A clean shutdown sends all WAL to the standbys.
+            return 0
         members = {*self._ports.members(), self.node}
         absent = members - {*replication.streaming, self.node}
         should_wait = await self._wake_absent_peers(state, absent)
@@ -362,6 +400,7 @@ class Member:
         self._trust_lease(self._lease.written_at)
         self.proxy.set_primary(self.server.socket_path if state.open else None)
         self._ready = state.open
+        self._damage_policy.note_caught_up()
         return timing.TICK_S if state.open else timing.TICK_S / 10  # check often while clients wait
 
     async def _check_health(self) -> ReplicationStatus:
@@ -473,12 +512,12 @@ class Member:
         log.info("voters", voters=state.voters)
         return state_version
 
-    async def _step_down(self) -> None:
+    async def _step_down(self, shutdown_signal: signal.Signals = signal.SIGQUIT) -> None:
         """Enter STANDBY, from any phase: close the relay, stop the server, release the lease and restart the server."""
         self._phase = Phase.STANDBY
         self._ready = False
         self._standby.fence()
-        await self._stop_serving(signal.SIGQUIT)
+        await self._stop_serving(shutdown_signal)
         try:
             if self.server.has_data:
                 await self.server.start()

@@ -50,6 +50,13 @@ class ServerPort(Protocol):
     def has_crashed(self) -> bool:
         """Whether the process has exited without a call of `stop`."""
 
+    @property
+    def damage(self) -> str:
+        """What is known to be wrong with the data, or "". Replacing the data clears it."""
+
+    async def look_for_damage(self) -> None:
+        """Update `damage` with what the server has found since the last call. This raises nothing."""
+
     async def create_data(self) -> None:
         """Stop the server and replace its data with empty databases."""
 
@@ -66,7 +73,10 @@ class ServerPort(Protocol):
         """Stop the server. SIGINT lets it send all its WAL to the standbys first, and SIGQUIT stops it at once."""
 
     async def read_wal_end(self) -> Position:
-        """Return where the WAL of this standby ends. The relay must have no target."""
+        """Return where the WAL of this standby ends. The relay must have no target.
+
+        Fails with DATA_CORRUPTED, and sets `damage`, if the server has lost WAL that it had acknowledged.
+        """
 
     async def promote(self) -> None:
         """Turn this standby into a primary."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import fcntl
 import os
 import signal
@@ -72,6 +73,19 @@ async def stop_inherited_server() -> None:
         if child.name() == "postgres":
             child.send_signal(signal.SIGQUIT)
             await asyncio.to_thread(child.wait)
+
+
+def is_waiting_for_primary(server_pid: int) -> bool:
+    """Return whether a standby has replayed all of its own WAL, and gets no more. It need not accept sessions.
+
+    Only at the end of its WAL does it start a WAL receiver, whose process title says when it streams.
+    """
+    with contextlib.suppress(psutil.Error):
+        for child in psutil.Process(server_pid).children():
+            with contextlib.suppress(psutil.Error):
+                if " ".join(child.cmdline()).strip().endswith("walreceiver"):
+                    return True
+    return False
 
 
 def _start_launcher(arguments: Sequence[str], inherited_fds: Sequence[int]) -> subprocess.Popen[bytes]:

@@ -11,6 +11,7 @@ import pwd
 import re
 import stat
 import subprocess
+from collections import Counter
 from collections.abc import Iterator
 from glob import glob
 from pathlib import Path
@@ -84,11 +85,16 @@ def _require_user_name() -> None:
 
 
 def _read_data_version(cluster_folder: Path) -> int | None:
-    """Return the major version that wrote the cluster's data, or None if there is no data."""
-    for version_file in cluster_folder.glob(f"*/{DATA}/PG_VERSION"):
-        with contextlib.suppress(OSError, ValueError):  # that node may be replacing its data
-            return int(version_file.read_text())
-    return None
+    """Return the major version that wrote the cluster's data, or None if there is no data.
+
+    Each data directory states it, and so does each database. The most frequent value outvotes a damaged file.
+    """
+    versions = Counter[int]()
+    for data in cluster_folder.glob(f"*/{DATA}"):
+        for version_file in [data / "PG_VERSION", *(data / name for name in glob("base/*/PG_VERSION", root_dir=data))]:
+            with contextlib.suppress(OSError, ValueError):  # that node may be replacing its data
+                versions[int(version_file.read_text())] += 1
+    return max(versions, key=versions.__getitem__, default=None)
 
 
 def _candidate_folders() -> Iterator[Path]:

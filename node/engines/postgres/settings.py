@@ -37,6 +37,9 @@ jit = off
 recovery_init_sync_method = syncfs
 log_checkpoints = off
 log_min_messages = warning
+log_error_verbosity = verbose
+lc_messages = 'C'
+restart_after_crash = off
 timezone = 'UTC'
 default_text_search_config = 'pg_catalog.english'
 wal_retrieve_retry_interval = 50ms
@@ -50,6 +53,9 @@ hot_standby_feedback = on
 
 The ports only name Unix sockets (see sockets.py). Port 1 is the server's. Port 2 belongs to the relay, through which
 the node forwards the primary's WAL to this server.
+
+The node reads the log, which must be verbose and in English for that (server_log.py). It also restarts a crashed server
+itself, because a primary that recovered on its own would go on with whatever is left of its WAL.
 """
 SETTINGS_SINCE_17 = "allow_alter_system = off\n"
 SETTINGS_SINCE_18 = "extension_control_path = '{folder}:$system'\nio_method = sync\n"

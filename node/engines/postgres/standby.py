@@ -17,8 +17,9 @@ import structlog
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.postgres import election, timing
+from tenfold.node.engines.postgres.damage import DamagePolicy
 from tenfold.node.engines.postgres.election import Position, State
-from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.errors import DATA_CORRUPTED, ServerError
 from tenfold.node.engines.postgres.lease import read_lease_version
 from tenfold.node.engines.postgres.ports import Ports
 
@@ -29,6 +30,7 @@ class Standby:
     """Opens and closes the relay, and copies the primary's data when streaming cannot work."""
 
     def __init__(self, ports: Ports) -> None:
+        self.damage_policy = DamagePolicy(ports)
         self._client = ports.client
         self._server = ports.server
         self._relay = ports.relay
@@ -76,6 +78,11 @@ class Standby:
             if self._failing_for_s > timing.RECOPY_AFTER_S:
                 await self._copy_from_primary(state)
 
+    async def repair(self, state: State) -> None:
+        """Replace damaged data with that of the primary of `state`, if the policy allows that now."""
+        if await self.damage_policy.should_repair(state) and await self._server.probe_listening(state.primary):
+            await self._copy_from_primary(state)
+
     def _restart_recopy_timer(self) -> None:
         """Restart the timer after which a standby that fails to stream copies the primary's data again."""
         self._failing_for_s = 0.0
@@ -92,9 +99,15 @@ class Standby:
             return await self._server.read_wal_end()
 
     async def _switch_primary(self, state: State) -> None:
-        """Stream from a new primary, or copy its data if the two WALs have diverged."""
+        """Stream from a new primary, or copy its data if the two WALs have diverged or this one is damaged."""
         self._relay.set_target(None)
-        if election.is_prefix(state, await self.read_wal_end()):
+        try:
+            can_stream = election.is_prefix(state, await self.read_wal_end())
+        except ServerError as error:
+            if error.code != DATA_CORRUPTED:
+                raise
+            can_stream = False
+        if can_stream:
             self._open_relay(state)
         else:
             await self._copy_from_primary(state)
@@ -122,12 +135,17 @@ class Standby:
         """Replace the data with a base backup and restart the server. Give up if the primary loses its lease.
 
         The old data may hold acknowledged commits, so it stays until the copy is complete. pg_rewind would be faster
-        for large databases, but it changes the data in place.
+        for large databases, but it changes the data in place. Raises ServerError if the primary is damaged.
         """
+        if not await self.damage_policy.may_copy(state):
+            raise ServerError(DATA_CORRUPTED, f"the data of {state.primary} is damaged, so it is not copied")
+        damage = self._server.damage
         log.info("copying the primary's data", primary=state.primary)
         await self._server.stop()
         self._open_relay(state)
         if await self._copy_while_lease_holds(state):
+            if damage:
+                self.damage_policy.note_repair(damage)
             await self._server.start()
             self._restart_recopy_timer()
 

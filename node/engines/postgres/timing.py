@@ -24,6 +24,15 @@ RECOPY_AFTER_S = 10.0
 It then copies all of the primary's data again.
 """
 
+BROKEN_AFTER_S = 3.0
+"""A server counts as broken once it has failed for this long in a way that load cannot explain."""
+
+REPORT_TTL_S = 5.0
+"""How long a node's report of damage lasts unless it is renewed."""
+
+REPAIRS_PERIOD_S = 300.0
+"""The period in which a node replaces damaged data only a few times."""
+
 TICK_S = 1.0
 """The interval of the election loop while nothing changes."""
 

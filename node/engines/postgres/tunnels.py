@@ -20,6 +20,7 @@ from pathlib import Path
 
 from tenfold.node.engines.postgres.relay import ForwardingConnection
 from tenfold.node.engines.postgres.sockets import TUNNELS_FOLDER, tunnel_socket
+from tenfold.node.engines.postgres.sync_marks import MARKS, AcknowledgementRecorder
 from tenfold.node.transport.peer_streams import CONNECT_TIMEOUT_S, PeerStreams
 
 SERVICE = "postgres"
@@ -74,13 +75,29 @@ class TunnelEnd(ForwardingConnection):
             self.transport.pause_reading()
 
 
+class ServerEnd(TunnelEnd):
+    """The end of a tunnel at this node's server. It records what the standbys of other hosts acknowledge."""
+
+    def __init__(self, connect: Callable[[asyncio.Protocol], Awaitable[object]]) -> None:
+        super().__init__(connect)
+        self._recorder = AcknowledgementRecorder([MARKS])
+
+    def data_received(self, data: bytes) -> None:
+        self._recorder.feed(data)
+        super().data_received(data)
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self._recorder.close()
+        super().connection_lost(error)
+
+
 def connect_to_own_server(socket_path: str) -> TunnelEnd:
     """Return the protocol for a stream that another node has opened to this node's server."""
 
     async def connect(protocol: asyncio.Protocol) -> None:
         await asyncio.get_running_loop().create_unix_connection(lambda: protocol, socket_path)
 
-    return TunnelEnd(connect)
+    return ServerEnd(connect)
 
 
 class Tunnels:

@@ -127,6 +127,7 @@ def _register_callbacks(endpoints: Endpoints, member: Member, proxy: Proxy, serv
     endpoints.security.on_secret_changed.append(lambda: member.change_secret(endpoints.settings.secret))
     # The node does not report itself as ready while its server is catching up.
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
+    endpoints.node.postgres_trouble = lambda: member.trouble
     endpoints.parts.add(proxy)
     endpoints.parts.add(server)
     endpoints.parts.add(DumpSessions(server))

@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.client.kv.results import KvValue
 from tenfold.node.engines.postgres import election
 from tenfold.node.engines.postgres.election import Position, Promise, State
+from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.lease import LEASE_KEY
 from tenfold.node.engines.postgres.member import Member, Observation
 from tenfold.node.engines.postgres.standby import Standby
@@ -26,6 +27,7 @@ LEASE_READ_DELAY_S = 0.3
 ORIGINAL_WINS = election.wins
 ORIGINAL_STANDBY_NAMES = election.synchronous_standby_names
 ORIGINAL_CAMPAIGN = Member._campaign
+ORIGINAL_READ_WAL_END = Standby.read_wal_end
 ORIGINAL_OBSERVE = Member._observe
 
 
@@ -62,6 +64,15 @@ async def databases_begin_anew(member: Member, state: State, state_version: int)
     if not member.server.has_data:
         state = replace(state, bootstrapped=False)
     return await ORIGINAL_CAMPAIGN(member, state, state_version)
+
+
+@plant(Standby, "read_wal_end", workload="sql", faults="usual,damage")
+async def shortened_wals_vote(standby: Standby) -> Position:
+    """A server that has lost acknowledged WAL votes as if it had never had any."""
+    try:
+        return await ORIGINAL_READ_WAL_END(standby)
+    except ServerError:
+        return Position(0, 0)
 
 
 @plant(Member, "_trust_lease", workload="sql", profile="old leaders")

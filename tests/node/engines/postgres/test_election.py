@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -168,6 +169,8 @@ async def test_the_proxy_learns_the_primary_while_the_local_server_starts():
     kv = SimpleNamespace(get_many=get_many, watch=watch)
     server = SimpleNamespace(
         node="n1",
+        damage="",
+        look_for_damage=AsyncMock(),
         has_data=True,
         is_running=False,
         has_crashed=False,
@@ -223,6 +226,8 @@ async def test_a_primary_without_a_free_connection_does_not_step_down():
     clock = SimpleNamespace(monotonic=lambda: health_checks * 3.0, wall_ms=lambda: 0)
     server = SimpleNamespace(
         node="n1",
+        damage="",
+        look_for_damage=AsyncMock(),
         has_data=True,
         is_running=True,
         has_crashed=False,
@@ -269,6 +274,7 @@ async def test_a_voter_change_of_unknown_outcome_is_completed_before_the_next(wr
 
     server = SimpleNamespace(
         node="n1",
+        damage="",
         socket_path="n1",
         configure=events.append,
         read_replication_status=read_replication_status,

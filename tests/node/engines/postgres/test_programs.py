@@ -44,6 +44,13 @@ def test_databases_are_run_by_the_version_that_wrote_them(host):
         programs.find(host)
 
 
+def test_one_damaged_version_file_is_outvoted(host):
+    for folder, version in ((".", "14"), ("base/1", "15"), ("base/5", "15")):
+        (host / "n1" / programs.DATA / folder).mkdir(parents=True)
+        (host / "n1" / programs.DATA / folder / "PG_VERSION").write_text(version)
+    assert programs.find(host).major == 15
+
+
 def test_a_host_without_postgres_gets_an_error_that_says_what_to_install(host, monkeypatch):
     monkeypatch.setenv("PATH", "")
     monkeypatch.setattr(programs, "PACKAGE_FOLDERS", (f"{host}/packages/9*/bin",))

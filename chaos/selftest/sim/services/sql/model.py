@@ -7,6 +7,10 @@ crashes. It has the properties of Postgres that the election relies on or must a
 - The position that a standby reports counts as an acknowledgement, whatever its log contains.
 - A changed quorum takes effect only after a delay.
 - A promoted server writes a record before the first commit of its term.
+- A damaged log looks like a shorter one. Only the sync mark, its length when it was last acknowledged, shows the loss.
+
+The model shares its node's disk faults. A running server then finds a bad page, and a starting one may have lost the
+end of its log.
 
 The relay is the local proxy through which a standby reaches its primary. Its target is the primary's socket path.
 The election (`node/engines/postgres/member.py`) controls the model through the same interfaces as a real server. A term
@@ -30,7 +34,7 @@ from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.postgres.election import Position
-from tenfold.node.engines.postgres.errors import SYSTEM_ERROR, ServerError
+from tenfold.node.engines.postgres.errors import DATA_CORRUPTED, SYSTEM_ERROR, ServerError
 from tenfold.node.engines.postgres.ports import ReplicationStatus
 from tenfold.node.engines.postgres.settings import IMPOSSIBLE_QUORUM
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET, peer_socket
@@ -49,6 +53,8 @@ CRASH_PROBABILITY = 0.5
 LAG_PROBABILITY = 0.03
 """The probability that a standby is late in writing what it has received."""
 LAG_S_MAX = 3.0
+LOG_DAMAGE_PROBABILITY = 0.7
+"""The probability that the log is cut short when a node starts on a damaged disk."""
 NO_TARGET = ""
 """A socket path on which no server listens."""
 
@@ -99,6 +105,8 @@ class Storage:
 
     logs: dict[object, list[Record]] = field(default_factory=dict)
     """By simulated disk. A node that gets a new disk therefore starts with an empty log."""
+    sync_marks: dict[object, int] = field(default_factory=dict)
+    """By simulated disk."""
     acknowledged: list[Record] = field(default_factory=list)
 
 
@@ -121,10 +129,14 @@ class ModelServer:
         """Setting this to False tells the election that the node is being removed."""
         self.is_running = False
         self.has_crashed = False
+        self.damage = ""
         self.connection: object = None
         """The `_run_id` of the server from which this one streams, or None if there is no connection."""
 
         self._cluster = cluster
+        self._host = host
+        self._disk = host.storage.disk
+        self._has_found_bad_page = False
         self._host_storage = host.storage
         self._storage = storage
         self._listening = cluster.network.listening
@@ -145,6 +157,10 @@ class ModelServer:
         self._configured_quorum = IMPOSSIBLE_QUORUM
         self._effective_quorum = IMPOSSIBLE_QUORUM
         self._reports: dict[str, StandbyReport] = {}
+
+        is_damaged = host.damaged_incarnation is not None
+        if is_damaged and len(self.log) > 1 and self._random.random() < LOG_DAMAGE_PROBABILITY:
+            del self.log[self._random.randrange(1, len(self.log)) :]
 
     def spawn(self, coroutine: Coroutine[object, None, Result]) -> asyncio.Task[Result]:
         """Run `coroutine` in the node's process, until it ends or the server stops."""
@@ -201,7 +217,19 @@ class ModelServer:
     async def create_data(self) -> None:
         """Replace the log with that of a new, empty database."""
         await self.stop()
-        self.log[:] = [Record(term=0, name="created", amounts={})]
+        self._replace_log([Record(term=0, name="created", amounts={})])
+
+    def _replace_log(self, log: list[Record]) -> None:
+        self.log[:] = log
+        self._storage.sync_marks.pop(self._disk, None)
+        self.damage = ""
+
+    async def look_for_damage(self) -> None:
+        """Find one bad page if the node's disk has been damaged since it started."""
+        is_damaged = self._host.damaged_incarnation == self._host.incarnation
+        if is_damaged and self.is_running and not self._has_found_bad_page:
+            self._has_found_bad_page = True
+            self.damage = "a page is damaged"
 
     async def create_defaults(self) -> None:
         """Do nothing: the model has no roles or databases."""
@@ -213,7 +241,7 @@ class ModelServer:
             raise ServerError(SYSTEM_ERROR, "there is nothing to copy")
         backup = list(primary.log)
         await self._do_io()
-        self.log[:] = backup
+        self._replace_log(backup)
 
     def set_target(self, target: str | None) -> None:
         """Point the relay at a primary's socket path, or at nothing. A change breaks the connection."""
@@ -231,10 +259,13 @@ class ModelServer:
         self._effective_quorum = self._configured_quorum
 
     async def read_wal_end(self) -> Position:
-        """Return the end of the log, once everything received has been written."""
+        """Return the end of the log, once everything received has been written. It must reach the sync mark."""
         while self._is_writing_wal:
             await asyncio.sleep(POLL_S)
         await self._do_io()
+        if len(self.log) < self._storage.sync_marks.get(self._disk, 0):
+            self.damage = "the log has lost its end"
+            raise ServerError(DATA_CORRUPTED, self.damage)
         return Position(self.log[-1].term, len(self.log))
 
     async def promote(self) -> None:
@@ -411,6 +442,13 @@ class ModelServer:
         self._is_writing_wal = False
         if self.connection is connection:
             primary._reports[self.node] = StandbyReport(len(self.log), self._cluster.loop.now)
+            self._raise_sync_mark(len(self.log))
+            if primary.is_running and connection is primary._run_id:
+                primary._raise_sync_mark(len(self.log))
+
+    def _raise_sync_mark(self, length: int) -> None:
+        marks = self._storage.sync_marks
+        marks[self._disk] = max(marks.get(self._disk, 0), length)
 
 
 def _parse_quorum(quorum: str) -> Quorum:

@@ -35,6 +35,8 @@ SHORT_TIMING = (
     Patch(timing, "BOOTSTRAP_LEASE_TTL_S", 8.0),
     Patch(timing, "UNRESPONSIVE_AFTER_S", 2.0),
     Patch(timing, "RECOPY_AFTER_S", 4.0),
+    Patch(timing, "REPORT_TTL_S", 2.0),
+    Patch(timing, "REPAIRS_PERIOD_S", 5.0),
     Patch(timing, "TICK_S", 0.4),
     Patch(timing, "WAKE_PEERS_EVERY_S", 2.0),
 )

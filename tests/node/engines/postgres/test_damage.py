@@ -1,0 +1,117 @@
+"""What counts as damage, and what a node does about it. tests/process/damage has the cases with damaged files."""
+
+import signal
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from tenfold.node.engines.postgres import timing
+from tenfold.node.engines.postgres.damage import REPAIRS_MAX, DamagePolicy
+from tenfold.node.engines.postgres.election import State
+from tenfold.node.engines.postgres.errors import ServerError
+from tenfold.node.engines.postgres.lease import DAMAGE_KEY_PREFIX
+from tenfold.node.engines.postgres.ports import Ports
+from tenfold.node.engines.postgres.programs import DATA
+from tenfold.node.engines.postgres.relay import Relay
+from tenfold.node.engines.postgres.standby import Standby
+from tests.process.damage.postgres_data import run_sql
+from tests.process.damage.postgres_servers import create_primary, enter_node
+
+
+def create_state(primary):
+    return State(3, primary, ["n1", "n2", "n3"], [(3, 0)], open=True, bootstrapped=True)
+
+
+def create_ports(damaged, running=()):
+    """Return the ports of n1."""
+    reports = {DAMAGE_KEY_PREFIX + node: "a bad page" for node in damaged}
+    server = SimpleNamespace(
+        node="n1",
+        has_data=True,
+        is_running=False,
+        damage="a bad page" if "n1" in damaged else "",
+        probe_listening=AsyncMock(side_effect=running.__contains__),
+    )
+    client = SimpleNamespace(kv=SimpleNamespace(get=AsyncMock(side_effect=reports.get)))
+    clock = SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    return Ports(client, server, Relay(), None, clock, list, None)
+
+
+@pytest.mark.parametrize(
+    ("damaged", "streaming", "running", "resigns"),
+    [
+        ([], ["n2", "n3"], ["n2", "n3"], False),
+        (["n1"], ["n2"], ["n2"], True),
+        (["n1"], [], ["n2", "n3"], True),
+        (["n1"], [], ["n2"], False),
+        (["n1"], ["no voter"], [], False),
+        (["n1", "n2"], ["n2"], ["n2", "n3"], False),
+    ],
+)
+async def test_a_damaged_primary_resigns_only_for_an_undamaged_successor(damaged, streaming, running, resigns):
+    assert await DamagePolicy(create_ports(damaged, running)).should_resign(create_state("n1"), streaming) == resigns
+
+
+def test_a_damaged_voter_takes_a_term_only_after_the_others_had_time_to():
+    assert not DamagePolicy(create_ports([])).should_defer(create_state("n2"))
+    ports = create_ports(["n1"])
+    policy = DamagePolicy(ports)
+    assert policy.should_defer(create_state("n2"))
+    ports.clock.now_s += timing.UNRESPONSIVE_AFTER_S
+    assert not policy.should_defer(create_state("n2"))
+
+
+@pytest.mark.parametrize("damaged", [["n2"], ["n1", "n2"]])
+async def test_no_data_is_replaced_with_that_of_a_damaged_primary(damaged):
+    standby = Standby(create_ports(damaged, running=["n2"]))
+    await standby.repair(create_state("n2"))
+    with pytest.raises(ServerError, match="n2 is damaged"):
+        await standby.catch_up(create_state("n2"))
+
+
+async def test_damage_that_every_copy_brings_back_causes_only_a_few_copies():
+    ports = create_ports(["n1"])
+    policy = DamagePolicy(ports)
+    for _ in range(REPAIRS_MAX):
+        assert await policy.should_repair(create_state("n2"))
+        policy.note_repair("a bad page")
+    assert not await policy.should_repair(create_state("n2"))
+    ports.clock.now_s += timing.REPAIRS_PERIOD_S + 1
+    assert await policy.should_repair(create_state("n2"))
+
+
+LOOKALIKE = "ERROR:  XX001: invalid page in block 0 of relation base/5/1259\nLOCATION:  ReadBuffer, bufmgr.c:1\n"
+HARMLESS_ERRORS = [
+    *((code, f"do $$ begin raise '{LOOKALIKE}' using errcode = '{code}'; end $$") for code in ("XX001", "XX002")),
+    ("22P02", f"select '\n{LOOKALIKE}'::int"),
+    ("58P01", "select pg_read_file('base/5/1')"),
+    ("XX001", "create index on numbers (look_up(n))"),  # Postgres reads the index before it has a first block.
+]
+
+
+@pytest.mark.long
+async def test_sql_cannot_imitate_damage(postgres, tmp_path):
+    with enter_node(tmp_path / "n1"):
+        server = await create_primary()
+        try:
+            [(path,)] = await run_sql(
+                server.socket_path,
+                """create table numbers (n int primary key); insert into numbers values (1);
+                create function look_up(int) returns int immutable language plpgsql
+                    as $$ begin return (select n from public.numbers where n = $1); end $$;
+                select pg_relation_filepath('numbers')""",
+            )
+            for code, statement in HARMLESS_ERRORS:
+                with pytest.raises(ServerError, match=code):
+                    await run_sql(server.socket_path, statement)
+                await server.look_for_damage()
+                assert not server.damage
+
+            (DATA / path).unlink()
+            with pytest.raises(ServerError):
+                await run_sql(server.socket_path, "select * from numbers")
+            await server.look_for_damage()
+            assert path in server.damage
+        finally:
+            await server.stop(signal.SIGQUIT)
