@@ -67,6 +67,7 @@ class Boot:
         await wait_until_converged(self.cluster, TIMEOUT_S)
         for node in self.cluster.nodes:  # A repair from the other nodes would hide that this one lost synced data.
             assert b"replica quarantined" not in self.cluster.layout.log_path(node).read_bytes(), node
+            assert b"Postgres data is damaged" not in self.cluster.layout.log_path(node).read_bytes(), node
         assert not [*self.directory.glob("n*/state.damaged*")]
         print(f"verified: {acknowledged} writes")
 
