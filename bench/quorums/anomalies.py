@@ -11,6 +11,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers import register_model as model
 from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, find_linearization
 from tenfold.chaos.selftest.checkers.register_model import KeyFinding
+from tenfold.chaos.selftest.checkers.register_proofs import shrink_violation
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.history import Operation
 
@@ -96,7 +97,7 @@ def find_witness(operations: Sequence[Operation]) -> Witness | None:
     for of_key in model.group_by_key(operations).values():
         finding = check_values(of_key)
         if finding.verdict is Verdict.VIOLATION:
-            proofs.append(model.shrink_violation(of_key, finding, check_values).operations)
+            proofs.append(shrink_violation(of_key, finding, check_values).operations)
     if not proofs:
         return None
     shortest = min(proofs, key=len)

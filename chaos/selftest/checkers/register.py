@@ -23,6 +23,7 @@ from tenfold.chaos.selftest.checkers.excuses import Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
+from tenfold.chaos.selftest.checkers.register_proofs import shrink_violation
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Witness,
@@ -105,7 +106,7 @@ def check_registers(
     @cache
     def counterexamples() -> list[model.KeyFinding]:
         """Shrink the first violations. This is slow, so it happens only if a report is written."""
-        return [model.shrink_violation(by_key[finding.key], finding) for finding in violations[:COUNTEREXAMPLES_MAX]]
+        return [shrink_violation(by_key[finding.key], finding) for finding in violations[:COUNTEREXAMPLES_MAX]]
 
     check = build_result(
         history,

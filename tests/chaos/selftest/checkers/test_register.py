@@ -13,8 +13,8 @@ from tenfold.chaos.selftest.checkers.register_model import (
     check_durability,
     check_key,
     group_by_key,
-    shrink_violation,
 )
+from tenfold.chaos.selftest.checkers.register_proofs import shrink_violation
 from tests.chaos.selftest.checkers.register_histories import generate_history, is_linearizable, parse_story
 
 
