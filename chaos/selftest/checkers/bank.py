@@ -8,6 +8,7 @@ read       `ACCOUNT:BALANCE:TRANSFERS ...`, for one account or a snapshot of all
 ledger     the names of all transfers that took effect; the key names the ledger, since there may be several
 
 Each account counts its transfers. The count shows whether a read reflects everything acknowledged before it began.
+It also orders the reads, and with the ledger it leaves only a few balances that a read can show.
 """
 
 from __future__ import annotations
@@ -120,6 +121,10 @@ def check_bank(history: History, path: Path, *, is_optimistic: bool = False) -> 
     if ledgers and final_reads:
         violations += breaking(ATOMIC, _find_ledger_mismatches(attempts, ledgers, final_reads[-1]))
         violations += breaking(PROGRESS, _find_wrong_refusals(attempts, ledgers, reads, is_optimistic=is_optimistic))
+    if not any(violation.guarantee != PROGRESS.name for violation in violations):  # Those would be reported again.
+        violations += breaking(ATOMIC, _find_contradicting_reads(reads))
+        if ledgers:
+            violations += breaking(ATOMIC, _find_impossible_balances(attempts, ledgers, reads))
     undecided = []
     for delay in (*find_long_waits(final_transfers), *_find_outage_after_healing(final_transfers)):
         if all(was_starved(history, transfer.invoked_ns, transfer.done_ns) for transfer in delay.operations):
@@ -268,6 +273,9 @@ class _AccountBounds:
         for (transfer, amount), start_ns in zip(amounts.items(), self._starts_ns, strict=True):
             counted_ns = complete_reads_ns[bisect_left(complete_reads_ns, start_ns)]
             settlements.append((min(counted_ns, _acknowledged_ns(applied[transfer]) or NEVER_NS), amount))
+        self._settlements = settlements.copy()  # in the order of the starts, like the next two
+        self._all_settled_ns = list(accumulate((time_ns for time_ns, _ in settlements), max))
+        self._balances = list(accumulate(amounts.values(), initial=INITIAL_BALANCE))
         settlements.sort()
         self._settled_ns = [time_ns for time_ns, _ in settlements]
         self._credit_sums = [0, *accumulate(max(0, amount) for _, amount in settlements)]
@@ -277,8 +285,64 @@ class _AccountBounds:
         received = self._credit_sums[bisect_left(self._settled_ns, first_ns)]
         return max(0, INITIAL_BALANCE + received + self._debit_sums[bisect_right(self._starts_ns, last_ns)])
 
+    def possible_balances(self, transfers: int, first_ns: int, last_ns: int) -> set[int]:
+        """Return the balances that the account can have had within the interval, after this many transfers.
+
+        They result from all transfers that had begun, less any choice of unsettled ones.
+        """
+        begun = bisect_right(self._starts_ns, last_ns)
+        recent = self._settlements[bisect_left(self._all_settled_ns, first_ns) : begun]
+        unsettled = [amount for settled_ns, amount in recent if settled_ns >= first_ns]
+        left_out = begun - transfers
+        balances_without = defaultdict(set, {0: {self._balances[begun]}})  # by the number of transfers left out
+        for position, amount in enumerate(unsettled):
+            fewest = max(1, left_out - (len(unsettled) - position - 1))  # Fewer could not reach `left_out` any more.
+            for count in range(min(left_out, position + 1), fewest - 1, -1):
+                balances_without[count] |= {balance - amount for balance in balances_without[count - 1]}
+        return {balance for balance in balances_without[left_out] if balance >= 0}
+
     def may_have_changed(self, first_ns: int, last_ns: int) -> bool:
         return bisect_right(self._starts_ns, last_ns) > bisect_left(self._settled_ns, first_ns)
+
+
+def _applied_transfers(attempts: Attempts, ledgers: Ledgers) -> Attempts:
+    listed_names = {name for names in ledgers.values() for name in names}
+    return {transfer: calls for transfer, calls in attempts.items() if _transfer_name(transfer) in listed_names}
+
+
+def _find_impossible_balances(attempts: Attempts, ledgers: Ledgers, reads: Sequence[Operation]) -> Iterator[Witness]:
+    """Report reads of a balance that the committed transfers cannot have produced at that time."""
+    applied = _applied_transfers(attempts, ledgers)
+    bounds = {account: _AccountBounds(account, applied, reads) for account in ACCOUNTS}
+    for read in reads:
+        for account, (balance, transfers) in _parse_accounts(read).items():
+            if balance not in bounds[account].possible_balances(transfers, read.invoked_ns, read.done_ns):
+                shown = f"{account} shows a balance of {balance} after {transfers} transfers"
+                yield Witness(f"{shown}, which the transfers in the ledger cannot have produced at that time", [read])
+
+
+def _find_contradicting_reads(reads: Sequence[Operation]) -> Iterator[Witness]:
+    """Report pairs of reads that no single order of the transfers explains."""
+    parsed = [(read, _parse_accounts(read)) for read in reads]
+    for account in ACCOUNTS:
+        sightings = [(accounts[account], read) for read, accounts in parsed if account in accounts]
+        sightings.sort(key=lambda sighting: (sighting[0].transfers, sighting[1].invoked_ns))
+        last_begun: Operation | None = None  # among the reads that precede in this order
+        for (lower, previous), (state, read) in pairwise(sightings):
+            if last_begun is None or previous.invoked_ns > last_begun.invoked_ns:
+                last_begun = previous
+            if read.done_ns < last_begun.invoked_ns:
+                yield Witness(
+                    f"{account} shows {state.transfers} transfers, and fewer in a later read", [read, last_begun]
+                )
+            elif state.transfers == lower.transfers and state != lower:
+                balances = f"the balances {lower.balance} and {state.balance}"
+                yield Witness(f"{account} shows both {balances} after {state.transfers} transfers", [previous, read])
+    snapshots = [(read, accounts) for read, accounts in parsed if len(accounts) == len(ACCOUNTS)]
+    snapshots.sort(key=lambda snapshot: sum(state.transfers for state in snapshot[1].values()))
+    for (first, before), (second, after) in pairwise(snapshots):
+        if any(after[account].transfers < before[account].transfers for account in ACCOUNTS):
+            yield Witness("each of two snapshots shows a transfer that the other lacks", [first, second])
 
 
 def _find_wrong_refusals(
@@ -288,8 +352,7 @@ def _find_wrong_refusals(
 
     A repeated attempt may get the stored answer of the first, so the funds must have sufficed since then.
     """
-    listed_names = {name for names in ledgers.values() for name in names}
-    applied = {transfer: calls for transfer, calls in attempts.items() if _transfer_name(transfer) in listed_names}
+    applied = _applied_transfers(attempts, ledgers)
     bounds = {account: _AccountBounds(account, applied, reads) for account in ACCOUNTS}
     idle_since_ns: dict[str, int] = {}  # by client, which plans a transfer only after its previous one has ended
     for transfer, calls in attempts.items():

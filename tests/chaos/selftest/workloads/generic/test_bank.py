@@ -70,6 +70,36 @@ def test_each_kind_of_violation_is_reported(changes, violations):
     )
 
 
+@pytest.mark.parametrize(
+    ("reads", "violation"),
+    [
+        (["account-0:100:0", "account-0:95:1", "account-0:75:2"], ""),
+        (["account-0:80:1", snapshot("80:1", "120:1")], ""),
+        (["account-0:999999:1"], "cannot have produced"),
+        (["account-0:90:1"], "cannot have produced"),
+        (["account-0:93:1"], "cannot have produced"),  # It shows the transfer that never commits.
+        ([snapshot("81:1", "119:1")], "cannot have produced"),
+        ([snapshot("80:1", "120:1"), snapshot()], "fewer in a later read"),
+        (["account-0:80:1", "account-0:95:1"], "both the balances 80 and 95"),
+    ],
+)
+def test_reads_beside_transfers_of_unknown_outcome_must_be_possible(reads, violation):
+    transfers = [MOVED, "1-1 account-0:-5 account-1:5", "2-1 account-0:-7 account-1:7"]
+    steps = {transfer: ("transfer", transfer, "info") for transfer in transfers}
+    steps |= {read: ("read", read, "ok") for read in reads}
+    steps |= {"ledger": ("ledger", "0-1 1-1", "ok"), "last": ("read", snapshot("75:2", "125:2"), "ok")}
+    violations = check_with(steps, base={}).violations
+    assert violation in violations[0] if violation else not violations
+
+
+def test_concurrent_snapshots_agree_on_the_order_of_transfers():
+    other = snapshot().replace("2:100:0", "2:99:1").replace("3:100:0", "3:101:1")
+    values = {"transfer": [MOVED, "1-1 account-2:-1 account-3:1"], "read": [snapshot("80:1", "120:1"), other]}
+    operations = [Operation(0, f, "bank", "ok", 0, 1, 0, 1, value) for f in values for value in values[f]]
+    (violation,) = check_bank(History(make_header(1, {}, {}), operations, [], 1), Path()).violations
+    assert "each of two snapshots" in violation
+
+
 def test_a_stale_read_is_proved_by_the_transfer_that_it_misses():
     witness, _ = check_with({"read": ("read", snapshot(), "ok")}).witnesses()
     assert [(operation.f, operation.value) for operation in witness.operations] == [
@@ -109,9 +139,9 @@ def test_a_long_wait_is_undecided_if_the_test_process_stood_still_for_most_of_it
     assert (bool(check.violations), "too busy" in check.undecided[0]) == (is_violation, not is_violation)
 
 
-def check_with(changes, **options):
+def check_with(changes, base=GOOD, **options):
     operations = []
-    for index, (name, (f, value, type)) in enumerate((GOOD | changes).items()):
+    for index, (name, (f, value, type)) in enumerate((base | changes).items()):
         error = ("INTERNAL" if f == "read" else "CONDITION_FAILED") if type == "fail" else None
         times = (2 * index, 2 * index + 1, 2 * index * 1000, 2 * index * 1000 + 1000)
         operations.append(
