@@ -1,6 +1,6 @@
 """The checker of register workloads: every key is linearizable, and no acknowledged write is lost.
 
-In a register workload, clients run put, get and compare-and-set on a set of keys while faults are injected. After the
+In a register workload, clients run put, get, compare-and-set and delete on a set of keys under faults. After the
 cluster is healed (all faults are undone), each key is read once more; this is its final read. `register_model` checks
 the recorded operations of each key. This module turns its findings into the result and the sections of the report.
 
@@ -86,7 +86,9 @@ def check_registers(
     wiped_shards = destroyed_shards(history) if missing_keys is None else set()
     wiped = [by_key[key] for key in unread if by_key[key][0].shard in wiped_shards]
     unread = [key for key in unread if by_key[key][0].shard not in wiped_shards]
-    rollbacks = (find_rolled_back_writes(history, by_key[finding.key]) for finding in violations)
+    rollbacks = (
+        find_rolled_back_writes(history, model.acknowledged_writes(by_key[finding.key])) for finding in violations
+    )
     lost = list({loss.write.invoked: loss for loss in chain(durability.lost, *rollbacks)}.values())
     losses = _describe_losses(lost, wiped, [by_key[key] for key in destroyed_keys])
     present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
@@ -114,7 +116,7 @@ def check_registers(
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
         lost=len(losses),
-        unverified=sum(len(_acknowledged(by_key[key])) for key in unread),
+        unverified=sum(len(model.acknowledged_writes(by_key[key])) for key in unread),
         keys=len(by_key),
         linearizable=linearizable,
         violations=witnesses,
@@ -166,23 +168,19 @@ def _describe_losses(
     losses = [witness(write, proof) for write, proof in lost]
     for operations in wiped:
         reason = f"; no replica of shard {operations[0].shard} is left"
-        losses += [witness(write, write, reason) for write in _acknowledged(operations)]
+        losses += [witness(write, write, reason) for write in model.acknowledged_writes(operations)]
     for operations in without_data:
         final_read = operations[-1]
-        newest = max(_acknowledged(operations), key=lambda write: write.version or 0, default=final_read)
+        newest = max(model.acknowledged_writes(operations), key=lambda write: write.version or 0, default=final_read)
         losses.append(Witness(f"lost: no node has the data of {final_read.key}", (newest, final_read)))
     return losses
-
-
-def _acknowledged(operations: Iterable[Operation]) -> list[Operation]:
-    return [operation for operation in operations if operation.is_write and operation.type == "ok"]
 
 
 def _assess_durability(
     history: History, unread: set[str], witnesses: list[Witness], undecided: list[str]
 ) -> Assessment:
     faults = NodeFaults(history)
-    count = faults.count_before(op for op in history.operations if op.is_write and op.key not in unread)
+    count = faults.count_before(op for op in model.acknowledged_writes(history.operations) if op.key not in unread)
     return DURABLE.assess(
         count, f"{count:,} writes from before a fault were read back after {faults}", witnesses, undecided
     )

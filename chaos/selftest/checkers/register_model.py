@@ -7,9 +7,11 @@ identifies its write, and the observations together reveal the version of most w
 `check_key` checks that this object is linearizable, with versions that increase strictly in the order of the writes
 (a version is a log index). The versions fix the order of all observed writes in advance, so the search hardly branches.
 
-A write with an unknown outcome that was never observed is dropped before the search. This is sound because values are
-unique: an order that contains the write is still valid without it. The exception is an orphan, a version that was
-observed without its value. Any unknown write may have produced it, so all of them are kept then.
+A delete returns its version too, or 0 if the key was absent already, in which case it is only an observation.
+
+A write with an unknown outcome whose value was never seen matters in two cases only. It may have produced an *orphan*,
+a version that was observed without its value, or it may have created the key that a delete found. In any other place,
+an order that contains the write is still valid without it, so the search does not try it there.
 
 `check_durability` checks that no acknowledged write is missing from the final read after healing.
 
@@ -21,20 +23,20 @@ undone. A mismatch is a compare-and-set (`cas`) that was refused because it foun
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping
+from itertools import pairwise
 from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, find_linearization
+from tenfold.chaos.selftest.checkers.linearizability import STEPS_MAX, Interval, SearchResult, find_linearization
 from tenfold.chaos.selftest.history import Operation
 from tenfold.cluster.errors import Code
 
-OPERATIONS = frozenset({"put", "get", "cas"})
+OPERATIONS = frozenset({"put", "get", "cas", "delete"})
 
 ABSENT_VERSION = 0
-"""The version of a key that was never written."""
+"""The version of a key that does not exist."""
 
 
 class UncheckableHistory(ValueError):
@@ -54,16 +56,15 @@ class _Contradiction(Exception):
 
 
 class State(NamedTuple):
-    """The state of the register during the search."""
+    """The state of the register during the search. The version identifies the value."""
 
-    value: str | None
     version: int | None
     """None after a write whose version is unknown."""
     last_known_version: int
     """The next write must have a higher version."""
 
 
-INITIAL = State(value=None, version=ABSENT_VERSION, last_known_version=ABSENT_VERSION)
+INITIAL = State(version=ABSENT_VERSION, last_known_version=ABSENT_VERSION)
 
 
 class KeyFinding(NamedTuple):
@@ -97,7 +98,7 @@ def check_key(operations: list[Operation], steps_max: int = STEPS_MAX) -> KeyFin
         register = _Register(operations)
     except _Contradiction as contradiction:
         return KeyFinding(key, Verdict.VIOLATION, str(contradiction), contradiction.culprits)
-    outcome = find_linearization(register.intervals, register.step, INITIAL, steps_max)
+    outcome = register.search(steps_max)
     if outcome.verdict is Verdict.VIOLATION:
         assert outcome.blocked is not None
         culprit = register.operations[outcome.blocked]
@@ -129,6 +130,16 @@ def find_wrong_refusals(operations: list[Operation]) -> Iterator[Operation]:
             yield cas
 
 
+def has_found_nothing(operation: Operation) -> bool:
+    """Return whether this is a get, a delete or a mismatch that found the key absent."""
+    return operation.version == ABSENT_VERSION and (operation.type == "ok" or operation.is_mismatch)
+
+
+def acknowledged_writes(operations: Iterable[Operation]) -> list[Operation]:
+    """Return the writes that have certainly changed their key."""
+    return [op for op in operations if op.is_write and op.type == "ok" and not has_found_nothing(op)]
+
+
 def describe(operation: Operation) -> str:
     """Describe an operation and its response in one line."""
     request = f"{operation.f} by process {operation.process}"
@@ -140,6 +151,8 @@ def describe(operation: Operation) -> str:
         request += f" of {operation.value} on version {operation.expected}"
     elif operation.value is not None:
         request += f" of {operation.value}"
+    if operation.f == "delete" and has_found_nothing(operation):
+        return f"{request}: already absent"
     if operation.type == "ok":
         return f"{request}: ok" + (f" (version {operation.version})" if operation.version is not None else "")
     if operation.is_mismatch:
@@ -163,20 +176,43 @@ class _Register:
         self._write_by_value = _index_writes(operations)
         self._version_by_value: dict[str, int] = {}
         self._first_seen_by_version: dict[int, Operation] = {}
-        """For each version, the first operation that showed it together with its value."""
+        """For each version, the first operation that showed it together with its value, or its delete."""
         for operation in operations:
             self._learn_from_response(operation)
         proved_versions = self._versions_proved_by_cas(operations)
         self._orphans = proved_versions - self._first_seen_by_version.keys() - {ABSENT_VERSION}
         """The versions whose value was never seen. Writes with an unknown outcome must have produced them."""
-        self._versions = sorted(self._first_seen_by_version.keys() | self._orphans)
-        self._previous_version = dict(zip(self._versions, [ABSENT_VERSION, *self._versions], strict=False))
-        """For each observed version, the next lower one. The lowest maps to `ABSENT_VERSION`."""
-        self.operations = [operation for operation in operations if self._is_relevant(operation)]
-        self.intervals = [
-            Interval(operation.invoked, None if operation.type == "info" else operation.completed)
-            for operation in self.operations
-        ]
+        versions = sorted(self._first_seen_by_version.keys() | self._orphans)
+        self._next_version = dict(pairwise([ABSENT_VERSION, *versions]))
+        """For each observed version, the next higher one."""
+        self._deletions = {version for version, seen in self._first_seen_by_version.items() if seen.f == "delete"}
+        self.operations = sorted(filter(self._is_relevant, operations), key=lambda operation: operation.invoked)
+        self.intervals = list(self._build_intervals())
+
+    def search(self, steps_max: int) -> SearchResult:
+        """Search for a linearization.
+
+        Most violations remain even if unknown writes may take effect any number of times. That is tested first, because
+        it need not try the many ways of spending them.
+        """
+        if any(interval.follows is not None for interval in self.intervals):
+            repeatable = [interval._replace(is_repeatable=True) for interval in self.intervals]
+            outcome = find_linearization(repeatable, self.step, INITIAL, steps_max)
+            if outcome.verdict is Verdict.VIOLATION:
+                return outcome
+        return find_linearization(self.intervals, self.step, INITIAL, steps_max)
+
+    def _build_intervals(self) -> Iterator[Interval]:
+        """Yield the intervals, with what spares the search from trying every subset of the unknown writes."""
+        last_alike: dict[str, int] = {}  # Unobserved puts are interchangeable, as are deletes and creations.
+        for index, operation in enumerate(self.operations):
+            if operation.type != "info":
+                yield Interval(operation.invoked, operation.completed)
+            elif operation.expected or operation.value in self._version_by_value:  # Its version never returns.
+                yield Interval(operation.invoked, None, is_repeatable=True)
+            else:
+                yield Interval(operation.invoked, None, follows=last_alike.get(operation.f))
+                last_alike[operation.f] = index
 
     def _learn_from_response(self, operation: Operation) -> None:
         """Note the value and version in an operation's response. Raises _Contradiction or UncheckableHistory."""
@@ -186,7 +222,10 @@ class _Register:
             return
         if operation.version is None:
             raise UncheckableHistory(operation.completed, f"the response to a {operation.f} has no version")
-        if not operation.is_mismatch:
+        if operation.f == "delete":
+            if operation.version != ABSENT_VERSION:
+                self._claim_version(operation, operation.version)
+        elif not operation.is_mismatch:
             self._bind_version(operation, operation.value, operation.version)
         elif operation.version == operation.expected:
             raise _Contradiction("a compare-and-set was refused although it found the expected version", operation)
@@ -211,8 +250,12 @@ class _Register:
         if first_version != version:
             reason = f"one write took effect twice, as versions {first_version} and {version}"
             raise _Contradiction(reason, self._first_seen_by_version[first_version], operation, write)
+        self._claim_version(operation, version)
+
+    def _claim_version(self, operation: Operation, version: int) -> None:
+        """Note the first operation that shows a version. Raises _Contradiction if another value has that version."""
         earlier = self._first_seen_by_version.setdefault(version, operation)
-        if earlier.value != value:
+        if earlier.value != operation.value:
             raise _Contradiction(f"version {version} belongs to two writes: {describe(earlier)}", earlier, operation)
 
     def _versions_proved_by_cas(self, operations: list[Operation]) -> set[int]:
@@ -232,53 +275,49 @@ class _Register:
             return True
         if operation.type == "fail" or operation.f == "get":
             return False
-        return bool(self._orphans) or operation.value in self._version_by_value
+        is_observed = operation.value in self._version_by_value
+        return is_observed or operation.f == "delete" or bool(self._orphans or self._deletions)
 
     def step(self, state: Hashable, index: int) -> State | None:
         """Return the state after `self.operations[index]`, or None if its response contradicts `state`."""
         assert isinstance(state, State)
         operation = self.operations[index]
-        if operation.f == "get":
-            return state if state.value == operation.value and state.version == operation.version else None
-        if operation.f == "put":
-            return self._write(state, operation.value)
-        if operation.type == "fail":  # a refused compare-and-set, which observed a version
-            return self._match_version(state, operation.version or ABSENT_VERSION)
-        matched = self._match_version(state, operation.expected or ABSENT_VERSION)
-        return None if matched is None else self._write(matched, operation.value)
+        if operation.f == "get" or operation.type == "fail":  # The only relevant failures are mismatches.
+            return state if state.version == operation.version else None
+        if operation.f == "delete":
+            return self._delete(state, operation)
+        if operation.f == "cas" and state.version != operation.expected:
+            return None
+        return self._write(state, operation.value or "")
 
-    def _write(self, state: State, value: str | None) -> State | None:
-        """Return the state after a write of `value`, or None if that write cannot come next."""
-        last_version = state.last_known_version
-        version = self._version_by_value.get(value or "")
-        if version is None:
-            # An unobserved write matters only if the next version is an orphan. Otherwise it would be overwritten
-            # unobserved, which is the same as never taking effect.
-            position = bisect_right(self._versions, last_version)
-            next_is_orphan = position < len(self._versions) and self._versions[position] in self._orphans
-            return State(value, version=None, last_known_version=last_version) if next_is_orphan else None
-        # Versions grow, so every lower version that was observed must come first.
-        is_next_version = self._previous_version[version] <= last_version < version
-        return State(value, version, last_known_version=version) if is_next_version else None
+    def _write(self, state: State, value: str) -> State | None:
+        """Return the state after a write of `value`, or None if that write cannot come next or would not matter."""
+        next_version = self._next_version.get(state.last_known_version)
+        if next_version is None:
+            return None
+        if value in self._version_by_value:
+            return State(next_version, next_version) if self._version_by_value[value] == next_version else None
+        if next_version in self._orphans:
+            return State(next_version, next_version)
+        is_found_by_delete = state.version == ABSENT_VERSION and next_version in self._deletions
+        return State(None, state.last_known_version) if is_found_by_delete else None
 
-    def _match_version(self, state: State, version: int) -> State | None:
-        """Return the state if it has this version, and otherwise None.
-
-        If the state's version is unknown and the order of the observed versions allows `version` to come next, return
-        a copy of the state with that version.
-        """
-        if state.version is not None:
-            return state if state.version == version else None
-        if self._previous_version.get(version, ABSENT_VERSION) <= state.last_known_version < version:
-            return State(state.value, version, last_known_version=version)
-        return None
+    def _delete(self, state: State, delete: Operation) -> State | None:
+        """Return the state after a delete, or None if it cannot come next or would not matter."""
+        if state.version == ABSENT_VERSION:
+            return state if has_found_nothing(delete) else None
+        if delete.type == "info":
+            return State(ABSENT_VERSION, state.last_known_version)
+        assert delete.version is not None
+        is_next = delete.version == self._next_version.get(state.last_known_version)
+        return State(ABSENT_VERSION, delete.version) if is_next else None
 
 
 def _index_writes(operations: list[Operation]) -> dict[str, Operation]:
     """Return the writes by value. Raises UncheckableHistory unless every write has a unique value."""
     writes: dict[str, Operation] = {}
     for operation in operations:
-        if not operation.is_write:
+        if operation.f in ("get", "delete"):
             continue
         value = operation.value
         if value is None:
@@ -323,19 +362,22 @@ def check_durability(operations_by_key: Mapping[str, list[Operation]]) -> Durabi
     lost: list[LostWrite] = []
     unread = []
     for key, operations in operations_by_key.items():
-        writes = [operation for operation in operations if operation.is_write and operation.type == "ok"]
+        writes = acknowledged_writes(operations)
         acknowledged += len(writes)
         final_reads = [operation for operation in operations if operation.final and operation.type == "ok"]
         if final_reads:
-            lost += [LostWrite(write, final_reads[-1]) for write in writes if _is_lost(write, final_reads[-1])]
+            deletes = [op for op in operations if op.f == "delete" and op.type != "fail"]
+            lost += [LostWrite(write, final_reads[-1]) for write in writes if _is_lost(write, final_reads[-1], deletes)]
         else:
             unread.append(key)
     return Durability(acknowledged, lost, unread)
 
 
-def _is_lost(write: Operation, final_read: Operation) -> bool:
+def _is_lost(write: Operation, final_read: Operation, deletes: Iterable[Operation]) -> bool:
     """Return whether the final read shows an older version than the write, or another value at its version."""
     assert write.version is not None and final_read.version is not None
+    if final_read.version == ABSENT_VERSION:  # That is older than any write, unless a delete may have followed it.
+        return not any(delete.type == "info" or (delete.version or 0) >= write.version for delete in deletes)
     if final_read.version == write.version:
         return final_read.value != write.value
     return final_read.version < write.version

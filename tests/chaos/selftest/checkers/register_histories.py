@@ -33,16 +33,19 @@ def _parse_operation(process, line):
     return operation
 
 
-def generate_history(rng, size, overlap, unknown):
+def generate_history(rng, size, overlap, unknown, *, deletes=False):
     """Generate a history that is linearizable by construction.
 
     Operation n takes effect at time n. It is invoked up to `overlap` earlier and completes up to `overlap` later. The
     share `unknown` of the operations never complete, and half of those never take effect.
     """
     value, version, moments, operations = None, 0, [], []
+    last_version, names = 0, ["put", "get", "get", "cas", "cas", *(["delete"] if deletes else [])]
     for number in range(size):
-        f, called = rng.choice(("put", "get", "get", "cas", "cas")), number - overlap * rng.random()
-        operation = Operation(number, f, "k", "info", 0, None, 0, None, None if f == "get" else f"k/{number}")
+        f, called = rng.choice(names), number - overlap * rng.random()
+        operation = Operation(
+            number, f, "k", "info", 0, None, 0, None, None if f in ("get", "delete") else f"k/{number}"
+        )
         if f == "cas":
             operation.expected = version if rng.random() < 0.7 else rng.randrange(version + 1)
         operations.append(operation)
@@ -52,9 +55,14 @@ def generate_history(rng, size, overlap, unknown):
             continue
         if f == "cas" and operation.expected != version:
             answer = "fail", operation.value, version, MISMATCH
+        elif f == "delete":
+            last_version += 1
+            answer = "ok", None, last_version if version else 0, None
+            value, version = None, 0
         else:
             if f != "get":
-                value, version = operation.value, version + rng.randrange(1, 3)
+                last_version += rng.randrange(1, 3)
+                value, version = operation.value, last_version
             answer = "ok", value, version, None
         if not lost:
             operation.type, operation.value, operation.version, operation.error = answer
@@ -95,6 +103,10 @@ def is_linearizable(operations):
     def effects(operation, value, version, last):
         if operation.f == "get":
             return [(value, version, last)] if (operation.value, operation.version) == (value, version) else []
+        if operation.f == "delete":
+            if operation.type == "info" or operation.version == version == 0:
+                return [(None, 0, last)]
+            return [(None, 0, operation.version)] if version and operation.version > last else []
         if operation.is_mismatch:
             return [(value, version, last)] if operation.version == version != operation.expected else []
         if operation.f == "cas" and operation.expected != version:
@@ -104,3 +116,20 @@ def is_linearizable(operations):
         return [(operation.value, new, new) for new in [last + 0.001, *versions] if new > last]
 
     return explore(required + optional, None, 0, 0)
+
+
+def corrupt_response(operations, rng):
+    """Change the version or the value of one response, as a bug would."""
+    answered = [operation for operation in operations if operation.type == "ok" or operation.is_mismatch]
+    if not answered:
+        return
+    victim = rng.choice(answered)
+    written = [operation for operation in operations if operation.f in ("put", "cas")]
+    versions = [operation.version for operation in operations if operation.version]
+    if victim.f == "get" and written and rng.random() < 0.7:
+        other = rng.choice(written)
+        victim.value, victim.version = other.value, other.version or rng.randrange(1, 12)
+    elif victim.f == "get":
+        victim.value, victim.version = None, 0
+    else:
+        victim.version = rng.choice([rng.randrange(1, 12), *versions])

@@ -14,8 +14,13 @@ from tenfold.chaos.selftest.checkers.register_model import (
     check_key,
     group_by_key,
 )
-from tenfold.chaos.selftest.checkers.register_proofs import shrink_violation
-from tests.chaos.selftest.checkers.register_histories import generate_history, is_linearizable, parse_story
+from tenfold.chaos.selftest.checkers.register_proofs import may_remove, shrink_violation
+from tests.chaos.selftest.checkers.register_histories import (
+    corrupt_response,
+    generate_history,
+    is_linearizable,
+    parse_story,
+)
 
 
 @pytest.mark.parametrize(
@@ -41,6 +46,13 @@ from tests.chaos.selftest.checkers.register_histories import generate_history, i
         "0-1 put a 5 | 2-3 put b 6 | 4-5 cas c 6 !5": "no order",
         "0-1 put a 5 | 2-3 get - 5": "absent but returned a version",
         "0-1 put a 5 | 2-3 get a": "without a version",
+        "0-1 put a 5 | 2-3 delete - 6 | 4-5 get - | 6-7 delete - 0 | 8-9 cas b 0 7": "",
+        "0-1 put a 5 | 2-3 delete - 6 | 4-5 get a 5": "no order",
+        "0-1 put a 5 | 2-3 delete - 0": "no order",
+        "0-1 put a 5 | 2-5 delete - 6 | 3-4 delete - 7": "no order",  # both found the key
+        "0-1 put a 5 | 2- put b | 3-6 delete - 6 | 4-5 delete - 8": "",
+        "0- delete - | 1-2 put a 5 | 3-4 get -": "",
+        "0- delete - | 1-2 put a 5 | 3-4 get - | 5-6 put b 7 | 7-8 get -": "no order",  # it took effect twice
     }.items(),
 )
 def test_written_histories_get_the_expected_verdict(story, reason):
@@ -68,6 +80,21 @@ def test_the_final_read_decides_which_writes_are_lost(after, lost):
     assert durability.unread == (["k"] if lost is None else [])
 
 
+@pytest.mark.parametrize(
+    ("after", "lost"),
+    {
+        "10-11 get - final": [],
+        "10-11 get a 5 final": [6],
+        "4-5 put b 7 | 6-7 delete - 0 | 10-11 get - final": [7],
+        "4-5 put b 7 | 6- delete - | 10-11 get - final": [],
+        "4-5 put b 7 | 6-7 delete - fail | 10-11 get - final": [7],
+    }.items(),
+)
+def test_only_a_later_delete_explains_an_absent_key(after, lost):
+    durability = check_durability({"k": parse_story(f"0-1 put a 5 | 2-3 delete - 6 | {after}")})
+    assert [write.version for write, _ in durability.lost] == lost
+
+
 def test_a_history_of_another_model_is_rejected():
     with pytest.raises(UncheckableHistory, match="written twice"):
         check_key(parse_story("0-1 put a 5 | 2-3 put a 6"))
@@ -80,28 +107,11 @@ def test_a_history_of_another_model_is_rejected():
 RANDOM_GENERATORS = st.integers(0, 2**32).map(random.Random)
 
 
-def corrupt_response(operations, rng):
-    """Change the version or the value of one response, as a bug would."""
-    answered = [operation for operation in operations if operation.type == "ok" or operation.is_mismatch]
-    if not answered:
-        return
-    victim = rng.choice(answered)
-    written = [operation for operation in operations if operation.f in ("put", "cas")]
-    versions = [operation.version for operation in operations if operation.version]
-    if victim.f == "get" and written and rng.random() < 0.7:
-        other = rng.choice(written)
-        victim.value, victim.version = other.value, other.version or rng.randrange(1, 12)
-    elif victim.f == "get":
-        victim.value, victim.version = None, 0
-    else:
-        victim.version = rng.choice([rng.randrange(1, 12), *versions])
-
-
 @pytest.mark.long
 @settings(max_examples=300)
 @given(RANDOM_GENERATORS, st.integers(1, 6), st.integers(1, 4), st.sampled_from([0.0, 0.1, 0.3]), st.integers(0, 2))
 def test_the_checker_agrees_with_brute_force(rng, size, overlap, unknown, damages):
-    operations = generate_history(rng, size, overlap, unknown)
+    operations = generate_history(rng, size, overlap, unknown, deletes=rng.random() < 0.5)
     for _ in range(damages):
         corrupt_response(operations, rng)
     finding = check_key(operations)
@@ -123,6 +133,27 @@ def test_a_long_history_takes_few_steps_and_a_stale_read_is_found():
     reads[60].value, reads[60].version = reads[0].value, reads[0].version
     proof = shrink_violation(operations, check_key(operations))
     assert len(proof.operations) <= 8 and reads[60] in proof.operations
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("deletes", [False, True])
+def test_a_long_history_with_many_unknown_writes_is_decided(deletes):
+    operations = generate_history(random.Random(1), 2000, 4, 0.1, deletes=deletes)
+    assert check_key(operations).verdict is Verdict.OK
+    first, *_, last = (operation for operation in operations if operation.f == "get" and operation.version)
+    last.value, last.version = first.value, first.version
+    assert check_key(operations).operations == [last]
+
+
+@settings(max_examples=100)
+@given(RANDOM_GENERATORS)
+def test_shrinking_never_makes_a_violation_of_a_correct_history(rng):
+    operations = generate_history(rng, 20, 2, 0.2, deletes=True)
+    for removed in rng.sample(operations, len(operations) - 1):
+        rest = [operation for operation in operations if operation is not removed]
+        if may_remove([removed], rest):
+            operations = rest
+            assert check_key(operations).verdict is Verdict.OK
 
 
 # -- the search itself, on objects of the tests' own -------------------------------------------------------------------
