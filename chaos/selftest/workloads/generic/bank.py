@@ -11,17 +11,16 @@ certainly had no effect), or as `info` if its outcome is unknown. A `final` oper
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from random import Random
 from typing import Any, Protocol
 
 from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, INITIAL_BALANCE, WAIT_S_MAX, AccountState
 from tenfold.chaos.selftest.history import EventFields
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess, run_together
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess, abandon_after, run_together
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import TenfoldError
 
 KEY = "bank"
 """The key of transfers and reads in the history."""
@@ -174,11 +173,8 @@ class BankWorkload(BaseWorkload):
         """
         abandons = rng.random() < self.abandon_share
         timeout_s = rng.uniform(0, ABANDON_AFTER_S_MAX) if abandons else None
-        try:
-            async with asyncio.timeout(timeout_s):
-                await bank.transfer(plan, token, stall=rng.random() < STALL_SHARE, deadline_s=DEADLINE_S)
-        except TimeoutError:
-            raise TenfoldError(Code.UNKNOWN_OUTCOME, "the caller has gone") from None
+        async with abandon_after(timeout_s):
+            await bank.transfer(plan, token, stall=rng.random() < STALL_SHARE, deadline_s=DEADLINE_S)
         return {}
 
     async def _run_reads(self, number: int, bank: Bank) -> None:

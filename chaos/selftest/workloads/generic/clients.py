@@ -20,8 +20,8 @@ import itertools
 import signal
 import sys
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -52,6 +52,16 @@ async def run_together(jobs: Iterable[Work]) -> None:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@asynccontextmanager
+async def abandon_after(seconds: float | None) -> AsyncIterator[None]:
+    """Cancel the block after this time, or never for None, and raise UnknownOutcome. Its request may still arrive."""
+    try:
+        async with asyncio.timeout(seconds):
+            yield
+    except TimeoutError:
+        raise TenfoldError(Code.UNKNOWN_OUTCOME, "the caller has gone") from None
 
 
 def raise_unexpected_error(outcomes: Iterable[object]) -> None:

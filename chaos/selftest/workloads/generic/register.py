@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
+from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
@@ -34,12 +35,11 @@ from tenfold.client.client import Client
 from tenfold.client.kv.results import KvValue
 from tenfold.cluster.ring.ring import shard_of
 
-OPERATION_NAMES = ("cas", "get", "put")
-OPERATION_WEIGHTS = (30, 35, 35)
-"""How often each of `OPERATION_NAMES` is chosen, in percent."""
+OPERATION_WEIGHTS: Mapping[str, int] = MappingProxyType({"cas": 30, "get": 35, "put": 35})
+"""How often each operation is chosen, relative to the others."""
 OPERATIONS_PER_KEY = 200
 UNKNOWN_WRITES_MAX = 12
-"""A key is retired after this many writes of unknown outcome, because each doubles the checker's search space."""
+"""A key is retired after this many writes of unknown outcome, which widen the checker's search."""
 LATEST_VERSION_SHARE = 0.8
 """How often a compare-and-set expects the newest version that any client saw, instead of the client's own."""
 FINAL_READERS = 16
@@ -143,6 +143,7 @@ class RegisterWorkload(BaseWorkload):
     """
 
     reads_back_unhealed = True
+    operation_weights = OPERATION_WEIGHTS
 
     def __init__(
         self,
@@ -205,7 +206,20 @@ class RegisterWorkload(BaseWorkload):
         await read_final_values(self, self._stores[0], self._starts[0], registers, self._options.deadline_s, readers)
 
     def on_acknowledged(self, key: str, value: str, version: int) -> None:
-        """Take note of an acknowledged write. Subclasses may override this."""
+        """Take note of an acknowledged write. A delete has an empty value. Subclasses may override this."""
+
+    async def execute(self, store: Store, f: str, key: str, request: EventFields) -> EventFields:
+        """Send the operation `f` to the store, and return the fields of its completion.
+
+        `request` has the `value` of a write, and the `expected` version of a compare-and-set.
+        """
+        deadline_s = self._options.deadline_s
+        if f == "get":
+            return await _get(store, key, deadline_s)
+        if f == "put":
+            return {"version": await store.put(key, request["value"], deadline_s=deadline_s)}
+        version = await store.compare_and_set(key, request["value"], version=request["expected"], deadline_s=deadline_s)
+        return {"version": version}
 
     async def _run_register_client(self, lane: Lane, number: int, store: Store, mean_pause_s: float) -> None:
         """Run random operations on the lane's active key until the workload is stopped.
@@ -226,17 +240,17 @@ class RegisterWorkload(BaseWorkload):
             if self.quiet:
                 continue
             key = lane.next_key()
-            (f,) = rng.choices(OPERATION_NAMES, OPERATION_WEIGHTS)
+            (f,) = rng.choices(list(self.operation_weights), list(self.operation_weights.values()))
             own_version = seen_version if key == seen_key else ABSENT_VERSION
             request = _draw_request(f, next(values), lane.latest_version, own_version, rng)
-            work = _execute(store, f, key, request, self._options.deadline_s)
+            work = self.execute(store, f, key, request)
             completion = await process.call(f, key, work, shard=lane.shard, **request)
             lane.observe(key, f, completion)
-            if f != "get" and completion.type == "ok":
-                self.on_acknowledged(key, request["value"], completion.fields["version"])
+            if f != "get" and completion.type == "ok" and completion.version:
+                self.on_acknowledged(key, request.get("value", ""), completion.version)
             if completion.version is not None:
                 seen_key = key
-                seen_version = completion.version
+                seen_version = ABSENT_VERSION if f == "delete" else completion.version
 
 
 def _draw_request(f: str, value: str, latest_version: int, own_version: int, rng: Random) -> dict[str, Json]:
@@ -244,25 +258,12 @@ def _draw_request(f: str, value: str, latest_version: int, own_version: int, rng
 
     A compare-and-set expects either the newest version that any client saw, or the one that this client saw.
     """
-    if f == "get":
+    if f in ("get", "delete"):
         return {}
     if f == "put":
         return {"value": value}
     uses_latest = rng.random() < LATEST_VERSION_SHARE
     return {"value": value, "expected": latest_version if uses_latest else own_version}
-
-
-async def _execute(store: Store, f: str, key: str, request: EventFields, deadline_s: float) -> EventFields:
-    """Send the operation `f`, one of `OPERATION_NAMES`, to the store, and return the fields of its completion.
-
-    `request` has the `value` of a write, and the `expected` version of a compare-and-set.
-    """
-    if f == "get":
-        return await _get(store, key, deadline_s)
-    if f == "put":
-        return {"version": await store.put(key, request["value"], deadline_s=deadline_s)}
-    version = await store.compare_and_set(key, request["value"], version=request["expected"], deadline_s=deadline_s)
-    return {"version": version}
 
 
 async def _get(store: Store, key: str, deadline_s: float) -> EventFields:

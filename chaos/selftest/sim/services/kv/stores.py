@@ -26,7 +26,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.sim.cluster import CLUSTER_ID, SimCluster
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
-from tenfold.chaos.selftest.workloads.generic.clients import combined_error, raise_unexpected_error
+from tenfold.chaos.selftest.workloads.generic.clients import abandon_after, combined_error, raise_unexpected_error
 from tenfold.chaos.selftest.workloads.kv.side_checks import LINEARIZABLE_LEVELS
 from tenfold.client.core.batch import REPLY_GRACE_S
 from tenfold.client.core.retry import classify_failure, error_from_reply
@@ -149,11 +149,8 @@ class ClientStore:
             cancel_after_s = self._random.expovariate(1 / CANCEL_AFTER_MEAN_S)
         if self._random.random() < SHORT_DEADLINE_SHARE:
             deadline_s = self._random.uniform(*SHORT_DEADLINE_RANGE_S)
-        try:
-            async with asyncio.timeout(cancel_after_s):
-                yield deadline_s
-        except TimeoutError:
-            raise TenfoldError(Code.UNKNOWN_OUTCOME, "the caller lost patience") from None
+        async with abandon_after(cancel_after_s):
+            yield deadline_s
 
 
 class RawStore:
