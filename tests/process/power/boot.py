@@ -23,6 +23,7 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.engines.postgres.programs import DATA, FOLDER
 from tenfold.node.storage import failpoints
 from tenfold.node.storage.disk import sync_file_system
+from tenfold.node.storage.sync_mark import LOG_MARK_PATH
 
 TIMEOUT_S = 120
 WRITES_MIN = 3
@@ -134,6 +135,8 @@ class Boot:
         """The control. What the start has created is synced, so that the cluster comes back and shows its losses."""
         await self.check("eatmydata")
         await self._write_to_every_service()
+        for mark in self.directory.glob(f"n*/{LOG_MARK_PATH}"):
+            mark.unlink()  # It would expose the skipped syncs, and the node would serve nothing for the ledger to read.
         sync_file_system(self.directory)
         await self._wait_for_more_writes()
         return "while all services wrote"
