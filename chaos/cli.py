@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -44,7 +44,8 @@ from tenfold.cluster.ring.zones import ZONES_MIN
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.checkers.result import CheckResult
-    from tenfold.chaos.selftest.experiment import Options
+    from tenfold.chaos.selftest.experiment import Options, Outcome
+    from tenfold.chaos.selftest.groups import RunExperiment
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
 
@@ -52,10 +53,7 @@ INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
 WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
 """The services whose workload has another name."""
-ALL_SERVICES = (
-    "kv,bank,sqs,s3,redis,postgres,elastic,edge,memcached,kinesis,graph,mongodb,cassandra,kafka,lock,zookeeper"
-)
-"""The workloads of `chaos run all`, in the order of opening. The last two start working as soon as they are opened."""
+ALL_SERVICES = ",".join(workloads_with("workload"))
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 YOUR_PROGRAM = "Test your program"
 TENFOLD_ITSELF = "Test Tenfold itself"
@@ -259,18 +257,25 @@ def _parse_bug(name: str | None) -> str:
     return name
 
 
-@contextmanager
-def _reporting_if_aborted(results: Path, output: Output) -> Iterator[None]:
-    """Check the history in `results` if the block is interrupted or crashes, and end with a violation if it has one."""
+async def _perform(
+    run_one: RunExperiment, options: Options, results: Path, output: Output, *, in_groups: bool
+) -> Outcome:
+    """Run an experiment, or its groups. After an interruption or a crash, report what the history shows so far."""
     from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
-    from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest import experiment, groups
 
     try:
-        yield
+        if in_groups:
+            return await groups.run_in_groups(run_one, options, results, note)
+        return await run_one(options, results, note)
     except (Exception, asyncio.CancelledError) as error:
-        if not (results / experiment.HISTORY).exists():
+        first_run = results / next(iter(groups.plan_groups(options))) if in_groups else results
+        if not (first_run / experiment.HISTORY).exists():
             raise
-        findings = experiment.check_run(results, note, ClusterTimeline())
+        if in_groups:
+            findings = groups.check_grouped_run(results, note)
+        else:
+            findings = experiment.check_run(results, note, ClusterTimeline())
         is_interrupted = isinstance(error, asyncio.CancelledError)
         if findings.violations or is_interrupted:
             _print_verdict(findings, output, results / experiment.REPORT)
@@ -285,6 +290,7 @@ async def run(
     output: Output,
     context: typer.Context,
     name: str = "",
+    in_groups: bool = False,
     file: File = None,
     load: Workloads = DEFAULT_WORKLOAD,
     faults: Faults = "kill",
@@ -310,6 +316,7 @@ async def run(
     workloads are used. `load` is the value of --workload; the parameter keeps the option's old name, --load.
     """
     from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest.workloads.requirements import require_postgres
     from tenfold.cluster.local.cluster_file import check_settings
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
@@ -345,15 +352,14 @@ async def run(
     if directory is None and not target_in_environment():
         options = _with_timeline(options, [f"n{number}" for number in range(1, nodes + 1)], zone_names[:nodes])
         results = create_run_directory(out, run_name)
-        with _reporting_if_aborted(results, output):
-            outcome = await experiment.run(options, results, note)
-        advice = f"its files are in {results / 'cluster'}"
+        require_postgres(workloads, results)
+        outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
+        advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
         async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
             options = await _prepare_running_cluster(cluster, options, context)
             results = create_run_directory(out, run_name)
-            with _reporting_if_aborted(results, output):
-                outcome = await experiment.run_on(cluster, options, results, note)
+            outcome = await _perform(partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups)
         advice = "see `tenfold status`"
     code = _print_verdict(outcome.check, output, results / experiment.REPORT)
     if outcome.recovery_error:
@@ -476,14 +482,19 @@ CLUSTER_PRESETS = (
     ),
     Preset(
         "all",
-        """Load every service at once under every infrastructure fault, and give one verdict.
+        """Run every workload under every infrastructure fault, and give one verdict.
 
         Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
-        them are killed at once, and lose power. Meanwhile, Tenfold's own client and the third-party clients use keys,
-        locks, documents, SQS, S3, Kinesis, Kafka, Redis, Postgres, Elasticsearch, Memcached, graphs, MongoDB,
-        Cassandra, ZooKeeper and the edge.
+        them are killed at once, and lose power. The workloads run in small groups, each for --duration, so that the
+        host is not overloaded. This takes about 20 minutes.
         """,
-        defaults=(("load", ALL_SERVICES), ("faults", ALL_INFRASTRUCTURE_FAULTS), ("nodes", 3), ("shards", 4)),
+        defaults=(
+            ("load", ALL_SERVICES),
+            ("faults", ALL_INFRASTRUCTURE_FAULTS),
+            ("nodes", 3),
+            ("shards", 4),
+            ("in_groups", True),
+        ),
         hidden_options="load faults rounds fencing",
     ),
     Preset(
@@ -548,7 +559,7 @@ def _with_default(parameter: inspect.Parameter, default: Any) -> inspect.Paramet
 def _register_preset(preset: Preset) -> None:
     """Add a command that calls `run` with the preset's defaults and offers only its visible options."""
     defaults: dict[str, Any] = {"name": "" if preset.name == "any" else preset.name, **dict(preset.defaults)}
-    hidden = {"name", *preset.hidden_options.split()}
+    hidden = {"name", "in_groups", *preset.hidden_options.split()}
     if preset.name != "any":
         hidden.add("file")
     if "fencing" in hidden:  # Both concern only locks.
@@ -615,6 +626,7 @@ def check(
 
     The verdict and the exit codes are the same as for `tenfold chaos run`.
     """
+    from tenfold.chaos.selftest.groups import GROUPS, check_groups
     from tenfold.chaos.selftest.history import HistoryError, read_history
     from tenfold.chaos.selftest.verdict import check_history, workload_names
 
@@ -624,6 +636,8 @@ def check(
         recorded = read_history(history)
         if require is not None:
             recorded.header.options["require"] = _parse_required(require, workload_names(recorded.header))
+        if GROUPS in recorded.header.options:
+            return _print_verdict(check_groups(recorded.header, history), output)
         return _print_verdict(check_history(recorded, history), output)
     except OSError as error:
         fail(Exit.USAGE, f"{history}: {error.strerror}")

@@ -174,7 +174,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
 
     The nodes' data is deleted if the verdict is ok and the cluster healed. Raises TenfoldError if it cannot start.
     """
-    _write_options(options, directory)
+    write_options(options, directory)
     size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
     progress(f"starting {size}; seed {options.seed}")
     recovery_error = ""
@@ -216,7 +216,7 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     The results go to `directory`. If the cluster does not recover, the outcome has a `recovery_error` and nothing is
     raised for that.
     """
-    _write_options(options, directory)
+    write_options(options, directory)
     progress(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}")
     recovery_error = ""
     timeline = ClusterTimeline()
@@ -237,7 +237,7 @@ def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
     stack.enter_context(inject_bug(ALL_BUGS[name]))
 
 
-def _write_options(options: Options, directory: Path) -> None:
+def write_options(options: Options, directory: Path) -> None:
     (directory / "options.json").write_bytes(msgspec.json.format(msgspec.json.encode(options)) + b"\n")
 
 

@@ -23,7 +23,7 @@ from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
-from tenfold.chaos.selftest.checkers.guarantees import Guarantee, GuaranteeResult
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
 from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
@@ -91,7 +91,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     timeline = find_timed_faults(history, entries)
     undecided += describe_ineffective(entries, timeline).values()
     undecided += unexplained_errors(history)
-    undecided += _unmet_requirements(check, history.header.options.get("require", ()))
+    undecided += unmet_requirements(check.guarantees, history.header.options.get("require", ()))
     verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
     return replace(
         check,
@@ -148,12 +148,12 @@ def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
     return {name: [probe for probe, owner in owners.items() if owner == name] for name in workloads}
 
 
-def _unmet_requirements(check: CheckResult, required: Collection[str]) -> list[str]:
+def unmet_requirements(rows: Iterable[Assessment], required: Collection[str]) -> list[str]:
     """Return a line for each guarantee that `--require` names, and that neither held nor was violated."""
     unproven = (GuaranteeResult.NOT_EXERCISED, GuaranteeResult.UNDECIDED)
     return [
         f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"
-        for row in check.guarantees
+        for row in rows
         if row.result in unproven and (row.name in required or _group_of(row.name) in required)
     ]
 
@@ -162,10 +162,11 @@ def _group_of(guarantee: str) -> str:
     return OF_CLUSTER if guarantee in CLUSTER_GUARANTEES else ALL_GUARANTEES
 
 
-def _claiming_only_exercised(check: CheckResult) -> CheckResult:
+def claiming_only_exercised(check: CheckResult) -> CheckResult:
     """Replace the promise of a workload, which is the headline of a run, unless all its guarantees were exercised."""
-    total = len(check.guarantees)
-    missed = sum(row.result is GuaranteeResult.NOT_EXERCISED for row in check.guarantees)
+    rows = [row for row in check.guarantees if row.name not in CLUSTER_GUARANTEES]
+    total = len(rows)
+    missed = sum(row.result is GuaranteeResult.NOT_EXERCISED for row in rows)
     if not missed:
         return check
     return replace(
@@ -212,7 +213,7 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
         checks[name] = add_probe_findings(check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
-    return _claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
+    return claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
 
 
 def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:
@@ -264,7 +265,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
 
     # Workloads of one service may share a guarantee, which they assess from the same events.
     assessments_by_name = {row.name: row for check in checks.values() for row in check.guarantees}
-    result = _combine_results({name: check.result for name, check in checks.items()})
+    result = combine_results({name: check.result for name, check in checks.items()})
     return CheckResult(
         result=result,
         promise="no workload found a violation",
@@ -280,7 +281,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
     )
 
 
-def _combine_results(results_by_name: dict[str, Result]) -> CombinedResult:
+def combine_results(results_by_name: dict[str, Result]) -> CombinedResult:
     """Add up the counts of several workloads. They share one run, so faults and outages take the maximum."""
     results = list(results_by_name.values())
     linearizable = [result.linearizable for result in results if result.linearizable is not None]

@@ -22,7 +22,7 @@ def test_the_kubernetes_service_has_every_port():
     assert {port["port"] for port in services["tenfold"]["spec"]["ports"]} == {7400, *PORTS}
 
 
-def test_chaos_run_all_loads_every_protocol_but_sns_dynamodb_and_gcs():
+def test_chaos_run_all_loads_every_protocol_but_dynamodb_and_gcs():
     workloads = {"native": "kv", "elasticsearch": "elastic"}
     omitted = {name for name in CATALOGUES if workloads.get(name, name) not in ALL_SERVICES.split(",")}
-    assert omitted == {"sns", "dynamodb", "gcs", "aws-fallback"}
+    assert omitted == {"dynamodb", "gcs", "aws-fallback"}

@@ -19,6 +19,8 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
+from tenfold.chaos.base.report.markup import format_count
+
 
 class GuaranteeResult(StrEnum):
     """What a history shows about a guarantee."""
@@ -27,6 +29,14 @@ class GuaranteeResult(StrEnum):
     VIOLATED = "violated"
     UNDECIDED = "undecided"
     NOT_EXERCISED = "not-exercised"
+
+
+MOST_TELLING_FIRST = (
+    GuaranteeResult.VIOLATED,
+    GuaranteeResult.UNDECIDED,
+    GuaranteeResult.HELD,
+    GuaranteeResult.NOT_EXERCISED,
+)
 
 
 class Assessment(msgspec.Struct, frozen=True):
@@ -86,6 +96,23 @@ class Guarantee(NamedTuple):
         if not occasions:
             return Assessment(self.name, GuaranteeResult.NOT_EXERCISED, 0, self.advice)
         return Assessment(self.name, GuaranteeResult.HELD, occasions, evidence)
+
+
+def merge_assessments(rows: Iterable[Assessment]) -> list[Assessment]:
+    """Return one row for each guarantee of several runs. It has the most telling result, and all occasions."""
+    rows_by_name: dict[str, list[Assessment]] = {}
+    for row in rows:
+        rows_by_name.setdefault(row.name, []).append(row)
+    merged = []
+    for name, same_name in rows_by_name.items():
+        first = min(same_name, key=lambda row: MOST_TELLING_FIRST.index(row.result))
+        others = sum(row.result is first.result for row in same_name) - 1
+        is_repeated = others and first.result is not GuaranteeResult.NOT_EXERCISED
+        evidence = (
+            f"{first.evidence}; likewise in {format_count(others, 'other run')}" if is_repeated else first.evidence
+        )
+        merged.append(Assessment(name, first.result, sum(row.occasions for row in same_name), evidence))
+    return merged
 
 
 def _first_of(findings: Sequence[str]) -> str:

@@ -125,7 +125,14 @@ def _heading(
         f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
         f"seed {result.seed}"
     )
-    figures = _main_figures(result, timeline, outages)
+    return verdict_heading(subject, check, witnesses, _main_figures(result, timeline, outages))
+
+
+def verdict_heading(
+    subject: str, check: CheckResult, witnesses: Sequence[Witness], figures: Sequence[tuple[str, str]]
+) -> Heading:
+    """Return the heading that states a verdict. `subject` says what ran."""
+    result = check.result
     notes = [check.explanation] if check.explanation else []
     notes += [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
     notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]

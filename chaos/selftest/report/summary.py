@@ -88,6 +88,20 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
 
     `path` is where the report will be written. The checkers may write plots beside it, and report to `progress`.
     """
+    yield from verdict_section(check)
+    for kind, reason in history.header.options.get("skipped", {}).items():
+        yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
+    yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
+    yield from timeline_markdown(history, check.timeline)
+    yield from findings_section(check)
+    yield from check.sections(path.parent, progress)
+    yield from _outage_lines(history)
+    yield from ["", "## Faults", ""]
+    yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))
+
+
+def verdict_section(check: CheckResult) -> Iterator[str]:
+    """Yield the start of a Markdown report: the verdict, the guarantees and the figures."""
     yield from [f"# Verdict: {check.result.verdict}", "", f"{_explain_verdict(check).capitalize()}.", ""]
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if check.explanation:
@@ -96,17 +110,12 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)
     yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]
-    for kind, reason in history.header.options.get("skipped", {}).items():
-        yield "* skipped: " + markdown_text(f"{standard_fault_name(kind)}: {reason}")
-    yield f"* options: {markdown_code(msgspec.json.encode(history.header.options).decode())}"
-    yield from timeline_markdown(history, check.timeline)
+
+
+def findings_section(check: CheckResult) -> Iterator[str]:
     yield from ["", "## Findings", ""]
     findings = [f"* {markdown_text(line)}" for line in _finding_lines(check, REPORT_FINDINGS_MAX)]
     yield from findings or ["None."]
-    yield from check.sections(path.parent, progress)
-    yield from _outage_lines(history)
-    yield from ["", "## Faults", ""]
-    yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))
 
 
 def _outage_lines(history: History) -> Iterator[str]:

@@ -94,6 +94,7 @@ class WorkloadSpec(NamedTuple):
     """The guarantees that `check` assesses."""
     libraries: Sequence[str] = ()
     """The optional packages that it needs, by the names that pip knows."""
+    needs_postgres: bool = False
     not_checked: Sequence[str] = ()
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
     probes: Sequence[Probe] = ()

@@ -176,4 +176,4 @@ class PostgresWorkload(BankWorkload):
         await self._bank.close()
 
 
-WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False, guarantees=BANK_GUARANTEES)
+WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False, needs_postgres=True, guarantees=BANK_GUARANTEES)
