@@ -27,7 +27,10 @@ def run_experiment(out, kind, *options):
 
 def test_nodes_killed_under_load_lose_nothing(tmp_path):
     out = tmp_path / "run"
-    result, _ = run_experiment(out, "kill", "--nodes", 3, "--shards", 3, "--duration", "5s", "--seed", 11)
+    result, _ = run_experiment(
+        out, "kill", "--nodes", 3, "--shards", 3, "--duration", "5s", "--seed", 11, "--shipped-limits"
+    )
+    assert not any(result["situations"].values())
     assert (result["linearizable"], result["acknowledged_lost"]) == (True, 0)
     assert result["faults"] >= 1 and result["operations"] > 500 and result["seed"] == 11
     assert 0 < result["unavailable_p99_ms"] <= result["max_unavailable_ms"]
