@@ -22,6 +22,7 @@ from typing import NamedTuple
 import xxhash
 from google.protobuf.message import Message
 
+from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.sim.oracles.configurations import ConfigurationOracle
 from tenfold.chaos.selftest.sim.oracles.durability import DurabilityOracle
 from tenfold.chaos.selftest.sim.oracles.elections import ElectionOracle
@@ -33,6 +34,7 @@ from tenfold.cluster.raft.messages import Entry, MessageKind
 from tenfold.node.app import Node
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.state_machine.sessions import Outcome
+from tenfold.node.services.fingerprint import take_fingerprint
 from tenfold.proto.gen import peer_pb2
 
 LEADER_MESSAGES = frozenset((MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.TIMEOUT_NOW))
@@ -309,10 +311,19 @@ class Oracles:
         digest = replica.state.digest()
         first_digest, first_node = self._digests.setdefault((replica.shard, index), (digest, node_name))
         if digest != first_digest:
-            self.report_violation(
-                FailureKind.STATE_MISMATCH,
-                f"{node_name} and {first_node} differ: shard {replica.shard} at applied index {index}",
-            )
+            self.report_violation(FailureKind.STATE_MISMATCH, self._describe_mismatch(node_name, first_node, replica))
         while len(self._digests) > DIGESTS_MAX:
             oldest = next(iter(self._digests))
             del self._digests[oldest]
+
+    def _describe_mismatch(self, node_name: str, first_node: str, replica: Replica) -> str:
+        """Name the service and the first key, unless all replicas with the other digest have moved on since."""
+        shard, index = replica.shard, replica.state.applied_index
+        peers = {name: node.shards.replicas.get(shard) for name, node in self.nodes.items()}
+        fingerprints = {
+            name: take_fingerprint(peer)
+            for name, peer in peers.items()
+            if peer is not None and peer.state.applied_index == index and not peer.installing
+        }
+        by_digest = f"{node_name} and {first_node} differ in shard {shard} at index {index}"
+        return next(find_disagreements(shard, index, fingerprints), by_digest)

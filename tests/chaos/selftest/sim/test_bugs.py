@@ -43,6 +43,20 @@ def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
     assert find_bug(bug, 12.0, range(1, 33)).failure_kind is kind
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "guarantee", "evidence"),
+    [
+        ("snapshot-without-sessions", "replicas-agree", "in the service session, the key"),
+        ("torn-tail-is-fatal", "cluster-recovers", "although nothing was damaged"),
+    ],
+)
+def test_the_bug_of_a_guarantee_of_the_cluster_violates_it(bug, guarantee, evidence):
+    result = find_bug(bug, 12.0, islice(seeds_in_search_order(CATALOGUE[bug].profile), 32))
+    (violated,) = (row for row in result.guarantees if row.result == "violated")
+    assert violated.name == guarantee and evidence in violated.evidence, result.seed
+
+
 def test_a_search_tries_every_seed_once_and_prefers_the_bugs_profile():
     assert list(islice(seeds_in_search_order(""), 4)) == [1, 2, 3, 4]
     seeds = list(islice(seeds_in_search_order("rivals"), 60))
