@@ -179,8 +179,8 @@ class ProtocolSettings(msgspec.Struct, forbid_unknown_fields=True):
     """Fields of `Limits` for n1, n2 and so on, in turn. Stored only in the temporary cluster of `chaos run`."""
 
     @property
-    def has_traps(self) -> bool:
-        """Whether an experiment can aim faults at the nodes' failpoints (see cluster/local/traps.py)."""
+    def tests_recovery(self) -> bool:
+        """Whether the nodes look for traps (cluster/local/traps.py), and keep a fingerprint of what they replayed."""
         return self.node_limits is not msgspec.UNSET
 
     def limits_of(self, node: str) -> dict[str, int]:

@@ -4,7 +4,7 @@ A trap is an empty file in a node's directory, named after a failpoint (node/sto
 that failpoint deletes the file and freezes, so that the fault finds it there. An experiment withdraws a trap by
 deleting the file itself. Only one of the two deletions succeeds, so both sides agree on whether the trap has sprung.
 
-Only the nodes of an experiment's temporary cluster look for traps; see `ProtocolSettings.has_traps`.
+Only the nodes of an experiment's temporary cluster look for traps; see `ProtocolSettings.tests_recovery`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Trap:
         return not self._path.exists()
 
     def withdraw(self) -> bool:
-        """Remove the trap, once. Return whether it had sprung, in which case the caller must kill the node."""
+        """Remove the trap, once. Return whether it had sprung, in which case the caller must kill or resume it."""
         try:
             self._path.unlink()
         except FileNotFoundError:

@@ -11,7 +11,7 @@ from tenfold.cluster.validation import require_in_range
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.observer import Observer
 from tenfold.node.replication.replica import Replica
-from tenfold.node.services.fingerprint import split_into_pages, wait_for_fingerprint
+from tenfold.node.services.fingerprint import keep_after_replay, split_into_pages, wait_for_fingerprint
 from tenfold.node.services.inspection import report_replica
 from tenfold.node.services.node_service import CallContext, NodeService
 from tenfold.proto.gen.explain_pb2 import (
@@ -42,6 +42,12 @@ class ExplainService:
         self._node_service = node_service
         self._peers_up = peers_up
         self._clock = clock
+        self._replayed: dict[int, StateFingerprint] = {}
+
+    def keep_replayed_states(self) -> None:
+        """Keep the fingerprints of the replicas' own recovery, which a snapshot may overwrite. Call it at start-up."""
+        for replica in self._shards.replicas.values():
+            keep_after_replay(replica, self._replayed)
 
     async def observe(self, request: ObserveRequest, context: object) -> AsyncIterator[Observations]:
         """Stream what the shard's local replica does."""
@@ -79,7 +85,14 @@ class ExplainService:
     async def fingerprint(self, request: FingerprintRequest, context: object) -> AsyncIterator[StateFingerprint]:
         """Stream the fingerprint of the shard's local replica at one applied index."""
         require_in_range("wait_ms", request.wait_ms, 0, FINGERPRINT_WAIT_MS_MAX)
-        fingerprint = await wait_for_fingerprint(self._replica(request.shard), request.index, request.wait_ms / 1000)
+        if not request.after_replay:
+            fingerprint = await wait_for_fingerprint(
+                self._replica(request.shard), request.index, request.wait_ms / 1000
+            )
+        elif request.shard in self._replayed:
+            fingerprint = self._replayed[request.shard]
+        else:
+            raise TenfoldError(Code.UNAVAILABLE, f"this node has kept no fingerprint of shard {request.shard}")
         for page in split_into_pages(fingerprint):
             yield page
 

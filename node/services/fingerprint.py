@@ -23,7 +23,7 @@ PAGE_KEYS = 1000
 
 def take_fingerprint(replica: Replica) -> StateFingerprint:
     """Return the fingerprint at the replica's applied index."""
-    fingerprint = StateFingerprint(broken_invariant=_find_broken_invariant(replica))
+    fingerprint = StateFingerprint(index=replica.state.applied_index, broken_invariant=_find_broken_invariant(replica))
     state_bytes = 0
     for key, value in replica.state.pairs():
         fingerprint.keys.append(key)
@@ -69,9 +69,23 @@ async def wait_for_fingerprint(replica: Replica, index: int, wait_s: float) -> S
     return fingerprint
 
 
+def keep_after_replay(replica: Replica, fingerprints: dict[int, StateFingerprint]) -> None:
+    """Store a fingerprint by shard once a replica that has just opened has applied what its own log had committed."""
+    commit_index = replica.core.commit_index
+
+    def take_if_due() -> None:
+        if replica.state.applied_index == commit_index:
+            fingerprints[replica.shard] = take_fingerprint(replica)
+
+    replica.after_each_entry.append(take_if_due)
+    take_if_due()
+
+
 def split_into_pages(fingerprint: StateFingerprint) -> Iterator[StateFingerprint]:
     """Yield messages that give the fingerprint when they are merged."""
-    yield StateFingerprint(broken_invariant=fingerprint.broken_invariant, state_bytes=fingerprint.state_bytes)
+    yield StateFingerprint(
+        index=fingerprint.index, broken_invariant=fingerprint.broken_invariant, state_bytes=fingerprint.state_bytes
+    )
     for start in range(0, len(fingerprint.keys), PAGE_KEYS):
         page = slice(start, start + PAGE_KEYS)
         yield StateFingerprint(keys=fingerprint.keys[page], value_hashes=fingerprint.value_hashes[page])

@@ -551,21 +551,25 @@ class FingerprintRequest(_message.Message):
     SHARD_FIELD_NUMBER: _builtins.int
     INDEX_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
+    AFTER_REPLAY_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     index: _builtins.int
     """the applied index at which to take it"""
     wait_ms: _builtins.int
     """how long to wait for that index"""
+    after_replay: _builtins.bool
+    """instead, return the one that the replica took when it had replayed its own log"""
     def __init__(
         self,
         *,
         shard: _builtins.int = ...,
         index: _builtins.int = ...,
         wait_ms: _builtins.int = ...,
+        after_replay: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["index", b"index", "shard", b"shard", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_replay", b"after_replay", "index", b"index", "shard", b"shard", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -582,11 +586,13 @@ class StateFingerprint(_message.Message):
     STATE_BYTES_FIELD_NUMBER: _builtins.int
     BROKEN_INVARIANT_FIELD_NUMBER: _builtins.int
     IS_COMPLETE_FIELD_NUMBER: _builtins.int
+    INDEX_FIELD_NUMBER: _builtins.int
     state_bytes: _builtins.int
     broken_invariant: _builtins.str
     """empty if the state machines pass their own checks"""
     is_complete: _builtins.bool
     """set in the last reply"""
+    index: _builtins.int
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """in order; each starts with its service's name and a slash"""
@@ -601,10 +607,11 @@ class StateFingerprint(_message.Message):
         state_bytes: _builtins.int = ...,
         broken_invariant: _builtins.str = ...,
         is_complete: _builtins.bool = ...,
+        index: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["broken_invariant", b"broken_invariant", "is_complete", b"is_complete", "keys", b"keys", "state_bytes", b"state_bytes", "value_hashes", b"value_hashes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["broken_invariant", b"broken_invariant", "index", b"index", "is_complete", b"is_complete", "keys", b"keys", "state_bytes", b"state_bytes", "value_hashes", b"value_hashes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,7 +47,7 @@ def test_a_node_that_cannot_recover_from_a_torn_write_violates_cluster_recovers(
 @pytest.mark.extended
 def test_a_change_of_members_survives_a_partition(tmp_path):
     code, _, situations = run_chaos(tmp_path, "--faults", "partition,members", "--duration", "4s")
-    assert (code, situations["partitions_in_move"]) == (0, 1)
+    assert code == 0 and situations["partitions_in_move"]
 
 
 @pytest.mark.parametrize(

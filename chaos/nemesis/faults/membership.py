@@ -6,6 +6,7 @@ To destroy a node is to kill it and delete its data. To drain a node is to move 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault
@@ -41,8 +42,7 @@ class MembershipChanges(FaultRounds):
         steps = self._steps
         replication_factor = (await cluster.shard_map()).replication_factor
         added = await steps.run("add", f"{NODES_ADDED} nodes", cluster.add(NODES_ADDED), within_s=STEP_TIMEOUT_S)
-        move = self.ambush.partition_during(cluster.rebalance, added) if self.ambush else cluster.rebalance()
-        await steps.run("rebalance", ", ".join(added), move, within_s=STEP_TIMEOUT_S)
+        await steps.run("rebalance", ", ".join(added), self._disturbed(cluster.rebalance()), within_s=STEP_TIMEOUT_S)
         # A sample of only two nodes would draw fewer random numbers, and so change the later rounds of every seed.
         shuffled_nodes = self._random.sample(cluster.nodes, len(cluster.nodes))
         dead, leaving = shuffled_nodes[:2]
@@ -50,9 +50,12 @@ class MembershipChanges(FaultRounds):
         await steps.run("kill", dead, cluster.destroy(dead), note="permanently")
         await steps.run(REPAIR_STEP, dead, self._wait_for_repair(dead, replication_factor), within_s=STEP_TIMEOUT_S)
         await steps.run("remove", dead, cluster.remove(dead), within_s=STEP_TIMEOUT_S)
-        await steps.run("drain", leaving, cluster.drain(leaving), within_s=STEP_TIMEOUT_S)
+        await steps.run("drain", leaving, self._disturbed(cluster.drain(leaving)), within_s=STEP_TIMEOUT_S)
         self._keep_log(leaving)
         await steps.run("remove", leaving, cluster.remove(leaving), within_s=STEP_TIMEOUT_S)
+
+    def _disturbed(self, move: Awaitable[object]) -> Awaitable[object]:
+        return move if self.ambush is None else self.ambush.partition_during(move)
 
     async def _wait_for_repair(self, dead: str, replication_factor: int) -> None:
         """Wait until no replica is on `dead`, no replica is moving, and every shard has enough voters."""

@@ -11,7 +11,8 @@ from tenfold.proto.gen.explain_pb2 import StateFingerprint
 KEY_CHARACTERS_MAX = 80
 KV_DATA_PREFIX = b"d"
 """It precedes a user's key in the state; see node/engines/kv/machine.py."""
-BOOKKEEPING = (b"feed/", b"fence/", b"session/")
+FEED_PREFIX = b"feed/"
+BOOKKEEPING = (FEED_PREFIX, b"fence/", b"session/")
 """These parts of a state record the commands of all services, so a difference elsewhere says more."""
 
 
@@ -28,6 +29,39 @@ def find_disagreements(shard: int, index: int, fingerprints: Mapping[str, StateF
             yield f"{node} breaks an invariant in {place}: {fingerprint.broken_invariant}"
 
 
+def find_wrong_replay(
+    shard: int, node: str, replayed: StateFingerprint, peer: str, later: StateFingerprint
+) -> Iterator[str]:
+    """Describe what is wrong with the state that `node` had after its restart, given a peer's state at any index.
+
+    Only the change feeds can be compared. They have one record for each entry that changed a key or a lock, which is
+    the same on all replicas for as long as they keep it.
+    """
+    yield from find_disagreements(shard, replayed.index, {node: replayed})
+    own, others = _feed_records(replayed), _feed_records(later)
+    if not own or not others:
+        return
+    kept_by_both = range(max(min(own), min(others)), min(replayed.index, later.index) + 1)
+    if differing := [index for index, _ in own.items() ^ others.items() if index in kept_by_both]:
+        first = min(differing)
+        yield (
+            f"{node}, after replaying its log, and {peer} differ in shard {shard}: in the service feed, "
+            f"the record of log entry {first} {_describe_problem(first in own, node, first in others, peer)}"
+        )
+
+
+def _feed_records(fingerprint: StateFingerprint) -> dict[int, int]:
+    """Return the hash of each record by its log index."""
+    pairs = _hashes_by_key(fingerprint).items()
+    records = {int.from_bytes(key[len(FEED_PREFIX) :]): value for key, value in pairs if key.startswith(FEED_PREFIX)}
+    records.pop(0, None)  # This key holds the feed's floor.
+    return records
+
+
+def _describe_problem(has_key: bool, node: str, other_has_key: bool, other_node: str) -> str:
+    return "has different values" if has_key and other_has_key else f"is missing on {other_node if has_key else node}"
+
+
 def _hashes_by_key(fingerprint: StateFingerprint) -> dict[bytes, int]:
     return dict(zip(fingerprint.keys, fingerprint.value_hashes, strict=True))
 
@@ -38,10 +72,7 @@ def _describe_difference(node: str, hashes: dict[bytes, int], other_node: str, o
     service, _, key = first.partition(b"/")
     if service == b"kv":
         key = key.removeprefix(KV_DATA_PREFIX)
-    if first in hashes and first in other_hashes:
-        problem = "has different values"
-    else:
-        problem = f"is missing on {other_node if first in hashes else node}"
+    problem = _describe_problem(first in hashes, node, first in other_hashes, other_node)
     shown_key = shorten(repr(key).removeprefix("b"), KEY_CHARACTERS_MAX)
     total = format_count(len(differing), "differing key")
     return f"in the service {service.decode(errors='replace')}, the key {shown_key} {problem} ({total})"

@@ -4,7 +4,8 @@ A comparison names an applied index that a shard is about to reach, and asks its
 index. It *misses* a replica that is down, has passed the index, or does not reach it.
 
 A comparison after healing is not enough. Later writes and snapshots overwrite most mistakes of a recovery within
-seconds, so a shard is also compared soon after one of its replicas has restarted or installed a snapshot.
+seconds, so a shard is also compared soon after one of its replicas has restarted or installed a snapshot. A
+restarted replica also hands over the fingerprint that it took before any snapshot could reach it.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from collections.abc import Collection
 from contextlib import aclosing, suppress
 
 from tenfold.chaos.selftest.checkers.cluster import COMPARED
-from tenfold.chaos.selftest.checkers.replicas import find_disagreements
+from tenfold.chaos.selftest.checkers.replicas import find_disagreements, find_wrong_replay
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
@@ -41,8 +42,14 @@ class ReplicaComparer:
         self._cluster = cluster
         self._recorder = recorder
         self._recovered: dict[int, set[str]] = {}  # by shard, longest waiting first: the nodes to be compared
+        self._unchecked_replays: set[tuple[str, int]] = set()  # nodes and shards
         self._large_shards: set[int] = set()
         self._older_nodes: set[str] = set()  # Their release has no fingerprints.
+
+    def note_restart(self, node: str) -> None:
+        shards = range(self._cluster.settings.shards + 1)
+        self._unchecked_replays.update((node, shard) for shard in shards)
+        self.note_recovery(node, shards)
 
     def note_recovery(self, node: str, shards: Collection[int]) -> None:
         for shard in set(shards) - self._large_shards:
@@ -111,12 +118,27 @@ class ReplicaComparer:
         replies = await asyncio.gather(*(self._fetch(node, request) for node in nodes))
         fingerprints = {node: reply for node, reply in zip(nodes, replies, strict=True) if reply.is_complete}
         disagreements = list(find_disagreements(shard, index, fingerprints))
+        disagreements += await self._check_replays(shard, nodes, fingerprints)
         for text in disagreements:
             self._recorder.record(CLUSTER, "fail", COMPARED, shard=shard, note=text)
         if len(fingerprints) > 1 and not disagreements:
             note = f"{', '.join(sorted(fingerprints))} agree at index {index}"
             self._recorder.record(CLUSTER, "ok", COMPARED, shard=shard, note=note)
         return fingerprints
+
+    async def _check_replays(
+        self, shard: int, nodes: Collection[str], fingerprints: dict[str, StateFingerprint]
+    ) -> list[str]:
+        """Compare what restarted nodes had replayed with the fingerprint of a peer."""
+        problems: list[str] = []
+        for node in nodes:
+            peer = min(fingerprints.keys() - {node}, default=None)
+            if peer is not None and (node, shard) in self._unchecked_replays:
+                replayed = await self._fetch(node, FingerprintRequest(shard=shard, after_replay=True))
+                if replayed.is_complete:
+                    self._unchecked_replays.discard((node, shard))
+                    problems += find_wrong_replay(shard, node, replayed, peer, fingerprints[peer])
+        return problems
 
     async def _fetch(self, node: str, request: FingerprintRequest) -> StateFingerprint:
         """Return a node's fingerprint, which is incomplete if the node was missed."""

@@ -22,8 +22,8 @@ STORAGE_RANGES = {
 FEED_RANGES = {"feed_records_max": (3000, 5000), "feed_bytes_max": (768 * KIB, MIB)}
 """The feed must still span a failover, because the checks of locks and watches read it."""
 SHORT_LOG = {"log_entries_kept_max": (12, 32)}
-LONG_LOG = {"log_entries_kept_max": (1000, 2000)}
-"""A leader with a short log sends a snapshot to a node that returns. That would overwrite every mistake of the node's
+LONG_LOG = {"log_entries_kept_max": (2000, 4000)}
+"""A leader with a short log sends a snapshot to a node that returns. That would overwrite most mistakes of the node's
 own recovery, so some nodes keep a log from which it can catch up."""
 
 

@@ -80,9 +80,10 @@ class RecoveryMonitor:
 
     def _record_event(self, event: events.Event) -> None:
         shard = int(event.fields["shard"]) if "shard" in event.fields else None
-        if event.name in (events.NODE_RESTARTED, events.SNAPSHOT_INSTALLED):
-            shards = range(self._cluster.settings.shards + 1) if shard is None else [shard]
-            self._comparer.note_recovery(event.node, shards)
+        if event.name == events.NODE_RESTARTED:
+            self._comparer.note_restart(event.node)
+        elif event.name == events.SNAPSHOT_INSTALLED and shard is not None:
+            self._comparer.note_recovery(event.node, [shard])
         if name := RECORDED_EVENTS.get(event.name):
             occurred_ns = self._recorder.now_ns() - round(max(0.0, time.time() - event.time_s) * 1e9)
             self._recorder.record(

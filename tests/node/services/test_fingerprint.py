@@ -1,14 +1,15 @@
 """Replicas take their fingerprints at one index while writes go on, and a difference names its service and key."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
-from tenfold.chaos.selftest.checkers.replicas import find_disagreements
+from tenfold.chaos.selftest.checkers.replicas import find_disagreements, find_wrong_replay
 from tenfold.cluster.errors import TenfoldError
-from tenfold.node.services.fingerprint import PAGE_KEYS, split_into_pages, wait_for_fingerprint
+from tenfold.node.services.fingerprint import PAGE_KEYS, split_into_pages, take_fingerprint, wait_for_fingerprint
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
-from tests.node.cluster_world import ClusterWorld
+from tests.node.cluster_world import FAST, ClusterWorld
 
 pytestmark = pytest.mark.virtual_time
 
@@ -56,3 +57,17 @@ async def test_pages_merge_into_the_whole_fingerprint():
         assert not merged.is_complete
         merged.MergeFrom(page)
     assert merged == whole
+
+
+async def test_a_skipped_entry_shows_against_a_peer_that_is_ahead_and_has_dropped_old_changes():
+    async with ClusterWorld(nodes=1, replicas=1, limits=replace(FAST, feed_records_max=8)) as world:
+        await world.fill(8)
+        replica = world.nodes["n1"].shards.replicas[1]
+        replayed = take_fingerprint(replica)
+        await world.fill(3)
+        later = take_fingerprint(replica)
+    assert not list(find_wrong_replay(1, "n1", replayed, "n2", later))
+    position = list(replayed.keys).index(b"feed/" + replayed.index.to_bytes(8))
+    del replayed.keys[position], replayed.value_hashes[position]
+    (problem,) = find_wrong_replay(1, "n1", replayed, "n2", later)
+    assert problem.endswith(f"the record of log entry {replayed.index} is missing on n1")
