@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
-from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.result import Witness
-from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 
 INVARIANTS = Guarantee(
@@ -25,14 +24,17 @@ GUARANTEE_BY_KIND = {
 }
 
 
-def assess_cluster(history: History, failures: Sequence[Failure], *, has_finished: bool) -> list[Assessment]:
-    """Return the guarantees of the cluster. Only a run that `has_finished` has recovered and compared its replicas."""
-    faults = NodeFaults(history)
+def assess_cluster(failures: Sequence[Failure], restarts: int, *, has_finished: bool) -> list[Assessment]:
+    """Return the guarantees of the cluster. Only a run that `has_finished` has recovered and compared its replicas.
+
+    The occasions are the `restarts` of nodes, including those with which every run checks its recovery.
+    """
+    faults = format_count(restarts, "restart")
     violations = _to_witnesses(failures)
     undecided = [] if has_finished else ["the run ended at its first failure"]
     return [
-        RECOVERS.assess(len(faults), f"every replica caught up after {faults}", violations, undecided),
-        REPLICAS_AGREE.assess(len(faults), f"all replicas had the same state after {faults}", violations, undecided),
+        RECOVERS.assess(restarts, f"every replica caught up after {faults}", violations, undecided),
+        REPLICAS_AGREE.assess(restarts, f"all replicas had the same state after {faults}", violations, undecided),
     ]
 
 

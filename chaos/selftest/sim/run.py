@@ -29,6 +29,7 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
@@ -44,6 +45,7 @@ from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 from tenfold.cluster.limits import DEFAULT
+from tenfold.node.services.fingerprint import take_fingerprint
 
 CHECK_INTERVAL_S = 0.1
 THOROUGH_CHECK_EVERY = 20
@@ -200,13 +202,16 @@ class Run:
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
+        result.guarantees = assess_cluster(
+            [*simulation.failures, *FailureKind.STATE_MISMATCH.failures(self.cluster.oracles.broken_states)],
+            restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
+            has_finished=simulation.verdict == Verdict.OK,
+        )
         if self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
             history = self.workload.parts[0].history()
             result.timeline = find_timed_faults(history, self.options.timeline)
-            result.guarantees = [row for part in self.workload.parts for row in part.assess_guarantees()]
-            result.guarantees += assess_cluster(
-                history, simulation.failures, has_finished=simulation.verdict == Verdict.OK
-            )
+            of_workloads = [row for part in self.workload.parts for row in part.assess_guarantees()]
+            result.guarantees = [*of_workloads, *result.guarantees]
             is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
             result.guarantees.append(assess_invariants(own_failures, result.applied))
@@ -406,13 +411,10 @@ class Run:
     def _compare_final_states(self, shard: int) -> None:
         """Raise ViolationFound unless all replicas of a settled shard have the same state."""
         replicas = self.cluster.replicas(shard)
-        states = {name: replicas[name].state for name in self.cluster.replica_nodes(shard)}
-        digests = {name: state.digest() for name, state in states.items()}
-        if len(set(digests.values())) > 1:
-            index = next(iter(states.values())).applied_index
-            self.cluster.oracles.report_violation(
-                f"replicas of shard {shard} differ at applied index {index}: {digests}"
-            )
+        fingerprints = {name: take_fingerprint(replicas[name]) for name in self.cluster.replica_nodes(shard)}
+        index = next(iter(fingerprints.values())).index
+        if disagreement := next(find_disagreements(shard, index, fingerprints), None):
+            self.cluster.oracles.report_violation(FailureKind.STATE_MISMATCH, disagreement)
             raise ViolationFound
 
 

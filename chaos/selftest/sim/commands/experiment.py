@@ -9,10 +9,8 @@ import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective
 from tenfold.chaos.selftest.experiment_file import ExperimentFile
-from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
 from tenfold.chaos.selftest.sim.commands.report import RunReport
@@ -23,14 +21,6 @@ from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResu
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import SIMULATE
 from tenfold.cluster.renamed import standard_fault_name
-
-DECIDING_RESULTS = (
-    GuaranteeResult.VIOLATED,
-    GuaranteeResult.UNDECIDED,
-    GuaranteeResult.HELD,
-    GuaranteeResult.NOT_EXERCISED,
-)
-"""The first of these that any seed has is the result of a guarantee."""
 
 
 def read_file(path: Path) -> ExperimentFile:
@@ -64,7 +54,7 @@ def complete_options(options: Options, file: ExperimentFile) -> Options:
 
 
 class ExperimentReport(RunReport):
-    """Adds the table of guarantees and the timeline. `command` repeats the experiment if a seed is added to it."""
+    """Adds the timeline. `command` repeats the experiment if a seed is added to it."""
 
     def __init__(self, command: str, *, quiet: bool, requested_faults: Sequence[str]) -> None:
         super().__init__(quiet=quiet, requested_faults=requested_faults)
@@ -85,27 +75,15 @@ class ExperimentReport(RunReport):
         return [*super().doubts(), *self._ineffective.values()]
 
     def document(self) -> JsonObject:
-        tables = {"guarantees": self._guarantees(), "timeline": self._shown_seed().timeline}
+        tables = {"timeline": self._shown_seed().timeline}
         return {**super().document(), **msgspec.to_builtins(tables)}
 
     def final_text(self) -> str:
-        table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
         shown = self._shown_seed()
         return "\n".join(
-            [*table, "", *timeline_lines(shown.timeline, f"timeline of seed {shown.seed}"), self.summary()]
+            [*self._table(), "", *timeline_lines(shown.timeline, f"timeline of seed {shown.seed}"), self.summary()]
         )
 
     def _shown_seed(self) -> SeedResult:
         """Return the first seed that failed, or else the first."""
         return min(self.results, key=lambda result: (result.verdict == Verdict.OK, result.seed))
-
-    def _guarantees(self) -> list[Assessment]:
-        """Return each guarantee with the evidence of the first seed that decides its result."""
-        deciding: dict[str, Assessment] = {}
-        for result in sorted(self.results, key=lambda result: result.seed):
-            prefix = f"seed {result.seed}: " if len(self.results) > 1 else ""
-            for row in result.guarantees:
-                labelled = msgspec.structs.replace(row, evidence=prefix + row.evidence)
-                candidates = (deciding.get(row.name, labelled), labelled)
-                deciding[row.name] = min(candidates, key=lambda row: DECIDING_RESULTS.index(row.result))
-        return list(deciding.values())

@@ -14,6 +14,8 @@ from collections.abc import Sequence
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment
+from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
@@ -99,6 +101,7 @@ class RunReport:
             "verdict": self.worst_verdict(),
             "seeds": [{name: getattr(result, name) for name in SEED_FIELDS} for result in self.results],
             "ratio": self._speedup(),
+            "guarantees": msgspec.to_builtins(self._guarantees()),
         }
         if len(self.results) == 1:
             fields["trace_hash"] = self.results[0].trace_hash
@@ -132,7 +135,21 @@ class RunReport:
         return int(EXIT_CODES[self.worst_verdict()])
 
     def final_text(self) -> str:
-        return self.summary()
+        return "\n".join([*self._table(), "", self.summary()])
+
+    def _table(self) -> list[str]:
+        return [f"  {line}" for line in guarantee_lines(self._guarantees())]
+
+    def _guarantees(self) -> list[Assessment]:
+        """Return each guarantee with the evidence of the first seed that decides its result."""
+        deciding: dict[str, Assessment] = {}
+        for result in sorted(self.results, key=lambda result: result.seed):
+            prefix = f"seed {result.seed}: " if len(self.results) > 1 else ""
+            for row in result.guarantees:
+                labelled = msgspec.structs.replace(row, evidence=prefix + row.evidence)
+                candidates = (deciding.get(row.name, labelled), labelled)
+                deciding[row.name] = min(candidates, key=lambda row: MOST_TELLING_FIRST.index(row.result))
+        return list(deciding.values())
 
     def summary(self) -> str:
         """Return one line with the overall verdict and the totals."""

@@ -64,6 +64,8 @@ class Oracles:
 
     def __init__(self) -> None:
         self.violations: list[Failure] = []
+        self.broken_states: list[str] = []
+        """The texts of those violations that a replica's own `check_invariants` has found."""
         self.nodes: dict[str, Node] = {}
         self.logs = LogOracle(self.report_violation)
         self.promises = PromiseOracle(self.report_violation)
@@ -300,7 +302,8 @@ class Oracles:
             if not replica.installing:
                 replica.applier.check_invariants()
         except AssertionError as error:
-            self.report_violation(FailureKind.INVARIANT, f"{node_name}: shard {replica.shard}: {error}")
+            self.broken_states.append(f"{node_name}: shard {replica.shard}: {error}")
+            self.report_violation(FailureKind.INVARIANT, self.broken_states[-1])
         state_is_current = not replica.installing and core.applied_index == replica.state.applied_index
         if state_is_current:
             self._check_digest(node_name, replica)
