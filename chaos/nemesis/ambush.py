@@ -33,7 +33,8 @@ FAILPOINTS = {
 }
 TRAP_WAIT_S = 2.0
 POLL_S = 0.02
-END_OF_SNAPSHOT = "install.cleaned"
+END_OF_SNAPSHOT = "install.switched"
+"""The last failpoint before a replica acknowledges its snapshot."""
 PARTITIONS_PER_MOVE = 2
 PARTITION_S = 3.0
 """Long enough for the other voters to elect a leader."""
