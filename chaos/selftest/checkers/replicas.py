@@ -74,5 +74,7 @@ def _describe_difference(node: str, hashes: dict[bytes, int], other_node: str, o
         key = key.removeprefix(KV_DATA_PREFIX)
     problem = _describe_problem(first in hashes, node, first in other_hashes, other_node)
     shown_key = shorten(repr(key).removeprefix("b"), KEY_CHARACTERS_MAX)
+    if first.startswith(FEED_PREFIX) and any(key):
+        shown_key = f"of log entry {int.from_bytes(key)}"
     total = format_count(len(differing), "differing key")
     return f"in the service {service.decode(errors='replace')}, the key {shown_key} {problem} ({total})"
