@@ -42,10 +42,12 @@ def find_django_needs(arguments: Sequence[str]) -> DjangoNeeds:
     configuration = "\n".join(section for file in files for section in PYTEST_SECTION.findall(_read([file])))
     if NAMES_SETTINGS.search(configuration):
         return DjangoNeeds(needs_plugin=True)
+    pattern = [] if "python_files" in configuration else [f"--override-ini=python_files={TEST_FILES}"]
+    if any(word.startswith("--tenfold-manage-py") for word in arguments):
+        return DjangoNeeds(True, pattern)
     script = _find_script(folders, looks_below=not paths)
     if script is None:
         return DjangoNeeds(needs_plugin=any(map(NAMES_SETTINGS.search, arguments)))
-    pattern = [] if "python_files" in configuration else [f"--override-ini=python_files={TEST_FILES}"]
     return DjangoNeeds(True, [f"--tenfold-manage-py={os.path.relpath(script)}", *pattern])
 
 

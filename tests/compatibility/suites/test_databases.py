@@ -46,6 +46,34 @@ class Coupons(TestCase):
     def test_redeem(self):
         assert self.client.post("/client/spring", {"owner": "ann"}).status_code == 201
 """
+RUNTESTS = """import sys, django, for_tests
+from django.conf import settings
+from django.test.runner import DiscoverRunner
+settings.configure(**{name: value for name, value in vars(for_tests).items() if name.isupper()})
+django.setup()
+sys.exit(DiscoverRunner().run_tests(sys.argv[1:]))
+"""
+BEYOND_LIMITS = """import sqlalchemy as sa
+users = sa.Table("users", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
+
+def add(path, *rows):
+    with sa.create_engine(f"sqlite:///{path}").begin() as connection:
+        users.metadata.create_all(connection)
+        for row in rows:
+            connection.execute(users.insert().values(row))
+        return list(connection.scalars(sa.select(users.c.id)))
+
+def test_chosen_id(tmp_path):
+    assert add(tmp_path / "a.db", {"id": 1}, {}) == [1, 2]
+
+def test_deleted_file(tmp_path):
+    add(tmp_path / "a.db", {})
+    (tmp_path / "a.db").unlink()
+    assert add(tmp_path / "a.db") == []
+
+def test_own_mistake(tmp_path):
+    assert add(tmp_path / "a.db", {}) == []
+"""
 OWN_DATABASES = """import asyncio, asyncpg, psycopg, pytest, sqlalchemy, sqlalchemy_utils
 
 URL = "postgresql+psycopg2://shop:secret@localhost/"
@@ -129,3 +157,21 @@ def test_a_database_is_created_for_a_client_that_needs_it_and_not_for_one_that_p
     assert "5 passed" in run(tmp_path, f"tenfold pytest --setup 'python migrate.py' -- {RACES}")
     created = [note.split()[2] for note in read_report(tmp_path)["notes"] if "was created" in note]
     assert created == ["of_setup", "on_import", "shop-test", "of_asyncpg"]
+
+
+def test_a_script_that_runs_the_tests_itself_is_asked_for_and_supplies_the_settings(tmp_path):
+    create_django_project(tmp_path, "pytest-django", "psycopg2-binary")
+    (tmp_path / "manage.py").unlink()
+    (tmp_path / "runtests.py").write_text(RUNTESTS)
+    assert "--tenfold-manage-py=FILE" in run(tmp_path, "tenfold pytest --postgres -- shop/tests.py")
+    run(tmp_path, f"tenfold pytest --postgres -- {RACES} --tenfold-manage-py=runtests.py")
+    assert [finding["routes"] for finding in read_report(tmp_path)["findings"]] == [["POST /client/<code>"]]
+
+
+def test_a_test_that_fails_at_a_limit_of_postgres_is_told_which(tmp_path):
+    create_environment(tmp_path, "3.11", "pytest", "sqlalchemy", "psycopg2-binary")
+    (tmp_path / "test_users.py").write_text(BEYOND_LIMITS)
+    output = run(tmp_path, "tenfold pytest --postgres -- --tb=no")
+    chosen, deleted = (line for line in output.splitlines() if "a limit of --postgres" in line)
+    assert "test_chosen_id" in chosen and "chooses an id" in chosen
+    assert "test_deleted_file" in deleted and "deleting or replacing the file" in deleted

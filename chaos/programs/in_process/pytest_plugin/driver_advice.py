@@ -1,11 +1,13 @@
 """If the lack of a driver for Postgres fails any part of a session, end the output with the command that installs it.
 
 Such a failure is likely at a first run: `DATABASE_URL` now names Postgres, where the project has always used SQLite.
+The other likely one is a Django project whose settings pytest does not know.
 """
 
 from __future__ import annotations
 
 import atexit
+import re
 import sys
 from collections.abc import Generator
 from typing import Any
@@ -13,6 +15,11 @@ from typing import Any
 import pytest
 
 from .databases.drivers import advise_on_driver
+
+LACKS_SETTINGS = re.compile("settings are not configured|Skipped: no Django settings")
+SETTINGS_ADVICE = (
+    "Django has no settings; after `--`, add --ds=MODULE, or --tenfold-manage-py=FILE for a script such as runtests.py"
+)
 
 
 class DriverAdvice:
@@ -34,13 +41,15 @@ class DriverAdvice:
         self._note(excrepr)
 
     def pytest_collectreport(self, report: Any) -> None:
-        if report.failed:
+        if report.failed or (report.skipped and LACKS_SETTINGS.search(str(report.longrepr))):
             self._note(report.longrepr)
 
     pytest_runtest_logreport = pytest_collectreport
 
     def _note(self, error: object) -> None:
         self._advice = self._advice or advise_on_driver(str(error))
+        if self._advice is None and LACKS_SETTINGS.search(str(error)):
+            self._advice = SETTINGS_ADVICE
 
     def _print(self) -> None:
         if self._advice:

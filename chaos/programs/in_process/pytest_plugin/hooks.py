@@ -257,8 +257,19 @@ class ExploreHooks:
         if result is None:
             self._waiting[item.nodeid] = run
         else:
-            self._publish(run, CaseResult(**result))
+            self._publish(run, self._with_limits(run, CaseResult(**result)))
         return True
+
+    def _with_limits(self, run: ItemRun, result: CaseResult) -> CaseResult:
+        """If a limit of Tenfold may have failed the ordinary run, name it beside the failure and in the summary."""
+        failed = next((report for report in run.reports if report.failed), None)
+        if failed is not None and self._databases is not None:
+            for limit in self._databases.explain_failure(
+                "\n".join([failed.longreprtext, result.reason, *result.notes])
+            ):
+                failed.sections.append(("Tenfold", limit))
+                result.notes.append(limit)
+        return result
 
     def _case(self, item: pytest.Item, marker: Marker | None) -> Case:
         choices = marker or Marker()

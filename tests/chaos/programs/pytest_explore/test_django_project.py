@@ -24,6 +24,7 @@ SCRIPT, PATTERN = "--tenfold-manage-py=manage.py", "--override-ini=python_files=
         ({"pyproject.toml": "[tool.pytest.ini_options]\naddopts = '--ds=x'"}, [], True, []),
         ({"tests/conftest.py": "django.setup()"}, [], False, []),
         ({"manage.py": "from flask.cli import FlaskGroup"}, [], False, []),
+        ({"manage.py": ""}, ["--tenfold-manage-py=runtests.py"], True, [PATTERN]),
         ({}, ["-p", "no:django"], False, []),
     ],
 )

@@ -16,6 +16,7 @@ import pytest
 
 from ...import_hook import ImportHook
 from .django_sqlite import SqliteSettings
+from .limits import name_limits
 from .missing import MISSING_DATABASE, MissingDatabases
 from .schemas import SCHEMAS, Holder, Schemas
 from .server import Server
@@ -73,6 +74,12 @@ class DatabaseHooks:
         self._note_creation(missing[1])
         return True
 
+    def explain_failure(self, failure: str) -> list[str]:
+        """Return the limits of `--postgres` that the test has met which has just failed with this text."""
+        if REPLACED_SQLITE not in self._notes:
+            return []
+        return list(name_limits(failure, has_lost_file=self._engines.has_lost_file))
+
     def _note_replacement(self) -> None:
         self._add_note(REPLACED_SQLITE)
 
@@ -97,6 +104,7 @@ class DatabaseHooks:
 
     def begin_run(self) -> None:
         """Note that the data has been restored for a run of a test."""
+        self._engines.has_lost_file = False
         self._run.has_ended = True
         self._run = self._schemas.holder = Holder(is_run=True)
         for database in self._schemas.free_emptied():

@@ -46,6 +46,8 @@ class SqliteEngines:
     """`on_replaced` is called for each engine that is replaced."""
 
     def __init__(self, server: Server, schemas: Schemas, on_replaced: Callable[[], None]) -> None:
+        self.has_lost_file = False
+        """Whether a database was used after its empty file had been deleted or replaced."""
         self._server = server
         self._schemas = schemas
         self._on_replaced = on_replaced
@@ -167,6 +169,8 @@ class SqliteEngines:
                     (getattr(entry, "dbapi_connection", None) or entry.connection).commit()
 
     def _create_empty_file(self, database: str) -> None:
+        if database in self._empty_files:
+            self.has_lost_file |= not os.path.isfile(database) or os.path.getsize(database) > 0
         if os.path.isabs(database):
             with suppress(OSError), open(database, "x"):
                 self._empty_files.add(database)
