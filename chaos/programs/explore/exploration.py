@@ -85,6 +85,8 @@ class Exploration:
     """The harmless ways in which overlapped HTTP requests differ from serial ones."""
     unjudged: dict[str, str] = field(default_factory=dict)
     """By their routes, why a race between HTTP requests could not be judged."""
+    has_met_other_user: dict[str, bool] = field(default_factory=dict)
+    """For each route that has overlapped with itself, whether the second request ever was that of another user."""
     accepted: dict[str, str] = field(default_factory=dict)
     """The summary of each accepted finding that occurred, by id."""
     coverage: Coverage = field(default_factory=Coverage)

@@ -48,6 +48,7 @@ from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, CALLS_MAX, Operation
+from tenfold.chaos.programs.in_process.one_user_note import one_user_note
 from tenfold.chaos.programs.in_process.redelivery_notes import redelivery_notes
 from tenfold.chaos.programs.runtime.experiment import ExploreRules
 from tenfold.chaos.programs.runtime.selection import DEFAULT, Choice, Selection
@@ -167,7 +168,7 @@ class Search:
             if await self.start():
                 await self._run_plans(self._budget)
                 self.finish()
-                self._note_redelivery()
+                self._note_untried_requests()
         except OutOfTime:
             self.exploration.cut_short = StopReason.BUDGET
             self.exploration.unknown_reason = self.exploration.unknown_reason or NO_TIME_FOR_PLANS
@@ -389,12 +390,14 @@ class Search:
                 if queue.handover_note:
                     exploration.add_note(queue.name, queue.handover_note)
 
-    def _note_redelivery(self) -> None:
+    def _note_untried_requests(self) -> None:
         """A suite gets these notes from its summary instead, which knows the routes of all tests."""
         redelivery, trace = self._settings.selection.redelivery, self.knowledge.clean.latest
         unmatched = sorted(set(redelivery.patterns).difference(redelivery.matched_patterns(trace)))
         for text in redelivery_notes(unmatched, redelivery.signed_routes(trace), "--redelivered"):
             self.exploration.add_note(text, text)
+        if routes := [route for route, has_met in self.exploration.has_met_other_user.items() if not has_met]:
+            self.exploration.add_note("one user", one_user_note(routes))
 
     def _note_unchecked_results(self) -> None:
         """Without a check, list the data that was not compared, and say so if there was none to compare."""

@@ -19,6 +19,8 @@ class CallSite(NamedTuple):
     """The text of the line and the names of its callers, which tell sites apart without line numbers."""
     helper: CallSite | None = None
     """The line that sent the request, if that is in a shared helper, and this site is the line that has called it."""
+    callers: tuple[CallSite, ...] = ()
+    """The lines of the application that have led here, from the inside out, without middleware."""
 
     def __str__(self) -> str:
         return f"{self.path}:{self.line} in {self.function}"

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, field
 
 IDEMPOTENCY_HEADER = re.compile(r"(?i)(x-)?idempotency-(key|token)")
+CREDENTIAL_HEADER = re.compile(r"(?i)cookie|authorization|x-api-key")
 IDEMPOTENT_METHODS = ("PUT", "DELETE")
 SIGNATURE_HEADER = re.compile(r"(?i).*(signature|hmac).*|paypal-transmission-sig|x-gitlab-token")
 """As in Stripe-Signature, X-Hub-Signature-256 and X-Shopify-Hmac-Sha256."""
@@ -42,6 +43,10 @@ class HttpCall:
     def signature_header(self) -> str | None:
         """The name of the header with which the sender of a webhook proves its identity, if there is one."""
         return next((name.title() for name, _ in self.headers if SIGNATURE_HEADER.fullmatch(name)), None)
+
+    @property
+    def credentials(self) -> list[str]:
+        return sorted(value for name, value in self.headers if value and CREDENTIAL_HEADER.fullmatch(name))
 
     def has_same_arguments(self, other: HttpCall) -> bool:
         return (self.method, self.target, self.body) == (other.method, other.target, other.body)

@@ -480,6 +480,7 @@ class CaseSearch:
         result.unjudged_races = self.routes.unjudged(self.exploration.unjudged)
         result.redelivered = self._options.redelivery.matched_patterns(self._first.run.trace)
         result.signed_routes = self._options.redelivery.signed_routes(self._first.run.trace)
+        result.has_met_other_user = self.exploration.has_met_other_user
         result.hides_commits = self.hides_commits
         result.half_done = [entry.summary for entry in self.exploration.entries if isinstance(entry, HalfDoneFinding)]
         return result

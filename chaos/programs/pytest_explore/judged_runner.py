@@ -165,9 +165,13 @@ class JudgedRunner(CaseRunner):
         """Name the caller of a shared helper. Those are known only after the ordinary runs."""
         sender = super()._call_site_of(origin)
         site = self._sites.site_of(origin) if self._clean else None
-        if sender is None or site is None or site == origin.own_callers[0]:
+        if sender is None or site is None:
             return sender
-        return CallSite(*site, helper=sender)
+        outer = self._sites.without_middleware(origin.own_callers)[origin.own_callers.index(site) + 1 :]
+        callers = tuple(CallSite(*line) for line in outer)
+        if site == origin.own_callers[0]:
+            return sender._replace(callers=callers)
+        return CallSite(*site, helper=sender, callers=callers)
 
     def take_run_of(self, plan: Plan) -> JudgedRun | None:
         """Return the first run of a plan since the last call, if the search needed one."""

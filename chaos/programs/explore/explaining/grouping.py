@@ -72,7 +72,7 @@ def _is_same_code(ours: Request, theirs: Request) -> bool:
     if our_shape._replace(resource="") != their_shape._replace(resource=""):
         return False
     if ours.call_site is not None and theirs.call_site is not None:
-        return ours.call_site == theirs.call_site
+        return ours.call_site._replace(callers=()) == theirs.call_site._replace(callers=())
     # A shape masks the numbers in a key but not its words, so "visits:ann" and "visits:bob" have two shapes.
     return _families_of(our_shape) == _families_of(their_shape)
 

@@ -29,7 +29,7 @@ from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX
 from tenfold.chaos.programs.explore.runs import TRIED, Result, Run, Runner
 from tenfold.chaos.programs.gating.branch_point import CannotBranch
-from tenfold.chaos.programs.gating.plan import HttpPoint, PlannedFault
+from tenfold.chaos.programs.gating.plan import OVERLAPS, HttpPoint, PlannedFault
 from tenfold.chaos.programs.gating.trace import Trace
 
 PAIRS_PER_RUN_MAX = 8
@@ -184,6 +184,8 @@ class RaceExaminer:
         race = judgement.race
         if judgement.obstacle:
             self._exploration.unjudged.setdefault(" and ".join(pairing_of(fault).routes), judgement.obstacle)
+        if judgement.result in TRIED:
+            self._note_users(fault, judgement.run.trace)
         if race is None:
             return Assessment(judgement.run, judgement.result, is_judged=judgement.result in TRIED)
         if race.id in self._accepted:
@@ -191,6 +193,16 @@ class RaceExaminer:
             return replace(race.evidence, result=Result.ACCEPTED)
         self._add(race)
         return race.evidence
+
+    def _note_users(self, fault: PlannedFault, trace: Trace) -> None:
+        """Without credentials, any other request may be another user's. Two tests mostly log in as the same one."""
+        pairing = pairing_of(fault)
+        if fault.action.kind not in OVERLAPS or len(pairing.routes) > 1 or trace.pair is None:
+            return
+        first, second = (http.call.credentials for http in trace.pair.requests.values())
+        is_other_user = not pairing.is_copy and pairing.loan is None and (first != second or not first)
+        known = self._exploration.has_met_other_user
+        known[pairing.a.route] = is_other_user or known.get(pairing.a.route, False)
 
     def _add(self, race: RaceFinding) -> None:
         """Keep one entry for each cause: the one that shows its worst harm."""

@@ -119,6 +119,8 @@ def _explain_decision(race: Race, decision: Interleaving) -> Diagnosis | None:
     kind = classify(decision, shown)
     if kind is None:
         return None
+    if kind is StaleKind.LOST_UPDATE and race.takes_other_branch(write):  # An atomic write would skip the check too.
+        kind = StaleKind.CHECK_THEN_ACT
     was_uncommitted = race.precedes(rival, read)
     steps = [
         _step(read),

@@ -7,9 +7,9 @@
       overlapped: A 200, B 200; 2 added in postgres:credits, 1 changed in postgres:coupons
       A then B:   A 200, B 409; 1 added in postgres:credits, 1 changed in postgres:coupons
 
-Two entries have the same cause if they blame the same write, or the same read of one route, whatever their partners
-are. Two lines that each lose data are never one cause, since each needs its fix. An entry without a known cause joins
-one that has the same harm in the same route.
+Two entries have the same cause if one fix would remove both (`blame.py`). Across routes, they must blame the same read
+and the same write. Within a route, either is enough, whatever their partners are. Two lines that each lose data are
+never one cause. An entry without a known cause joins one that has the same harm in the same route.
 """
 
 from __future__ import annotations
@@ -32,16 +32,15 @@ from tenfold.chaos.programs.explore.explaining.findings import DIFFERENCES_IN_SU
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.beyond_stores import describe_outgoing
+from tenfold.chaos.programs.explore.races.blame import Blame
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend
 from tenfold.chaos.programs.explore.races.race import lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.explore.runs import Result
-from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
-from tenfold.chaos.programs.gating.trace import Request
 
 
 class _Loss(IntEnum):
@@ -150,7 +149,8 @@ class RaceFinding(Finding):
     @property
     def cause_key(self) -> Hashable:
         """Equal for one cause in other routes and tests. Without a cause, only the same routes share an entry."""
-        return self._symptom if self.cause is UNKNOWN else _code_of(self.diagnosis.culprit)
+        blame = self._blames[0]
+        return self._symptom if self.cause is UNKNOWN else (blame.read_code, blame.write_code)
 
     @property
     def _symptom(self) -> Hashable:
@@ -170,13 +170,22 @@ class RaceFinding(Finding):
 
     @property
     def _causes(self) -> set[Hashable]:
-        """The write that is to blame, and each read of its story together with its route."""
+        """The decision as a whole, and its write and each read of its story together with their route."""
         causes = {self.cause_key, *self.other_causes}
-        for read in (step.request for step in self.diagnosis.steps if self.cause is not UNKNOWN):
-            if not read.message.is_write and read.http is not None:
-                causes.add(((read.http.route,), _code_of(read)))
-                causes.add((self.pairing.routes, _code_of(read)))  # One check may guard the writes of both routes.
+        for blame in self._blames if self.cause is not UNKNOWN else ():
+            if blame.write.http is not None:
+                causes.add((blame.write.http.route, blame.write_with_reader))
+            if blame.read.http is not None and not blame.read.message.is_write:
+                causes.add((blame.read.http.route, blame.read_with_callers))
+                causes.add((self.pairing.routes, blame.read_code))  # One check may guard the writes of both routes.
         return causes
+
+    @cached_property
+    def _blames(self) -> list[Blame]:
+        """One for each read of the story, and at least one."""
+        culprit = self.diagnosis.culprit
+        reads = [step.request for step in self.diagnosis.steps if not step.request.message.is_write]
+        return [Blame(read, culprit) for read in reads or [culprit]]
 
     @property
     def _lines(self) -> set[str]:
@@ -226,10 +235,17 @@ class RaceFinding(Finding):
             routes += f" (and {others:,} more)"
         site = self.diagnosis.culprit.call_site
         place = f" at {site}" if site and self.cause is not UNKNOWN else ""
+        if place and (reader := self._blames[0].reader):
+            place += f", after a read at {reader}"
         return as_sentence(f"{name} in {routes}{place}: {self.harm}")
 
     @property
     def harm(self) -> str:
+        if not self.trial.accepts_too_many:
+            return self._describe_harm()
+        return f"both requests succeed, although every serial order refuses one; {self._describe_harm()}"
+
+    def _describe_harm(self) -> str:
         failure = self.evidence.run.violation
         match self.harm_kind:
             case Harm.CHECK_FAILS if failure is not None:
@@ -252,9 +268,9 @@ class RaceFinding(Finding):
             case Harm.BOTH_SUCCEED | Harm.BOTH_DELETE:
                 actual = _statuses(self.trial.outcome.statuses)
                 serial = _statuses(self._serial.example.statuses)
-                caveat = ", but a token that is valid only once would be used twice"
-                harm = f"the requests get {actual} instead of {serial}; {self._reassurance}"
-                return harm + caveat if self.harm_kind is Harm.BOTH_DELETE else harm
+                if self.trial.accepts_too_many:
+                    return f"they get {actual} instead of {serial}, so any one-time code or token is accepted twice"
+                return f"the requests get {actual} instead of {serial}; {self._reassurance}"
             case Harm.LOGGED_AGAIN:
                 return f"{', and '.join(self._describe_damage())}, but every route that writes appends to that log"
             case Harm.TIMES_OR_ORDER:
@@ -265,7 +281,7 @@ class RaceFinding(Finding):
     def _reassurance(self) -> str:
         """Says what is known to be right, which is never more than what was compared."""
         places = shorten(", ".join(self.verdict.closest.varying_places), VALUE_CHARACTERS_MAX)
-        return "the stored data stays right" + (f" ({places} could not be compared)" if places else "")
+        return f"{places} could not be compared, and no other data differs" if places else "the stored data stays right"
 
     def _describe_damage(self) -> list[str]:
         deviations = sorted(self.verdict.deviations, key=lambda entry: self.damage.index(entry.difference))
@@ -356,18 +372,6 @@ def _describe_deviation(deviation: Deviation, deviations: Sequence[Deviation]) -
         return difference.text
     fields = shorten(f"{', '.join(lost[:-1])} and {lost[-1]}", VALUE_CHARACTERS_MAX)
     return f"the changes of {fields} of {'/'.join(filter(None, (describe_container(record), record.key)))} are lost"
-
-
-def _code_of(request: Request) -> Hashable:
-    """Return what two store requests share if the same code has sent them. One helper may send every statement."""
-    site = request.call_site
-    line = site and (site.path, site.line)
-    structure = sql.structure_of(request.message)
-    if line and structure.tables:  # One `save()` of an ORM sends an UPDATE or an INSERT, with any of the columns.
-        return line, structure.tables[0], request.message.is_write
-    if vocabulary.is_insertion(request) and structure.tables:  # The rest of its text varies with the number of rows.
-        return request.point.shape.process, structure.tables[0], structure.inserted_columns, line
-    return request.point.shape, line
 
 
 def _statuses(statuses: dict[Lane, int]) -> str:

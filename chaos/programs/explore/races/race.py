@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from tenfold.chaos.programs.explore import evidence, vocabulary
-from tenfold.chaos.programs.explore.races.serial import is_cache_entry
+from tenfold.chaos.programs.explore.races.serial import Answer, is_cache_entry
 from tenfold.chaos.programs.explore.races.verdict import Trial, Verdict
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Lane
@@ -93,6 +93,19 @@ class Race:
     def is_serially_applied(self, write: Request) -> bool:
         counterpart = self.serial_counterpart(write)
         return counterpart is not None and counterpart.has_changed_data
+
+    def takes_other_branch(self, write: Request) -> bool:
+        """Return whether its HTTP request, if it goes second, does something else than write another value here."""
+        lane = Lane.B if self.trial.is_copy else lane_of(write)
+        orders = [order for order in self.trial.pair_orders if order.lanes[-1] is lane]
+        has_succeeded = self.trial.answers[lane_of(write)] is Answer.SUCCESS
+        if has_succeeded and any(lane in self.trial.refused_in(order) for order in orders):
+            return True
+        # Copies that took the same branch would change the same fields, so none could lack its change.
+        own = [
+            entry for entry in self.verdict.deviations if vocabulary.touches(write, entry.difference.record, mask_ids)
+        ]
+        return self.trial.is_copy and bool(own) and all(entry.is_lost_field for entry in own)
 
     def touches_wrong_data(self, request: Request) -> bool:
         records = (deviation.difference.record for deviation in self.verdict.deviations)

@@ -13,7 +13,7 @@ For example, a coupon is redeemed twice. A alone gives 200 and one credit. A the
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 from functools import cached_property, partial
@@ -124,12 +124,26 @@ class Trial:
 
     @cached_property
     def answers(self) -> dict[Lane, Answer]:
-        """Those of the outcome. A form that redirects on success is refused by showing it again, with a 200."""
-        answers = self.outcome.answers
-        for lane, status in self.outcome.statuses.items():
-            if status == HTTPStatus.OK and self._statuses_alone.get(lane) in REDIRECTS_AFTER_FORM:
-                answers[lane] = Answer.REFUSAL
-        return answers
+        """Those of the outcome."""
+        return _answers_of(self.outcome, self._statuses_alone)
+
+    def refused_in(self, order: SerialOrder) -> set[Lane]:
+        """Return the requests that a serial order refuses. The first of two copies gets the status of one alone."""
+        usual = self._statuses_alone
+        if self.is_copy:
+            usual = dict.fromkeys(Lane, order.example.statuses[order.lanes[0]])
+        return {lane for lane, answer in _answers_of(order.example, usual).items() if answer is Answer.REFUSAL}
+
+    @cached_property
+    def accepts_too_many(self) -> bool:
+        """Whether both requests succeed, although every serial order refuses one."""
+        do_both_succeed = len(self.lanes_with(Answer.SUCCESS)) == len(Lane)
+        has_other_statuses = all(
+            sorted(order.example.statuses.values()) != sorted(self.outcome.statuses.values())
+            for order in self.pair_orders
+        )
+        is_always_refused = bool(self.pair_orders) and all(map(self.refused_in, self.pair_orders))
+        return do_both_succeed and has_other_statuses and is_always_refused
 
     def lanes_with(self, *answers: Answer) -> list[Lane]:
         return [lane for lane, answer in self.answers.items() if answer in answers]
@@ -173,6 +187,15 @@ class Trial:
         return all(entry.difference.is_reordering or is_log_entry(entry) for entry in self.deviations[order])
 
 
+def _answers_of(outcome: Outcome, statuses_alone: Mapping[Lane, int]) -> dict[Lane, Answer]:
+    """A form that redirects on success is refused by showing it again, with a 200."""
+    answers = outcome.answers
+    for lane, status in outcome.statuses.items():
+        if status == HTTPStatus.OK and statuses_alone.get(lane) in REDIRECTS_AFTER_FORM:
+            answers[lane] = Answer.REFUSAL
+    return answers
+
+
 def find_deadlock(outcome: Outcome) -> Request | None:
     requests = (request for http in outcome.requests.values() for request in http.requests)
     return next((request for request in requests if request.outcome == DEADLOCK_DETECTED), None)
@@ -180,6 +203,8 @@ def find_deadlock(outcome: Outcome) -> Request | None:
 
 def _equals_serial_order(trial: Trial) -> Verdict | None:
     """Statuses and data are those of a serial order, apart from times and the order of equal records."""
+    if trial.accepts_too_many:
+        return None
     equal = [order for order in trial.pair_orders if trial.has_answers_of(order) and trial.has_data_of(order)]
     for order in equal:
         has_same_times = any(sample.effects.retimed == trial.outcome.effects.retimed for sample in order.samples)

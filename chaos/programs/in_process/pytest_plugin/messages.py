@@ -237,6 +237,8 @@ class CaseResult:
     """The patterns of --redelivered that match one of its requests."""
     signed_routes: dict[str, str] = field(default_factory=dict)
     """The signature header of each other route that looks like a webhook."""
+    has_met_other_user: dict[str, bool] = field(default_factory=dict)
+    """As in `Exploration`."""
     accepted: dict[str, str] = field(default_factory=dict)
     excused: list[dict[str, Any]] = field(default_factory=list)
     half_done: list[str] = field(default_factory=list)

@@ -23,6 +23,7 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
+from ..one_user_note import one_user_note
 from ..redelivery_notes import redelivery_notes
 from .adapters.advice import describe_tried_ports
 from .messages import ONLY_FIXTURE_SENDS, CaseResult, CaseStatus
@@ -177,6 +178,9 @@ class Summary:
                 f"in {format_count(hiding_count, 'test')}, the test's own transaction hides the commit, so a lost "
                 "reply to it was not tried; let some tests commit, since Tenfold restores the data after each run"
             )
+        meetings = {meeting for result in self.results for meeting in result.has_met_other_user.items()}
+        if routes := [route for route, _ in meetings if (route, True) not in meetings]:
+            notes.append(one_user_note(routes))
         return notes
 
     def write(self) -> None:

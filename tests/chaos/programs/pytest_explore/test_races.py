@@ -63,3 +63,27 @@ def test_a_replay_command_keeps_the_options_and_leaves_out_the_other_tests(tmp_p
     options = SimpleNamespace(pytest_command=["tenfold", "pytest", "--", *files, "-c", "ci.ini"])
     command = " ".join(Options.replay_command(options, "finding-1.yaml", files[7]))
     assert command == "tenfold pytest -- tests tests/test_7.py -c ci.ini --tenfold-replay=finding-1.yaml"
+
+
+@pytest.mark.parametrize("faults", ["double-submit", pytest.param("double-submit,overlap", marks=pytest.mark.long)])
+def test_views_that_share_only_helpers_have_an_entry_each_which_names_the_view(tmp_path, faults):
+    async def load(db):
+        return await db.get("score")
+
+    async def commit(db, score):
+        await db.set("score", score)
+
+    async def like(db):
+        await commit(db, await load(db) + 1)
+
+    async def share(db):
+        score = await load(db)
+        await commit(db, score + 10)
+
+    async def forward(db):
+        await share(db)
+
+    tests = {view.__name__: [http(f"POST /{view.__name__}", view)] for view in (like, share, forward)}
+    first, second = Suite(tests, keys={"score": 5}).explore(tmp_path, faults).findings
+    assert " in like: " in first["headline"] and " in share: " in second["headline"]
+    assert "POST /forward" in second["routes"]

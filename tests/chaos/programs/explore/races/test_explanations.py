@@ -258,3 +258,28 @@ def test_a_field_that_a_serial_order_leaves_alone_is_not_called_absent():
     rows = [("tasks", "1", {"is_done": False, "was_touched": False})]
     finding = only(explore_web([toggle], ["POST /toggle"], rows).findings)
     assert finding.harm == "is_done of postgres:tasks/1 is true instead of unchanged"
+
+
+@pytest.mark.parametrize(("accepted", "refused"), [(200, 400), (302, 200)])
+def test_a_code_that_is_accepted_twice_is_said_first_and_the_data_is_not_called_right(accepted, refused):
+    async def enter(db):
+        if not (await db.read("codes", "c1"))["user"]:
+            return refused
+        await db.change("codes", "c1", user="")
+        return accepted
+
+    harm = only(explore_web([enter], ["POST /enter"], CODE).warnings).harm
+    assert harm.startswith("both requests succeed, although") and harm.endswith("is accepted twice")
+
+
+@pytest.mark.parametrize(("users", "has_note"), [(["ann"], True), (["ann", "ann"], True), (["ann", "bob"], False)])
+def test_a_note_says_that_only_one_user_was_tried(users, has_note):
+    async def vote(db, _choice):
+        await db.change("counters", "visits", n=lambda n: n + 1)
+        return 200
+
+    async def client(request):
+        for choice, user in enumerate(users):
+            await request(f"POST /vote/{choice}", authorization=user)
+
+    assert ("one user" in explore_web([vote], client, COUNTER).notes) == has_note

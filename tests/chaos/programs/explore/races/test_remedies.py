@@ -191,3 +191,17 @@ def test_a_serialization_failure(fix):
         return 500
 
     assert_advised_or_fixed(explore_web([visit], ["POST /visit"], COUNTER), fix, "run the whole transaction again")
+
+
+@pytest.mark.parametrize("conflict_status", [409, 200])
+@pytest.mark.parametrize("fix", [None, "condition"])
+def test_a_check_before_an_increment_is_no_lost_update(fix, conflict_status):
+    async def save(db):
+        version = (await db.read("drafts", "1"))["version"]
+        if version == 1 and await db.change("drafts", "1", where=fix and {"version": 1}, version=version + 1):
+            return 200
+        await db.change("drafts", "1", conflicted=True)
+        return conflict_status
+
+    exploration = explore_web([save], ["POST /save"], [("drafts", "1", {"version": 1, "conflicted": False})])
+    assert_advised_or_fixed(exploration, fix, "Put the condition into the WHERE clause")
