@@ -251,7 +251,42 @@ def test_the_requests_of_two_tests_meet_and_the_finding_replays_with_both(projec
 @pytest.mark.long
 def test_a_second_call_of_a_mocked_service_and_a_second_reader_of_a_secret_are_findings(project):
     report, output = explore(project, "--tenfold-faults=double-submit", "-k", "refund or secret")
-    assert [finding["headline"].partition(": ")[2] for finding in report["findings"]] == [
+    assert [finding["headline"].partition("refuses one; ")[2] for finding in report["findings"]] == [
         "requests.post is called twice instead of once.",
         "both callers receive the value of redis:db0/secret:*, which only one gets otherwise.",
     ], output
+
+
+WARNING_APP = """import os, flask, redis, warnings
+
+app = flask.Flask("notes")
+store = redis.Redis.from_url(os.environ["REDIS_URL"])
+
+@app.post("/warn")
+def warn():
+    if store.get("draft") and not store.delete("draft"):
+        warnings.warn("it is already gone")
+    return ""
+
+@app.post("/fail")
+def fail():
+    if store.get("note") and not store.delete("note"):
+        raise LookupError
+    return ""
+"""
+WARNING_TEST = """from app import app, store
+
+def test_tidy():
+    store.mset({"draft": 1, "note": 1})
+    assert app.test_client().post("/warn").status_code == app.test_client().post("/fail").status_code == 200
+"""
+
+
+@pytest.mark.long
+def test_a_warning_causes_no_500_and_a_real_one_comes_with_its_exception(project):
+    project.write(WARNING_TEST, "filterwarnings = error::UserWarning")
+    (project.root / "app.py").write_text(WARNING_APP)
+    report, output = explore(project, "--tenfold-faults=double-submit")
+    (warning,) = report["warnings"]
+    assert warning["routes"] == ["POST /fail"] and "500 (LookupError)" in warning["headline"]
+    assert "only one user was tried in POST /fail, POST /warn" in output

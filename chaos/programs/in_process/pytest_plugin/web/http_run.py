@@ -22,6 +22,7 @@ import ctypes
 import os
 import sys
 import threading
+import warnings
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from contextvars import ContextVar
@@ -64,6 +65,8 @@ SendAsyncCopy = Callable[["HttpSubmitted | None"], Awaitable[Reply]]
 
 outgoing_of_request: ContextVar[list[Outgoing] | None] = ContextVar("outgoing_of_request", default=None)
 """Within a request of a pair, what it has sent out of the application."""
+handled_error: ContextVar[BaseException | None] = ContextVar("handled_error", default=None)
+"""Within such a request, the exception that its framework has turned into a response."""
 _is_within_request = ContextVar("is_within_request", default=False)
 is_second_of_pair = ContextVar("is_second_of_pair", default=False)
 """Whether this thread runs a request that the other one of its pair has preceded."""
@@ -127,7 +130,8 @@ class HttpRun:
         self._link = link
         self._connections = DjangoConnections()
         self._replacements = replacements
-        self._network_guard: ExitStack | None = None
+        self._pair_resources = ExitStack()
+        self._is_network_guarded = False
         self._pid = os.getpid()
         self._test_thread: int | None = None  # None unless the body may submit requests
         self._body_resources: ExitStack | None = None  # None outside the body
@@ -202,6 +206,7 @@ class HttpRun:
         command = self._submit(call)
         if isinstance(command, SendHttp) and command.is_ordinary:
             return command.number
+        self._pair_resources.enter_context(_warnings_as_in_production())
         try:
             while isinstance(command, SendHttp):
                 self._guard_network(command)
@@ -258,6 +263,7 @@ class HttpRun:
         command = self._submit(call)
         if isinstance(command, SendHttp) and command.is_ordinary:
             return command.number
+        self._pair_resources.enter_context(_warnings_as_in_production())
         tasks = []
         try:
             while isinstance(command, SendHttp):
@@ -278,9 +284,9 @@ class HttpRun:
         return self._link.exchange(replace(call, replacements=[*call.replacements, *self._replacements.needed_names()]))
 
     def _guard_network(self, command: SendHttp) -> None:
-        if command.is_borrowed and self._network_guard is None:
-            self._network_guard = ExitStack()
-            self._network_guard.enter_context(loopback_only())
+        if command.is_borrowed and not self._is_network_guarded:
+            self._is_network_guarded = True
+            self._pair_resources.enter_context(loopback_only())
 
     def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
         _is_within_request.set(True)
@@ -316,14 +322,23 @@ class HttpRun:
             for thread in self._unended.values():
                 _stop(thread)
         self._connections.close()
-        if self._network_guard is not None:
-            self._network_guard.close()
+        self._pair_resources.close()
         _is_within_request.set(False)
         self.is_request_running = False
         self._test_thread = None
 
 
+@contextmanager
+def _warnings_as_in_production() -> Iterator[None]:
+    """A suite may turn warnings into errors. A server does not, so such a 500 would be no result of the race."""
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore")
+        yield
+
+
 def _ending_of(command: SendHttp, reply: Reply, error: str = "") -> HttpEnded:
+    if not error and reply.status >= SERVER_ERROR and (handled := handled_error.get()) is not None:
+        error = _describe_error(handled)
     body = reply.body[:REPLY_BYTES_MAX].decode(errors="replace")
     return HttpEnded(command.number, reply.status, error, body, list(outgoing_of_request.get() or ()))
 

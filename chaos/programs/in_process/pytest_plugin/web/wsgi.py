@@ -15,7 +15,7 @@ from typing import Any
 
 from ..messages import HttpSubmitted, RaceObstacle
 from .environ import Environ, WsgiRequest
-from .http_run import SERVER_ERROR, Patches, Reply, WebContext
+from .http_run import SERVER_ERROR, Patches, Reply, WebContext, handled_error, outgoing_of_request
 from .routes import route_in
 from .streamed_body import StreamedBody
 
@@ -41,6 +41,23 @@ def _patch_webtest(module: Any, context: WebContext) -> None:
         return _submit(context, _without_lint(application), request.environ, send, status_index=0, body_index=2)
 
     module.TestRequest.call_application = call_application
+
+
+def _patch_flask(module: Any, _context: WebContext) -> None:
+    """Unless it is in testing mode, Flask answers an exception with a 500 instead of passing it on."""
+
+    def noting(original: Callable[[Any, Exception], Any]) -> Callable[[Any, Exception], Any]:
+        @wraps(original)
+        def handle(application: Any, e: Exception) -> Any:  # The parameter has Flask's name.
+            is_of_pair = outgoing_of_request.get() is not None
+            if is_of_pair:
+                handled_error.set(e)
+            return original(application, e)
+
+        return handle
+
+    for name in ("handle_user_exception", "handle_exception"):
+        setattr(module.Flask, name, noting(getattr(module.Flask, name)))
 
 
 def _without_lint(application: Any) -> Any:
@@ -111,4 +128,6 @@ def _status_code(status_line: str) -> int:
     return int(status_line.split()[0])
 
 
-PATCHES: Patches = MappingProxyType({"werkzeug.test": _patch_werkzeug, "webtest.app": _patch_webtest})
+PATCHES: Patches = MappingProxyType(
+    {"werkzeug.test": _patch_werkzeug, "webtest.app": _patch_webtest, "flask.app": _patch_flask}
+)
