@@ -15,6 +15,7 @@ from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
 from tenfold.chaos.programs.explore.excuses.definition import excuse_rule
+from tenfold.chaos.programs.explore.excuses.issued_numbers import find_issuer
 from tenfold.chaos.programs.explore.reporting.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
 
@@ -111,7 +112,38 @@ def skipped_id(_difference: Difference, compared: ComparedRun) -> str | None:
     return f"the retry of {call} has skipped a number, and the data is the same under the keys that followed"
 
 
-RULES: tuple[DifferenceRule, ...] = (compensated, orphan_object, resent_message, record_of_attempt, skipped_id)
+@excuse_rule(
+    "issued-number",
+    evidence="""A field stores the latest number that its writer drew from a sequential znode or a sequence, as in a
+    clean run, and no earlier number was accepted after it. The write compares the field with that number, or its sender
+    has not read the record. The result of an increment counts only with such a comparison, and under a lock.""",
+    lenient=True,
+)
+def issued_number(difference: Difference, compared: ComparedRun) -> str | None:
+    """A fencing token is higher after a crash or a stall, because the lock was acquired once more."""
+    if issuer := find_issuer(difference, compared):
+        return f"it is the number that {describe_request(issuer)} has handed out"
+    for other in compared.differences if difference.is_number else ():
+        issuer = find_issuer(other, compared)
+        if issuer is not None and vocabulary.is_increment(issuer) and _is_counter_of(issuer, difference):
+            return f"it is the counter that hands out the tokens in {other.place}"
+    return None
+
+
+def _is_counter_of(increment: Request, difference: Difference) -> bool:
+    """A hash may have other counters too."""
+    names_field = not difference.path or difference.path in increment.text.split()
+    return vocabulary.touches(increment, difference.record) and names_field
+
+
+RULES: tuple[DifferenceRule, ...] = (
+    compensated,
+    orphan_object,
+    resent_message,
+    record_of_attempt,
+    skipped_id,
+    issued_number,
+)
 """In the order in which they are tried."""
 MAY_BE_INTENDED = frozenset(rule.name for rule in RULES)
 

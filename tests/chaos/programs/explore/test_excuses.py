@@ -56,6 +56,72 @@ def test_a_number_from_a_sequence_is_excused_but_not_one_that_happens_to_equal_i
     assert explore(command, "error").verdict == verdict
 
 
+# -- issued-number -----------------------------------------------------------------------------------------------------
+
+
+async def draw_znode(client):
+    def create(data):
+        data.znodes = getattr(data, "znodes", 0) + 1
+        return f"/lock/n-{data.znodes - 1:010}"
+
+    path = await client.call("zookeeper", "create", ["/lock/n-"], [], create, shape="create ephemeral sequential")
+    return int(path[-10:]) + 1
+
+
+async def draw_from_redis(client):
+    await client.set("lock", 1, ex="lease")
+    return await client.incr("tokens")
+
+
+def fenced_worker(draw, *, counts=False):
+    """Each start of the worker draws a token. Its count of runs always equals that, but must not be raised twice."""
+
+    async def worker(client):
+        token = await draw(client)
+        (row,) = await client.select("reports")
+        fields = {"token": token, "runs": row["runs"] + counts}
+
+        def update(data):
+            data.table("reports")[0].update(fields)
+            return "ok"
+
+        await client.call("postgres", "UPDATE", ["reports"], [f"SET {fields} WHERE token < {token}"], update)
+
+    def setup(data):
+        data.rows.append(Record("postgres", "reports", "daily", {"token": 0, "runs": 0}))
+
+    return Program(workers={"worker.1": worker}, setup=setup)
+
+
+@pytest.mark.parametrize("draw", [draw_znode, draw_from_redis])
+def test_a_higher_fencing_token_is_excused_but_not_a_count_that_equals_it(draw):
+    assert_excused("issued-number", fenced_worker(draw), "crash")
+    finding = assert_reported(fenced_worker(draw, counts=True), "crash")
+    assert [difference.text for difference in finding.damage] == ["runs of postgres:reports/daily is 2 instead of 1"]
+
+
+def test_a_token_that_is_lower_because_a_write_is_missing_is_not_excused():
+    async def command(client):
+        client.attempts = 1
+        await client.update("reports", "daily", {"token": await draw_znode(client)})
+        with suppress(ConnectionError):
+            await client.update("reports", "daily", {"token": await draw_znode(client)})
+
+    assert_reported(command, "error")
+
+
+def test_an_old_token_that_is_stored_after_a_newer_one_is_not_excused():
+    def worker(delay_s):
+        async def work(client):
+            await client.pause(delay_s)
+            await client.update("reports", "daily", {"token": await draw_znode(client)})
+
+        return work
+
+    program = Program(workers={"worker.1": worker(0), "worker.2": worker(0.05)})
+    assert "is 1 instead of 2" in assert_reported(program, "race").summary
+
+
 # -- depends-on-order --------------------------------------------------------------------------------------------------
 
 
