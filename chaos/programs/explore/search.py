@@ -31,7 +31,7 @@ from tenfold.chaos.programs.explore.judging.stuck_workers import judge_loops
 from tenfold.chaos.programs.explore.planning.agenda import Agenda, Scope
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.planning.planner import Planner
-from tenfold.chaos.programs.explore.races.examiner import RaceExaminer
+from tenfold.chaos.programs.explore.races.examiner import RaceExaminer, TimeLimits
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.pair_judge import RaceContext
@@ -237,13 +237,13 @@ class Search:
             return []
         return [candidate for candidate in self._agenda.candidates() if candidate.plan[0].action.kind in HOLDS]
 
-    async def step(self, candidate: Candidate, others: Sequence[Candidate] = ()) -> None:
+    async def step(self, candidate: Candidate, others: TimeLimits | None = None) -> None:
         """Give one of the `candidates` its result. Those `others` that can share its run may get theirs too.
 
         A race stays without a result if it turns out that it `needs_clean_runs`.
         """
         if not self._executor.settle_without_run(candidate):
-            await self._run_plan(self._runners[0], candidate, others)
+            await self._run_plan(self._runners[0], candidate, others or {})
 
     def skip(self, candidate: Candidate) -> None:
         """Assume the result of one of the `candidates`, because another search has covered it."""
@@ -335,12 +335,12 @@ class Search:
             return self._agenda.best()  # This spares sorting them all.
         return next(iter(self.candidates()), None)
 
-    def _possible_companions(self, candidate: Candidate) -> list[Candidate]:
+    def _possible_companions(self, candidate: Candidate) -> TimeLimits:
         """Return the plans that may share the run of a race. There are none if the search may stop after any plan."""
         stops_early = self._settings.fail_fast or self._settings.judged_plans_max is not None
-        return [] if stops_early or candidate.plan[0].pairing is None else self.candidates()
+        return {} if stops_early or candidate.plan[0].pairing is None else dict.fromkeys(self.candidates(), 0.0)
 
-    async def _run_plan(self, runner: Runner, candidate: Candidate, others: Sequence[Candidate]) -> None:
+    async def _run_plan(self, runner: Runner, candidate: Candidate, others: TimeLimits) -> None:
         try:
             if candidate.plan[0].pairing is None:
                 await self._executor.run(runner, candidate, may_chain=self._settings.chains)

@@ -12,11 +12,12 @@ application's memory is not undone, which `explore/races/branching.py` allows fo
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Protocol
 
 from tenfold.chaos.programs.gating.plan import PlannedFault
 from tenfold.chaos.programs.gating.trace import Trace
+from tenfold.client.dump import Record
 
 
 class CannotBranch(Exception):
@@ -37,6 +38,9 @@ class BranchPoint(Protocol):
 
     @property
     def trunk(self) -> Trace: ...
+
+    async def read_records_to_bind(self) -> Sequence[Record]:
+        """Return the data with its generated ids. Call it before the first branch, if any may borrow a request."""
 
     async def branch(self, fault: PlannedFault, *, shifts_sequences: bool = False) -> Trace:
         """Send the pair of a plan for A, and return the trace that a whole run would have. Raises CannotBranch."""

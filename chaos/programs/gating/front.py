@@ -159,11 +159,11 @@ class Front:
             return None
         if trace.http:
             await source.settle()
-        if pairing.loan is not None:
-            self._records_to_bind = await source.read_data(with_generated=True)
         if await self._try_branching(live):
             self.has_stopped_client = True
             return None
+        if pairing.loan is not None:
+            await self._read_records_to_bind()
         if self._shifts_sequences:  # Only now, since the client may assume the ids of its earlier requests.
             await source.shift_sequences()
         await source.prepare_gate(may_hold=True)
@@ -175,6 +175,10 @@ class Front:
         # Of two copies the client gets the winner's response, as if it had sent only that one.
         return None if self.has_stopped_client else min(answers, key=lambda http: http.status or 0)
 
+    async def _read_records_to_bind(self) -> Sequence[Record]:
+        self._records_to_bind = await self._source.read_data(with_generated=True)
+        return self._records_to_bind
+
     async def _try_branching(self, live: HttpCall) -> bool:
         """Let the visitor send its pairs, and return whether it could. A client cannot go on after a branch."""
         is_idle = all(http.status is not None for http in self._driver.trace.http)
@@ -185,9 +189,8 @@ class Front:
             return False
         try:
             send_requests = partial(self._send_requests, live=live, settles=False)
-            await self._driver.within_run(
-                self._visitor(_Branches(self._driver, self._source, checkpoint, send_requests))
-            )
+            branches = _Branches(self._driver, self._source, checkpoint, send_requests, self._read_records_to_bind)
+            await self._driver.within_run(self._visitor(branches))
         finally:
             await checkpoint.discard()
         return True
@@ -218,7 +221,8 @@ class Front:
             counterparts = [(self._recorded[point], self._submitted[point]) for point in shared_points]
             call = adapt_call(self._recorded[pairing.b], counterparts, self._writes_of_both_runs())
         # Another replica takes B, since a server with one worker is occupied by a held request.
-        return HttpRequest(call, pairing.b, number, call.servers[-1], lane, is_live=pairing.is_copy)
+        server, is_borrowed = call.servers[-1], pairing.loan is not None
+        return HttpRequest(call, pairing.b, number, server, lane, is_live=pairing.is_copy, is_borrowed=is_borrowed)
 
     def _borrowed_call(self, pairing: Pairing, live: HttpCall) -> HttpCall:
         assert self._bind is not None
@@ -252,12 +256,19 @@ class _Branches:
     source: HttpSource
     checkpoint: DataCheckpoint
     send_requests: Callable[[PlannedFault, Pair], Awaitable[None]]
+    read_with_generated: Callable[[], Awaitable[Sequence[Record]]]
     saved_data: Sequence[Record] | None = None
     latest_end_s: float = 0.0
 
     @property
     def trunk(self) -> Trace:
         return self.driver.trace
+
+    async def read_records_to_bind(self) -> Sequence[Record]:
+        try:
+            return await self.read_with_generated()
+        except TenfoldError as error:
+            raise CannotBranch(f"the data cannot be read: {error}") from None
 
     async def branch(self, fault: PlannedFault, *, shifts_sequences: bool = False) -> Trace:
         try:

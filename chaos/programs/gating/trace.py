@@ -256,6 +256,8 @@ class HttpRequest:
     """Its role in the plan's pair, or None for an ordinary request."""
     is_live: bool = True
     """Whether it is the request that the client is waiting for, or a copy of it. If not, it comes from a recording."""
+    is_borrowed: bool = False
+    """Whether that recording is of another test."""
     status: int | None = None
     """None while it runs."""
     error: str = ""

@@ -10,14 +10,15 @@ A test within a transaction of Django's TestCase first tries to do without it. I
 commit, and it is planned again from such a run.
 
     search = CaseSearch(case, options, runner, ordinary_run, shared)
-    while search.priority() is not None:    # The suite stops earlier, or turns to a test with a better plan.
-        await search.step()
+    while priority := search.priority():    # The suite stops earlier, or turns to a test with a better plan.
+        await search.step(priority.stage, share_s)
     result = search.finish(counted_calls=set())
 """
 
 from __future__ import annotations
 
 import heapq
+from collections import defaultdict
 from collections.abc import Hashable, Iterator
 from dataclasses import dataclass, field
 
@@ -33,7 +34,7 @@ from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.races.binding import Example
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
-from tenfold.chaos.programs.explore.races.pair_judge import serial_fault
+from tenfold.chaos.programs.explore.races.pair_judge import pairing_of, serial_fault
 from tenfold.chaos.programs.explore.races.partners import Borrower, Partners
 from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
@@ -62,6 +63,7 @@ from tenfold.chaos.programs.pytest_explore.sharing import (
     PlanKeys,
     Priority,
     Prospect,
+    Stage,
     keys_of,
     keys_of_race,
 )
@@ -73,6 +75,10 @@ FIRST_STEP_RUNS = 2
 """A test's first plan needs a clean run too, or else branches that take about as long."""
 START_RANK = 1
 """A test that has not been rerun yet needs a clean run first, so another one with the same plan is cheaper."""
+HOST_RANK = -2
+"""A route's first race goes to the test that borrows its partners, where one checkpoint serves them all."""
+FURTHER_RACES_SHARE = 0.5
+"""Further holds are cheap at a checkpoint, but must leave time for the routes with more partners than fit in a run."""
 ROUND_RANK = 6
 """Puts the second call of a class behind the first call of every other."""
 
@@ -183,6 +189,11 @@ class CaseSearch:
         return self._search.exploration
 
     @property
+    def waiting_routes(self) -> set[str]:
+        """Those of its routes that have a partner, or a copy, which no test has tried yet."""
+        return {route for route, pair in self.routes.meetings if not self._ledger.has_tried_meeting(pair)}
+
+    @property
     def has_plans(self) -> bool:
         return bool(self._estimate)
 
@@ -258,6 +269,8 @@ class CaseSearch:
     def _prospect_of(self, candidate: Candidate) -> Prospect:
         request = _request_of(candidate)
         rank = candidate.rank + ROUND_RANK * (candidate.round - Round.FIRST)
+        if (pairing := candidate.plan[0].pairing) is not None and self._borrower.is_host(pairing.a):
+            rank += HOST_RANK
         is_write = request.changes_data or is_request_race(candidate.plan)  # A race may be held at a lock.
         siblings = request.http.requests if request.http is not None and is_write else []
         own_writes = {write.point.shape for write in siblings if not is_commit(write) and self._is_own_write(write)}
@@ -289,34 +302,57 @@ class CaseSearch:
 
     # -- running it ----------------------------------------------------------------------------------------------------
 
-    async def step(self) -> None:
-        """Try the best plan, with the runs without faults that it needs. A race brings the others of its pair."""
+    async def step(self, stage: Stage, share_s: float) -> None:
+        """Try the best plan, with the runs without faults that it needs, unless those leave it none of this `stage`.
+
+        A race brings the others at its request, as far as they fit into `share_s`.
+        """
         try:
             if not self._is_started:
                 await self._start()
-            candidates = sorted(self._open_candidates(), key=self._priority_of)
+            candidates = self._candidates_from(stage)
             if candidates and self._search.needs_clean_runs(candidates[0]):
                 await self._search.start()
-                candidates = sorted(self._open_candidates(), key=self._priority_of)
+                candidates = self._candidates_from(stage)
         except OutOfTime:
             self.exploration.cut_short = StopReason.BUDGET
             return
         if candidates and is_request_race(candidates[0].plan):
-            await self._try_races(candidates)
+            await self._try_races([race for race in candidates if is_request_race(race.plan)], share_s)
         elif candidates:
             await self._try_fault(candidates[0])
 
-    async def _try_races(self, candidates: list[Candidate]) -> None:
-        """Try the first of the `candidates`, and those that can share its run."""
+    def _candidates_from(self, stage: Stage) -> list[Candidate]:
+        """Return the open plans, best first, or none if even the best belongs to a later stage."""
+        candidates = sorted(self._open_candidates(), key=self._priority_of)
+        return candidates if candidates and self._priority_of(candidates[0]).stage <= stage else []
+
+    async def _try_races(self, races: list[Candidate], share_s: float) -> None:
+        """Try the first of the `races`, and those that can share its run."""
         runs_before = self._runner.run_count
-        await self._search.step(candidates[0], candidates[1:])
+        await self._search.step(races[0], self._time_limits(races, share_s))
         runs = self._runner.run_count - runs_before
-        for candidate in candidates:
+        has_met: dict[tuple[str, ...], bool] = defaultdict(bool)
+        for candidate in races:
             result = self.exploration.coverage.result_of(candidate)
             if result is not None and result is not Result.WAITING:
+                has_met[self._keys_of(candidate).pair] |= result in TRIED
                 self._note_route_of(candidate)
                 self._share_race(candidate, {result}, runs)
                 runs = 0  # They count once.
+        self._ledger.record_meetings(has_met)
+
+    def _time_limits(self, races: list[Candidate], share_s: float) -> dict[Candidate, float]:
+        """The whole share is for the copies of an unraced route, and for one plan of each two routes yet to meet."""
+        limits_s = {}
+        meetings = set()
+        for candidate in races:
+            pairing = pairing_of(candidate.plan[0])
+            is_needed = pairing.is_copy or (pairing.a, pairing.routes) not in meetings
+            meetings.add((pairing.a, pairing.routes))
+            is_urgent = is_needed and self._priority_of(candidate).stage is not Stage.REST
+            limits_s[candidate] = share_s if is_urgent else FURTHER_RACES_SHARE * share_s
+        return limits_s
 
     def _note_route_of(self, candidate: Candidate) -> None:
         if (http := _request_of(candidate).http) is not None:

@@ -64,7 +64,6 @@ class PytestSource:
         self._driver = driver
         self._has_background_work = has_background_work
         self._end_s = end_s
-        self._borrows = any(fault.pairing is not None and fault.pairing.loan is not None for fault in plan)
         self._front = Front(driver, self, plan, pacing)
         self._endings: dict[int, asyncio.Future[HttpEnded]] = {}  # of the running requests, by their numbers
         self._submission: asyncio.Task[None] | None = None
@@ -135,8 +134,7 @@ class PytestSource:
         ending: asyncio.Future[HttpEnded] = asyncio.get_running_loop().create_future()
         self._endings[http.number] = ending
         recorded = None if http.is_live else _message_of(http.call)
-        is_borrowed = self._borrows and recorded is not None
-        self._process.send(SendHttp(http.number, http.lane is None, recorded, is_borrowed, is_second))
+        self._process.send(SendHttp(http.number, http.lane is None, recorded, http.is_borrowed, is_second))
         try:
             ended = await ending
         finally:

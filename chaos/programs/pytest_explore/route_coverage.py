@@ -22,8 +22,10 @@ class RouteCoverage:
     """`obstructed` says why each of its routes has no plans among the `candidates`."""
 
     def __init__(self, candidates: Iterable[Candidate], obstructed: Mapping[str, str]) -> None:
-        pairings = (candidate.plan[0].pairing for candidate in candidates)
-        planned = [pairing.a.route for pairing in pairings if pairing is not None]
+        pairings = list(filter(None, (candidate.plan[0].pairing for candidate in candidates)))
+        self.meetings = {(pairing.a.route, pairing.routes) for pairing in pairings}
+        """The route of each planned request A, with the routes of its pair."""
+        planned = [pairing.a.route for pairing in pairings]
         self.is_judged = dict.fromkeys([*planned, *obstructed], False)
         self._obstacles = obstructed
         self._not_reached: set[str] = set()

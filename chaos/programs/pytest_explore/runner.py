@@ -295,8 +295,10 @@ class CaseRunner:
         timeout_s = self._resources.timeout_s + self._first_duration_s
         elapsed_s = 0.0
         while True:
-            earlier_count = len(process.origins)
+            earlier_count, branch_count = len(process.origins), len(driver.trace.branches)
             await asyncio.sleep(INTERRUPT_INTERVAL_S)
+            if len(driver.trace.branches) > branch_count:  # Each branch stands for a run.
+                elapsed_s = 0.0
             # The requests of the first run did not wait at the gate, so the same ones take much longer now.
             is_repeating_first_run = earlier_count < len(process.origins) <= self._first_request_count
             if process.phase is not Phase.SHARED_FIXTURE and not is_repeating_first_run:

@@ -17,7 +17,8 @@ from __future__ import annotations
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -56,6 +57,8 @@ class PlanKeys(NamedTuple):
     """That line and the fault."""
     call: str
     """Also its callers, and the occurrence. Plans that share it are the same."""
+    pair: tuple[str, ...] = ()
+    """The two routes of a race, or the one that meets itself."""
 
 
 class Prospect(NamedTuple):
@@ -72,11 +75,22 @@ class Prospect(NamedTuple):
     """Whether it borrows a request whose code has no other plan beside this one. That is as good as an untried site."""
 
 
+class Stage(IntEnum):
+    """Races come first, because they are cheap and find most of the harmful bugs."""
+
+    ROUTES = 0
+    """Every route that writes is raced."""
+    PAIRS = 1
+    """Every two conflicting routes meet."""
+    REST = 2
+
+
 class Priority(NamedTuple):
     """Sorts the best plan first. It never improves as the ledger grows, on which `SuiteSearch` relies."""
 
-    is_no_first_race: bool = False
-    """Every route is raced before any other plan runs. Races are cheap, and find most of the harmful bugs."""
+    stage: Stage = Stage.ROUTES
+    failed_meetings: int = 0
+    """How often its two routes have failed to meet, while they have not met."""
     arranges_data: bool = False
     repeats_finding: bool = False
     """Such a plan could only add an id to a known finding."""
@@ -142,7 +156,9 @@ def keys_of_race(plan: Plan, held: Request, keys: PlanKeys, class_id: str) -> Pl
     call = (race, fault.point, keys.site, held.http.status, sorted(path), class_id)
     # Either of two tests can run the plan of a borrowed request, and it has the same class in both.
     call_key = _digest(call) if fault.pairing.loan is None else class_id
-    return keys._replace(route=held.http.route, is_race=True, fault=_digest(keys.fault, race), call=call_key)
+    return keys._replace(
+        route=held.http.route, is_race=True, fault=_digest(keys.fault, race), call=call_key, pair=fault.pairing.routes
+    )
 
 
 def _describe_site(request: Request, line: Site | None) -> str:
@@ -174,6 +190,7 @@ class Ledger:
         hit:PLACE       Its fault took effect there.
         turn:ROUTE      It was a race, or it was another fault, at a write of this route.
         run:KIND        For a route, once for each run that the race or the other fault took.
+        met:PAIR        It was a race of these routes, and was judged. Otherwise the word is missed:PAIR.
         settled:CALL    No other test needs to run it.
         found:DEFECT    It gave a finding.
     """
@@ -207,6 +224,13 @@ class Ledger:
             words.append(f"found:{keys.defect}")
         self._append(words)
 
+    def record_meetings(self, has_met: Mapping[tuple[str, ...], bool]) -> None:
+        """Record for each pair of routes in one run whether any of its races was judged."""
+        self._append([f"{'met' if has_met[pair] else 'missed'}:{_word_for(pair)}" for pair in has_met])
+
+    def has_tried_meeting(self, pair: tuple[str, ...]) -> bool:
+        return any(f"{outcome}:{_word_for(pair)}" in self._counts for outcome in ("met", "missed"))
+
     def settle(self, plans: Iterable[PlanKeys]) -> None:
         """Record that no test needs to run these plans."""
         if words := [f"settled:{keys.call}" for keys in plans]:
@@ -229,8 +253,10 @@ class Ledger:
         is_own_write = bool(keys.route) and prospect.write_count > 0
         is_first_turn = is_own_write and turn == 0
         earlier_tries = min(counts[keys.fault], TESTS_PER_FAULT_MAX) + counts[keys.call]
+        stage = self._stage_of(keys, prospect)
         return Priority(
-            is_no_first_race=not keys.is_race or prospect.is_borrowed or self._is_tried(_word_for(keys.route, True)),
+            stage=stage,
+            failed_meetings=0 if stage is Stage.REST else counts[f"missed:{_word_for(keys.pair)}"],
             arranges_data=prospect.role is Role.ARRANGES,
             repeats_finding=is_site_tried and f"found:{keys.defect}" in counts,
             is_route_tried=not is_own_write or self._is_tried(_word_for(keys.route)),
@@ -243,6 +269,15 @@ class Ledger:
             fewness_of_writes=-prospect.write_count.bit_length(),
             rank=prospect.rank + extra_cost + earlier_tries,
         )
+
+    def _stage_of(self, keys: PlanKeys, prospect: Prospect) -> Stage:
+        pair = _word_for(keys.pair)
+        is_hopeless = self._counts[f"missed:{pair}"] >= TESTS_PER_FAULT_MAX
+        if not keys.is_race or is_hopeless:
+            return Stage.REST
+        if not prospect.is_borrowed and f"hit:{_word_for(keys.route, True)}" not in self._counts:
+            return Stage.ROUTES
+        return Stage.REST if f"met:{pair}" in self._counts else Stage.PAIRS
 
     def _is_tried(self, place: str) -> bool:
         """A place at which no fault ever takes effect must not stay at the front, so it counts as tried in the end."""

@@ -8,14 +8,14 @@ file. So there are two phases:
    the search back, until the budget ends. Findings of several tests that show one defect are then merged.
 
 With two tests that write at the sites A and B, and B and C, the first three plans are one each at A, B and C. Only then
-does any site get its second fault. `Priority` in `sharing.py` defines that order.
+does any site get its second fault. `Priority` in `sharing.py` defines that order, and `time_sharing.py` keeps one test
+from using up the budget.
 """
 
 from __future__ import annotations
 
 import heapq
 import math
-import time
 from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import replace
@@ -44,6 +44,8 @@ from tenfold.chaos.programs.pytest_explore.replay_file import ReplayFile
 from tenfold.chaos.programs.pytest_explore.runner import Attempt, CaseRunner, Resources
 from tenfold.chaos.programs.pytest_explore.sharing import BEST_PRIORITY, Ledger, Priority
 from tenfold.chaos.programs.pytest_explore.sites import Sites
+from tenfold.chaos.programs.pytest_explore.time_sharing import Standing, TimeSharing
+from tenfold.client.core.tasks import LoopClock
 
 REPLAY_QUIET_S = 3600.0
 """A test that waits in a debugger has not abandoned its locks."""
@@ -56,6 +58,7 @@ GradedEntry = TypeVar("GradedEntry", RaceFinding, HalfDoneFinding)
 class _QueueEntry(NamedTuple):
     """A search in the priority queue. The smallest entry is taken first."""
 
+    standing: Standing
     priority: Priority
     """That of its best plan when it was queued. The true one may have become worse since."""
     slowness: int
@@ -77,6 +80,8 @@ class SuiteSearch:
         self._resources = resources
         self._searches: list[CaseSearch] = []
         self._ledger_in = cache(Ledger)  # The directory is known only once pytest sends a test.
+        self._clock = LoopClock()
+        self._time = TimeSharing(options.budget_s)
         self._logs = LogUse()
         self._sites = Sites()
         self._shared: SharedKnowledge | None = None
@@ -89,11 +94,11 @@ class SuiteSearch:
             if is_request_race(replay.plan) or replay.test_passes:
                 return await self._replay_and_compare(case, replay)
             return await self._replay(case, replay)
-        start_s = time.monotonic()
+        start_s = self._clock.monotonic()
         runner = JudgedRunner(case, self._resources, self._logs, self._sites)
         async with self._progress.of_first_run(case, self._resources.fixtures.refusal):
             first = await runner.run_first(Pacing(quiet_s=FIRST_QUIET_S))
-        self._progress.note_first_run(time.monotonic() - start_s - first.shared_setup_s)
+        self._progress.note_first_run(self._clock.monotonic() - start_s - first.shared_setup_s)
         if not case.is_enabled:
             return CaseResult(case.node_id, CaseStatus.EXCLUDED)
         if not first.has_passed:
@@ -170,7 +175,7 @@ class SuiteSearch:
             search.add_partners()
         if has_time:
             budget_s = self._options.budget_s
-            end_s = time.monotonic() + budget_s
+            end_s = self._clock.monotonic() + budget_s
             # The end of the budget is left for confirming a failure, as the overtime of `chaos explore` is.
             last_plan_s = end_s - OVERTIME_SHARE * budget_s
             self._resources.limit.end_s = max(end_s, last_plan_s + OVERTIME_S_MIN)
@@ -186,23 +191,33 @@ class SuiteSearch:
         search whose priority is still as good as its entry says is the best one, and any other is queued again.
         """
         queue = [
-            _QueueEntry(BEST_PRIORITY, int(math.log2(1 + search.rerun_s)), number)
+            _QueueEntry(Standing(), BEST_PRIORITY, int(math.log2(1 + search.rerun_s)), number)
             for number, search in enumerate(self._searches)
         ]
         heapq.heapify(queue)
-        while queue and time.monotonic() < deadline_s:
+        while queue and (start_s := self._clock.monotonic()) < deadline_s:
             entry = heapq.heappop(queue)
             search = self._searches[entry.number]
-            if time.monotonic() + search.next_step_s > deadline_s:  # A quicker test may still fit.
+            if start_s + search.next_step_s > deadline_s:  # A quicker test may still fit.
                 continue
-            self._ledger_in(Path(search.case.directory)).refresh()
-            priority = search.priority()
-            if priority is not None and priority <= entry.priority:
+            current = self._updated(entry)
+            if current is not None and current <= entry:
                 self._progress.test = search.case.node_id
-                await search.step()
-                priority = search.priority()
-            if priority is not None:
-                heapq.heappush(queue, entry._replace(priority=priority))
+                stage, waiting = current.priority.stage, [self._searches[other.number] for other in (entry, *queue)]
+                await search.step(stage, self._time.share_s(deadline_s - start_s, stage, waiting))
+                self._time.charge(search, self._clock.monotonic() - start_s)
+                current = self._updated(entry)
+            if current is not None:
+                heapq.heappush(queue, current)
+
+    def _updated(self, entry: _QueueEntry) -> _QueueEntry | None:
+        """Return None if the search has no plan left."""
+        search = self._searches[entry.number]
+        self._ledger_in(Path(search.case.directory)).refresh()
+        priority = search.priority()
+        if priority is None:
+            return None
+        return entry._replace(standing=self._time.standing(search, priority.stage), priority=priority)
 
     def _describe_counts(self) -> str:
         searches = self._searches

@@ -6,7 +6,7 @@ that put one fault at calls from the same code. Candidates are ordered by these 
 1. when an earlier search last tried the plan, so that short searches rotate through a large agenda;
 2. the round: the first call of every class comes before the second call of any;
 3. the rank, with a penalty if the runs so far suggest that the plan will show nothing (`reactions.py`), and a bonus
-   for the first race of each HTTP route;
+   for the first race of each HTTP route, and of each pair of routes;
 4. the turn, which makes processes and kinds of fault alternate.
 
 With two lost replies and two crashes of equal rank, for example, the order is lost reply, crash, lost reply, crash.
@@ -38,8 +38,9 @@ STAND_INS_MAX = 3
 """If a fault has no effect at a call, it is tried at this many further calls of the class."""
 POSTPONED = 2 * UNLIKELY
 """A penalty that puts a plan behind all others of its round, apart from those for calls that may not come."""
-UNRACED_ROUTE = -6
-"""Puts any race of a route that has had none before all other races and faults, whose ranks begin at -2."""
+UNMET_PAIR = -6
+"""Puts any race of two routes that have not met before the other races and faults, whose ranks begin at -2."""
+UNRACED_ROUTE = 2 * UNMET_PAIR
 GAVE_UP_BEFORE = 2
 """A fault at which the program has given up is seldom judged elsewhere, so the other likely ones go first."""
 
@@ -94,6 +95,7 @@ class Agenda:
         self._class_results: dict[str, Counter[Result]] = defaultdict(Counter)
         self._faults_with_findings: dict[Shape, set[str]] = {}  # their labels
         self._raced_routes: set[str] = set()
+        self._met_routes: set[tuple[str, ...]] = set()
         self._unchained: set[Candidate] = set()
 
     def __len__(self) -> int:
@@ -164,6 +166,8 @@ class Agenda:
             rank += GAVE_UP_BEFORE
         if fault.pairing is not None and fault.pairing.a.route not in self._raced_routes:
             rank += UNRACED_ROUTE
+        elif fault.pairing is not None and fault.pairing.routes not in self._met_routes:
+            rank += UNMET_PAIR
         is_futile_hold = candidate.is_speculative and self._reactions.is_sequential(shape.process)
         # Another fault at a request with a finding mostly shows the same bug again.
         if is_futile_hold or shape in self._faults_with_findings:
@@ -179,6 +183,7 @@ class Agenda:
         pairing = candidate.plan[0].pairing
         if pairing is not None and result is not Result.NO_EFFECT:
             self._raced_routes.add(pairing.a.route)
+            self._met_routes.add(pairing.routes)
         count = self._count_wrongly_assumed(candidate.class_id, result)
         assumed = self._assumed[candidate.class_id]
         for member in assumed[:count]:

@@ -1,7 +1,7 @@
-"""Try the plans of a pair as branches of one run, and notice when that cannot be trusted.
+"""Try the plans at one request as branches of one run, and notice when that cannot be trusted.
 
 `gating/branch_point.py` has the terms. A checkpoint undoes the data, but not the application's memory, where it may
-have a cache, a rate limit or the ids that it has seen. So each request of the pair runs alone as a *control*, both
+have a cache, a rate limit or the ids that it has seen. So each request of a pair runs alone as a *control*, both
 before and after the other branches:
 
     checkpoint --> B alone | A alone | the plans and their serial orders | B alone | A alone
@@ -21,12 +21,14 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Awaitable, Callable, Hashable, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.judging.masking import leaves
 from tenfold.chaos.programs.explore.races.beyond_stores import CERTAIN_KINDS, Destination, count_outgoing
+from tenfold.chaos.programs.explore.races.binding import Example
 from tenfold.chaos.programs.explore.races.pair_judge import (
     Judgement,
     PairJudge,
@@ -44,12 +46,14 @@ from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.branch_point import BranchPoint, CannotBranch
 from tenfold.chaos.programs.gating.plan import HttpPoint, Lane, Pairing, PlannedFault
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Trace
+from tenfold.client.dump import Record
 
 NUMBER = re.compile(r"-?\d+(\.\d+)?")
 VISIT_S_MIN = 2.0
-VISIT_S_PER_START_S = 2
-"""The plans of a pair may take twice as long as the run up to the first of them did, and `VISIT_S_MIN` in any case. The
-others then wait for a further run, so that other routes get their turn."""
+"""The plans of a run may take this long whatever their limits are, or else as long as the run up to the first did."""
+
+TimedPlans = Mapping[PlannedFault, float]
+"""Plans at one request A, in order. Each may begin only within so many seconds of the run's start."""
 
 
 class NoCheckpoint(Exception):
@@ -95,6 +99,7 @@ class _Visit:
     """What has happened at one branch point."""
 
     trunk: Trace
+    records_to_bind: Sequence[Record] = ()
     judgements: list[Judgement] | None = None
     """None until the last control has ended."""
     first_controls: dict[Pairing, Outcome] = field(default_factory=dict)
@@ -117,38 +122,43 @@ class Branching:
         self._context = context
         self._usual_courses: dict[Pairing, _Course] = {}  # of the latest first controls
 
-    async def try_plans(self, runner: Runner, faults: Sequence[PlannedFault], whole: PairJudge) -> list[Judgement]:
-        """Judge the first of these plans at one request, and as many further ones as fit. `whole` makes whole runs."""
-        clock = self._context.clock
-        start_s = clock.monotonic()
-        pairing = pairing_of(faults[0])
-
-        async def work(judge: PairJudge, visit: _Visit) -> list[Judgement]:
-            if pairing.loan is None and all(map(tries_partner_alone, faults)):
-                partner = await judge.sample(pairing.alone(Lane.B), 1)
-                if partner is not None and not has_written(partner):  # The first branch of a run needs no control.
-                    return [Judgement(partner.run, Result.NO_EFFECT)] * len(faults)
-            # The first control of a borrowed request is the branch that shows its binding to work.
-            for control in self._controls_of(pairing) if pairing.loan is None else [pairing.alone(Lane.A)]:
-                await self._run_first_control(judge, control, visit)
-            self._require_usual_work(visit.first_controls[pairing.alone(Lane.A)].requests[Lane.A])
-            now_s = clock.monotonic()
-            end_s = now_s + max(VISIT_S_MIN, VISIT_S_PER_START_S * (now_s - start_s))
-            judgements = []
-            for fault in faults:
-                judgements.append(await judge.try_plan(fault))
-                if (bound := judgements[-1].bound) is not None:
-                    await self._run_first_control(judge, bound.alone(Lane.B), visit)
-                if clock.monotonic() > end_s:
-                    break
-            await self._run_last_controls(judge, list(visit.first_controls), visit)
-            return judgements
-
-        visit = await self._visit(runner, faults[0], work, restarts_servers=False)
+    async def try_plans(self, runner: Runner, plans: TimedPlans, whole: PairJudge) -> dict[PlannedFault, Judgement]:
+        """Judge the first of these plans, and as many further ones as fit. `whole` makes whole runs."""
+        work = partial(self._judge_plans, plans, self._context.clock.monotonic())
+        visit = await self._visit(runner, list(plans), work, restarts_servers=False)
         for control, last in visit.last_controls.items():
             await self._require_same_values(control, visit.first_controls[control], last, whole)
         assert visit.judgements is not None
-        return visit.judgements
+        return dict(zip(plans, visit.judgements, strict=False))
+
+    async def _judge_plans(self, plans: TimedPlans, start_s: float, judge: PairJudge, visit: _Visit) -> list[Judgement]:
+        clock, borrower = self._context.clock, self._context.borrower
+        pairings = list(map(pairing_of, plans))
+        first = pairings[0]
+        is_one_pair = all(pairing.requests == first.requests for pairing in pairings)
+        if is_one_pair and first.loan is None and all(map(tries_partner_alone, plans)):
+            partner = await judge.sample(first.alone(Lane.B), 1)
+            if partner is not None and not has_written(partner):  # The first branch of a run needs no control.
+                return [Judgement(partner.run, Result.NO_EFFECT)] * len(plans)
+        # The first control of a borrowed request is the branch that shows its binding to work.
+        of_partners = [control for own in pairings if own.loan is None for control in self._controls_of(own)[:-1]]
+        for control in dict.fromkeys([*of_partners, first.alone(Lane.A)]):
+            await self._run_first_control(judge, control, visit)
+        alone = visit.first_controls[first.alone(Lane.A)].requests[Lane.A]
+        self._require_usual_work(alone)
+        if borrower.wants_example(first.a):
+            borrower.add_example(Example(alone, visit.records_to_bind))
+        startup_s = clock.monotonic() - start_s
+        limit_s_min = startup_s + max(VISIT_S_MIN, startup_s)
+        judgements: list[Judgement] = []
+        for fault, limit_s in plans.items():
+            if judgements and clock.monotonic() - start_s > max(limit_s, limit_s_min):
+                break
+            judgements.append(await judge.try_plan(fault))
+            if (bound := judgements[-1].bound) is not None:
+                await self._run_first_control(judge, bound.alone(Lane.B), visit)
+        await self._run_last_controls(judge, list(visit.first_controls), visit)
+        return judgements
 
     async def repeat(self, runner: Runner, fault: PlannedFault) -> Judgement:
         """Confirm a plan that `try_plans` has judged. It is the first branch of a new run, with new servers."""
@@ -165,12 +175,15 @@ class Branching:
             await self._run_last_controls(judge, self._controls_of(pairing_of(fault)), visit)
             return [judgement]
 
-        visit = await self._visit(runner, fault, work, restarts_servers=True)
+        visit = await self._visit(runner, [fault], work, restarts_servers=True)
         assert visit.judgements is not None
         return visit.judgements[0]
 
-    async def _visit(self, runner: Runner, fault: PlannedFault, work: _Work, *, restarts_servers: bool) -> _Visit:
-        """Make one run up to the request A of a plan, and do `work` there."""
+    async def _visit(
+        self, runner: Runner, faults: Sequence[PlannedFault], work: _Work, *, restarts_servers: bool
+    ) -> _Visit:
+        """Make one run up to the request A of some plans, and do `work` there."""
+        borrows = any(pairing_of(fault).loan is not None for fault in faults)
         visits: dict[Trace, _Visit] = {}  # by trunk, since a runner repeats a run in which its own shortcuts failed
 
         async def visitor(point: BranchPoint) -> None:
@@ -179,13 +192,15 @@ class Branching:
 
             visit = visits[point.trunk] = _Visit(point.trunk)
             try:
+                if borrows or self._context.borrower.wants_example(pairing_of(faults[0]).a):
+                    visit.records_to_bind = await point.read_records_to_bind()
                 visit.judgements = await work(PairJudge(send, self._context), visit)
             except Exception as error:  # It is raised below, once the run has ended in the usual way.
                 visit.error = error
 
         clean = self._context.clean
         pacing = replace(clean.pacing, visitor=visitor, restarts_servers=restarts_servers)
-        run = await clean.run(runner, (serial_fault(first_order_of(fault)),), pacing)
+        run = await clean.run(runner, (serial_fault(first_order_of(faults[0])),), pacing)
         if run.trace not in visits:
             raise NoCheckpoint(run)
         visit = visits[run.trace]

@@ -1,6 +1,6 @@
 """Give the plans of races between HTTP requests their results, and keep one entry of the report for each cause.
 
-The plans of one pair of requests are examined together:
+The plans at one request A are examined together:
 
 1. They run as branches of one run (`branching.py`). If that is impossible, the first of them gets whole runs.
 2. Each is judged against the pair's serial orders (`pair_judge.py`).
@@ -10,10 +10,10 @@ The plans of one pair of requests are examined together:
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Collection, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Collection, Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from itertools import islice
+from itertools import chain
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
@@ -21,7 +21,7 @@ from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.planning.candidate import Candidate
-from tenfold.chaos.programs.explore.races.branching import Branching, NoCheckpoint, StateInMemory
+from tenfold.chaos.programs.explore.races.branching import Branching, NoCheckpoint, StateInMemory, TimedPlans
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.pair_judge import Judgement, PairJudge, RaceContext, pairing_of
 from tenfold.chaos.programs.explore.races.planner import reversed_overlaps
@@ -32,8 +32,8 @@ from tenfold.chaos.programs.gating.branch_point import CannotBranch
 from tenfold.chaos.programs.gating.plan import OVERLAPS, HttpPoint, PlannedFault
 from tenfold.chaos.programs.gating.trace import Trace
 
-PAIRS_PER_RUN_MAX = 8
-"""About as many as fit into the time of one run. Each may first need the example of another test."""
+TimeLimits = Mapping[Candidate, float]
+"""Plans, best first. Each may join a race's run only within so many seconds. With 0, the run's own minimum applies."""
 
 
 class Examined(NamedTuple):
@@ -67,28 +67,29 @@ class RaceExaminer:
         """Return whether a plan is a race that is not known to need whole runs."""
         return fault.pairing is not None and fault.pairing.requests not in self._unbranched_pairs
 
-    def companions(self, first: Candidate, others: Sequence[Candidate]) -> list[Candidate]:
-        """Return the plans that can share the run of `first`, pair by pair. All borrowed requests of one A can."""
+    def companions(self, first: Candidate, others: TimeLimits) -> list[Candidate]:
+        """Return the plans that can share the checkpoint of `first`: those with the most time first, pair by pair."""
         pairing = pairing_of(first.plan[0])
-        takes_loans = pairing.loan is not None and pairing.a not in self._unshared
         by_pair: dict[Hashable, list[Candidate]] = {pairing.requests: []}
         for candidate in others if self.may_branch(first.plan[0]) else ():
             other = candidate.plan[0].pairing
             if candidate is first or other is None or not self.may_branch(candidate.plan[0]):
                 continue
-            if other.loan is not None and candidate.round > first.round:
+            if other.loan is not None and candidate.round > first.round:  # The other test may make it needless.
                 continue
-            if other.requests == pairing.requests or (takes_loans and other.loan is not None and other.a == pairing.a):
+            if other.requests == pairing.requests or (other.a == pairing.a and pairing.a not in self._unshared):
                 by_pair.setdefault(other.requests, []).append(candidate)
-        return [candidate for group in islice(by_pair.values(), PAIRS_PER_RUN_MAX) for candidate in group]
+        return sorted(chain.from_iterable(by_pair.values()), key=lambda candidate: -others[candidate])
 
-    async def examine(self, runner: Runner, candidates: Sequence[Candidate]) -> AsyncIterator[Examined]:
-        """Yield the results of the first few plans of one run. There are none if whole runs need clean runs first."""
-        for candidate in candidates:
-            await self._context.borrower.record_examples(pairing_of(candidate.plan[0]))
-        judgements = await self._try_plans(runner, [candidate.plan[0] for candidate in candidates])
+    async def examine(self, runner: Runner, candidates: TimeLimits) -> AsyncIterator[Examined]:
+        """Yield the results of the plans that fit into one run. There are none if whole runs need clean runs first."""
+        plans = await self._prepare(candidates)
+        judgements = _with_futile_plans(plans, await self._try_plans(runner, plans))
+        tried = [
+            (candidate, judgements[candidate.plan[0]]) for candidate in candidates if candidate.plan[0] in judgements
+        ]
         # Once the worst harm of a cause is confirmed, the milder ones need no repeat.
-        for candidate, judgement in sorted(zip(candidates, judgements, strict=False), key=_worst_race_first):
+        for candidate, judgement in sorted(tried, key=_worst_race_first):
             follow_ups: list[Candidate] = []
             if judgement.partner_alone is not None and judgement.bound is not None:
                 follow_ups += self._context.borrower.follow_ups(candidate, judgement.bound, judgement.partner_alone)
@@ -100,24 +101,40 @@ class RaceExaminer:
 
     # -- branches or whole runs ----------------------------------------------------------------------------------------
 
-    async def _try_plans(self, runner: Runner, faults: Sequence[PlannedFault]) -> list[Judgement]:
-        pairing = pairing_of(faults[0])
-        if pairing.loan is not None and not self._context.borrower.bindings(pairing):
-            return [Judgement(Run((faults[0],), Trace()), Result.NO_EFFECT)]
-        if self.may_branch(faults[0]):
-            with self._falling_back(runner, faults[0]):
-                return await self._try_branches(runner, faults)
-        if self._context.clean.is_provisional:
-            return []
-        return [await self._whole_run_judge(runner).try_plan(faults[0])]
+    async def _prepare(self, candidates: TimeLimits) -> TimedPlans:
+        """Return the plans that are ready. If the first borrows a request, half the time may go to running lenders."""
+        borrower, clock = self._context.borrower, self._context.clock
+        start_s = clock.monotonic()
+        plans = {candidate.plan[0]: limit_s for candidate, limit_s in candidates.items()}
+        first = pairing_of(next(iter(plans)))
+        await borrower.record_examples(first)
+        for fault, limit_s in plans.items() if first.loan is not None else ():
+            if clock.monotonic() - start_s < limit_s / 2:
+                await borrower.record_examples(pairing_of(fault))
+        used_s = clock.monotonic() - start_s
+        return {
+            fault: limit_s - used_s for fault, limit_s in plans.items() if not borrower.lacks_lender(pairing_of(fault))
+        }
 
-    async def _try_branches(self, runner: Runner, faults: Sequence[PlannedFault]) -> list[Judgement]:
-        """One borrowed request that cannot branch must not give whole runs to the other pairs of its run."""
-        pairing = pairing_of(faults[0])
-        of_first_pair = [fault for fault in faults if pairing_of(fault).requests == pairing.requests]
-        if len(of_first_pair) < len(faults):
+    async def _try_plans(self, runner: Runner, plans: TimedPlans) -> dict[PlannedFault, Judgement]:
+        first = next(iter(plans))
+        pairing = pairing_of(first)
+        if pairing.loan is not None and not self._context.borrower.bindings(pairing):
+            return {first: Judgement(Run((first,), Trace()), Result.NO_EFFECT)}
+        if self.may_branch(first):
+            with self._falling_back(runner, first):
+                return await self._try_branches(runner, plans)
+        if self._context.clean.is_provisional:
+            return {}
+        return {first: await self._whole_run_judge(runner).try_plan(first)}
+
+    async def _try_branches(self, runner: Runner, plans: TimedPlans) -> dict[PlannedFault, Judgement]:
+        """One request B that cannot branch must not give whole runs to the other pairs of its run."""
+        pairing = pairing_of(next(iter(plans)))
+        of_first_pair = {fault: plans[fault] for fault in plans if pairing_of(fault).requests == pairing.requests}
+        if len(of_first_pair) < len(plans):
             with suppress(CannotBranch):
-                return await self._branching.try_plans(runner, faults, self._whole_run_judge(runner))
+                return await self._branching.try_plans(runner, plans, self._whole_run_judge(runner))
             self._unshared.add(pairing.a)
         return await self._branching.try_plans(runner, of_first_pair, self._whole_run_judge(runner))
 
@@ -218,6 +235,14 @@ class RaceExaminer:
             if entry is not worst:
                 worst.absorb(entry)
         self._exploration.add_entry(worst)
+
+
+def _with_futile_plans(plans: TimedPlans, judgements: dict[PlannedFault, Judgement]) -> dict[PlannedFault, Judgement]:
+    """If B can do nothing in A's place, the other holds of that pair need no run."""
+    futile = {
+        fault.pairing: judgement for fault, judgement in judgements.items() if judgement.result is Result.NO_EFFECT
+    }
+    return {fault: futile[fault.pairing] for fault in plans if fault.pairing in futile} | judgements
 
 
 def _worst_race_first(tried: tuple[Candidate, Judgement]) -> tuple[int, ...]:

@@ -3,7 +3,7 @@
 The first run of a suite gives each *class* of request (`planner.py`) its *senders*: up to two tests that send one. The
 first is the class's *host*. There the request is A, and *borrows* a request B of each conflicting class:
 
-1. Both tests run once up to their requests, which gives an example of each with its records (`binding.py`).
+1. Each request needs an example with its records (`binding.py`). That comes from its first race, or else from a run.
 2. B runs alone in A's place, with one binding after another, until it works. It must get the kind of status that it had
    in its own test, make writes that it made there, and conflict with A. Otherwise the pair is not tried.
 3. The pair is judged like any other overlap.
@@ -128,6 +128,10 @@ class Partners:
         first = next(host for host in self.hosts if host.code == self._senders[sender.request_class][0].code)
         return first.request_class == sender.request_class
 
+    def is_sender(self, test: str, point: HttpPoint) -> bool:
+        senders = self._senders.get(self.class_of(test, point), ())
+        return any(sender.test == test and sender.http.point == point for sender in senders)
+
     def class_of(self, test: str, point: HttpPoint) -> str:
         return self._classes.get((test, point), "")
 
@@ -216,6 +220,19 @@ class Borrower:
             if (test, point) not in partners.examples:
                 recorder = partners.recorders.get(test)
                 partners.examples[test, point] = None if recorder is None else await recorder(point)
+
+    def is_host(self, point: HttpPoint) -> bool:
+        return any(host.http.point == point for host, _, _ in self._loans)
+
+    def wants_example(self, point: HttpPoint) -> bool:
+        return self.partners.is_sender(self.test, point) and (self.test, point) not in self.partners.examples
+
+    def add_example(self, example: Example) -> None:
+        self.partners.examples[self.test, example.http.point] = example
+
+    def lacks_lender(self, pairing: Pairing) -> bool:
+        """Return whether another test has to run before this pair can."""
+        return pairing.loan is not None and (pairing.loan.test, pairing.b) not in self.partners.examples
 
     def _example_keys(self, pairing: Pairing) -> list[tuple[str, HttpPoint]]:
         """Return the keys of the examples that a pair needs: those of B and of A, if B is borrowed."""

@@ -29,7 +29,7 @@ from tenfold.chaos.programs.explore.judging.surplus import has_overcome_faults
 from tenfold.chaos.programs.explore.planning.agenda import Agenda
 from tenfold.chaos.programs.explore.planning.candidate import Candidate
 from tenfold.chaos.programs.explore.planning.follow_ups import FollowUps
-from tenfold.chaos.programs.explore.races.examiner import Examined, RaceExaminer
+from tenfold.chaos.programs.explore.races.examiner import Examined, RaceExaminer, TimeLimits
 from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
@@ -106,14 +106,14 @@ class Executor:
         else:
             await self._conclude_chain(runner, tested, assessment)
 
-    async def run_races(self, runner: Runner, first: Candidate, others: Sequence[Candidate]) -> None:
+    async def run_races(self, runner: Runner, first: Candidate, others: TimeLimits) -> None:
         """Run a race between HTTP requests, and some of the `others` that can share its run."""
         companions = self._races.companions(first, others)
         untried = [first, *(other for other in companions if not self.settle_without_run(other))]
         for candidate in untried:
             self._agenda.take(candidate)
         try:
-            async for examined in self._races.examine(runner, list(untried)):
+            async for examined in self._races.examine(runner, {plan: others.get(plan, 0.0) for plan in untried}):
                 untried.remove(examined.candidate)
                 self._record_race(examined)
         finally:
@@ -121,7 +121,7 @@ class Executor:
                 self._agenda.put_back(candidate)
 
     async def replay_race(self, runner: Runner, candidate: Candidate) -> Assessment:
-        (examined,) = [examined async for examined in self._races.examine(runner, [candidate])]
+        (examined,) = [examined async for examined in self._races.examine(runner, {candidate: 0.0})]
         self._record_race(examined._replace(follow_ups=()))
         return examined.assessment
 

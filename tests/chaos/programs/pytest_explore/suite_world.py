@@ -238,9 +238,9 @@ class Suite:
             self.fixture_setups += 1
         self.latest_test = test
 
-    def explore(self, directory, faults, *, strict=False, accepted=(), replay=None):
+    def explore(self, directory, faults, *, strict=False, accepted=(), replay=None, budget_s=1e6):
         options = SimpleNamespace(
-            budget_s=1e6,
+            budget_s=budget_s,
             worker_count=0,
             redelivery=Redelivery(),
             accepted=frozenset(accepted),
