@@ -81,20 +81,24 @@ class Settings:
     chains: bool = True
     """Whether a run may go on to further plans once a retry has absorbed its fault."""
     requires_complete: bool = False
-    logs: LogUse = field(default_factory=LogUse)
-    """Which data is only a log. The searches of a suite share what they learn about that."""
-    confirmed_races: list[RaceFinding] = field(default_factory=list)
-    """They also share these, so that each cause is repeated in only one test."""
-    tried_choices: set[Choice] = field(default_factory=set)
-    """And these, which are the faults of `selection` that some plan has tried."""
-    random_places: set[str] = field(default_factory=set)
-    """And the fields that get new values in each run."""
-    borrower: Borrower = field(default_factory=Borrower)
-    """Provides the requests of other tests."""
 
     @property
     def criteria(self) -> Criteria:
         return Criteria(self.has_check, self.has_invariant, self.rules.strict)
+
+
+@dataclass(frozen=True)
+class SharedLearning:
+    """What a search learns that also holds for others. The searches of a suite share it, and all add to it."""
+
+    logs: LogUse = field(default_factory=LogUse)
+    """Which data is only a log."""
+    confirmed_races: list[RaceFinding] = field(default_factory=list)
+    """Each cause is repeated in only one test."""
+    tried_choices: set[Choice] = field(default_factory=set)
+    """The selected faults that some plan has tried."""
+    random_places: set[str] = field(default_factory=set)
+    """The fields that get new values in each run."""
 
 
 class Search:
@@ -103,7 +107,7 @@ class Search:
     With one runner and a `host`, `explore` adds further runners if the program allows it (`side_by_side.py`).
 
     `explore` does all of it. To interleave several searches, as `tenfold pytest` does for the tests of a suite, call
-    `start`, then `step` for each plan, and `finish`.
+    `start`, then `step` for each plan, and `finish`. Their `borrower` provides the requests of other tests.
     """
 
     def __init__(
@@ -115,12 +119,16 @@ class Search:
         clock: Clock | None = None,
         journal: Journal | None = None,
         host: Host | None = None,
+        learning: SharedLearning | None = None,
+        borrower: Borrower | None = None,
     ) -> None:
         self.exploration = exploration = Exploration(
             requires_complete=settings.requires_complete, is_strict=settings.rules.strict
         )
         self._runners = runners
         self._host = host
+        self._learning = learning = learning or SharedLearning()
+        self._borrower = borrower = borrower or Borrower()
         self._side_by_side: SideBySide | None = None  # It exists while `explore` runs plans on a `host`.
         self._settings = settings
         self._on_progress = on_progress
@@ -136,11 +144,11 @@ class Search:
         self._investigation = Investigation(
             self._clean, exploration, criteria, settings.accepted, self._agenda.note_finding
         )
-        self._clean.pacing = replace(self._clean.pacing, bind=settings.borrower.bind)
+        self._clean.pacing = replace(self._clean.pacing, bind=borrower.bind)
         context = RaceContext(
-            self._clean, self._clock, settings.logs, settings.rules.ignore, settings.borrower, settings.random_places
+            self._clean, self._clock, learning.logs, settings.rules.ignore, borrower, learning.random_places
         )
-        races = self._races = RaceExaminer(context, exploration, settings.accepted, settings.confirmed_races)
+        races = self._races = RaceExaminer(context, exploration, settings.accepted, learning.confirmed_races)
         self._executor = Executor(
             exploration,
             self._agenda,
@@ -149,7 +157,7 @@ class Search:
             races,
             journal or Journal(),
             settings.selection,
-            settings.tried_choices,
+            learning.tried_choices,
         )
         self._estimate: Sequence[Candidate] = ()
         self._busy_runners = 0
@@ -182,7 +190,7 @@ class Search:
         runner, investigation = self._runners[0], self._investigation
         candidate = Candidate(plan, digest(plan), Round.FIRST, 0)
         if plan[0].pairing is not None:
-            self._settings.logs.observe(self.knowledge.clean.latest)
+            self._learning.logs.observe(self.knowledge.clean.latest)
             return await self._executor.replay_race(runner, candidate)
         for runs in range(1, REPEATS_MAX + 1):
             assessment = await investigation.repeat(runner, plan, extra_wait=True)
@@ -214,11 +222,11 @@ class Search:
         if not await self._clean.record(self._runners):
             self._agenda.withdraw(self._agenda.candidates())
             return False
-        self._settings.logs.observe(self.knowledge.clean.latest)
+        self._learning.logs.observe(self.knowledge.clean.latest)
         self._agenda.withdraw(self._estimate)
         self._agenda.add(self._clean.plans_for_own_races())
         self._agenda.add(race_candidates(self.knowledge.clean, self._settings.selection))
-        self._agenda.add(self._settings.borrower.candidates(self.knowledge.clean.latest, self._settings.selection))
+        self._agenda.add(self._borrower.candidates(self.knowledge.clean.latest, self._settings.selection))
         self._agenda.add(Planner(self.knowledge.clean, self._settings.selection).single_faults())
         self._executor.enable_follow_ups(self.knowledge.clean)
         self._plans_start_s = self._clock.monotonic()
@@ -379,7 +387,7 @@ class Search:
         """Add a note for each kind of fault that the user may wrongly believe to have been tried."""
         exploration, clean = self.exploration, self.knowledge.clean
         named = {choice for choice in self._settings.selection.choices if choice.name != DEFAULT}
-        if choices := named - self._settings.tried_choices:
+        if choices := named - self._learning.tried_choices:
             names = ", ".join(sorted(map(str, choices)))
             exploration.add_note("choices", f"these faults of --faults were not tried on any request: {names}")
         if exploration.call_count > CALLS_MAX:

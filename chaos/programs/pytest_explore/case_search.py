@@ -20,7 +20,7 @@ from __future__ import annotations
 import heapq
 from collections import defaultdict
 from collections.abc import Hashable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -33,7 +33,6 @@ from tenfold.chaos.programs.explore.planning.fault_options import LIKELY, LOST_R
 from tenfold.chaos.programs.explore.planning.planner import Planner
 from tenfold.chaos.programs.explore.races.binding import Example
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
-from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.pair_judge import pairing_of, serial_fault
 from tenfold.chaos.programs.explore.races.partners import Borrower, Partners
 from tenfold.chaos.programs.explore.races.planner import race_candidates
@@ -41,7 +40,7 @@ from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, de
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
-from tenfold.chaos.programs.explore.search import Search, Settings
+from tenfold.chaos.programs.explore.search import Search, Settings, SharedLearning
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import REQUEST_RACES, GateFault, HttpPoint, Lane, Pairing, Plan, PlannedFault
@@ -88,13 +87,10 @@ class SharedKnowledge:
     """What the tests of a suite learn together."""
 
     ledger: Ledger
-    logs: LogUse
+    learning: SharedLearning
     sites: Sites
     noted_gaps: set[str] = field(default_factory=set)
     """The half-done work that some test has a note for. Many routes show the same gap before a session's write."""
-    confirmed_races: list[RaceFinding] = field(default_factory=list)
-    tried_choices: set[Choice] = field(default_factory=set)
-    random_places: set[str] = field(default_factory=set)
     partners: Partners = field(default_factory=Partners)
     cases: dict[str, Case] = field(default_factory=dict)
 
@@ -153,13 +149,11 @@ class CaseSearch:
             accepted=self._options.accepted,
             shortcuts=frozenset({Shortcut.SHORT_BACKOFF}),  # A test has no other, and the trial of one costs runs.
             chains=False,
-            logs=self._shared.logs,
-            tried_choices=set() if self.case.is_marked else self._shared.tried_choices,
-            confirmed_races=[] if self.case.is_marked else self._shared.confirmed_races,  # It keeps all its findings.
-            random_places=self._shared.random_places,
-            borrower=self._borrower,
         )
-        self._search = Search([self._runner], settings, lambda _: None)
+        learning = self._shared.learning
+        if self.case.is_marked:  # It gets every fault, and keeps all its findings.
+            learning = replace(learning, tried_choices=set(), confirmed_races=[])
+        self._search = Search([self._runner], settings, lambda _: None, learning=learning, borrower=self._borrower)
         self.exploration.is_of_test = True
 
         traces = CleanTraces([clean.trace])

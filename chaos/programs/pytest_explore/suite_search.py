@@ -30,6 +30,7 @@ from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.reporting.sentences import describe_plan
 from tenfold.chaos.programs.explore.running.budget import OVERTIME_S_MIN, OVERTIME_SHARE
 from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S
+from tenfold.chaos.programs.explore.search import SharedLearning
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus
@@ -116,7 +117,8 @@ class SuiteSearch:
 
     def _create_search(self, case: Case, runner: JudgedRunner, first: Attempt) -> CaseSearch:
         if self._shared is None:
-            self._shared = SharedKnowledge(self._ledger_in(Path(case.directory)), self._logs, self._sites)
+            ledger = self._ledger_in(Path(case.directory))
+            self._shared = SharedKnowledge(ledger, SharedLearning(self._logs), self._sites)
         return CaseSearch(case, self._options, runner, first, self._shared)
 
     async def _replay_and_compare(self, case: Case, replay: ReplayFile) -> CaseResult | None:
