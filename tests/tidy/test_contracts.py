@@ -42,6 +42,12 @@ VIOLATIONS = [
     ("pure", "cluster/ring/ring.py", "from os import path", "os"),
     ("chaos", "chaos/selftest/history.py", "import tenfold.chaos.programs", "tenfold.chaos.programs"),
     ("selftest", "chaos/selftest/history.py", "import tenfold.chaos.selftest.sim", "tenfold.chaos.selftest.sim"),
+    (
+        "explorer",
+        "chaos/programs/explore/runs.py",
+        "import tenfold.chaos.programs.explore.races",
+        "tenfold.chaos.programs.explore.races",
+    ),
     ("pure-explorer", "chaos/programs/gating/scheduler.py", "import time", "time"),
     (
         "programs",

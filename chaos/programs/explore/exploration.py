@@ -22,14 +22,13 @@ from enum import StrEnum
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.excuses.allowed import depends_on_order, varies_without_faults
 from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.planning.coverage import Coverage
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_shape
-from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.explore.runs import Excuse, Result, Run
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.client.cli.output import Exit

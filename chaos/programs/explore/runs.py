@@ -13,11 +13,26 @@ from enum import StrEnum
 from typing import Protocol
 
 from tenfold.chaos.programs.explore.comparison import Difference, Dump
-from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.trace import Trace
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun
+
+
+@dataclass(frozen=True)
+class Excuse:
+    """One application of a rule of `excuses/`. Journals store it, so its fields keep their names."""
+
+    rule: str
+    """The public name of the rule."""
+    subject: str
+    """A clause that says what was excused."""
+    evidence: str
+    """A clause that says what was observed."""
+    place: str = ""
+    """For a difference, the pattern that `--ignore` would take."""
+    is_lenient: bool = False
+    """As for its rule."""
 
 
 @dataclass

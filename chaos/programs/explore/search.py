@@ -24,10 +24,10 @@ from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
+from tenfold.chaos.programs.explore.executor import Executor
 from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.judging.judge import Assessment, Criteria, Knowledge
-from tenfold.chaos.programs.explore.judging.stuck_workers import judge_loops
 from tenfold.chaos.programs.explore.planning.agenda import Agenda, Scope
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.planning.planner import Planner
@@ -40,10 +40,10 @@ from tenfold.chaos.programs.explore.races.planner import race_candidates
 from tenfold.chaos.programs.explore.running.budget import Budget, OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.running.concurrency import run_concurrently
-from tenfold.chaos.programs.explore.running.executor import Executor
 from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX, Investigation
 from tenfold.chaos.programs.explore.running.journal import Journal
 from tenfold.chaos.programs.explore.running.side_by_side import Host, SideBySide, Superseded
+from tenfold.chaos.programs.explore.running.stuck_workers import judge_loops
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import HOLDS, Plan

@@ -11,7 +11,7 @@ answer while it does nothing new. A poll that finds nothing is none. Loops also 
 polls a setting, so one is *suspicious* only if it has more rounds than in the runs without faults.
 
 A run stays open while a suspicious loop may go on, which shows whether it ends by itself.
-`explore/judging/stuck_workers.py` decides what a loop that has not ended means for the verdict.
+`explore/running/stuck_workers.py` decides what a loop that has not ended means for the verdict.
 """
 
 from __future__ import annotations

@@ -22,8 +22,8 @@ from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.reporting.page import Replay, finding_content
 from tenfold.chaos.programs.explore.reporting.reports import Report
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus, Origin
 from tenfold.chaos.programs.pytest_explore.half_done_finding import HalfDoneFinding
 from tenfold.chaos.programs.pytest_explore.judged_runner import HANGS, PASSES_ANYWAY

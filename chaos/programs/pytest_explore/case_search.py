@@ -36,11 +36,11 @@ from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.pair_judge import pairing_of, serial_fault
 from tenfold.chaos.programs.explore.races.partners import Borrower, Partners
 from tenfold.chaos.programs.explore.races.planner import race_candidates
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run
 from tenfold.chaos.programs.explore.search import Search, Settings, SharedLearning
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_request
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import REQUEST_RACES, GateFault, HttpPoint, Lane, Pairing, Plan, PlannedFault

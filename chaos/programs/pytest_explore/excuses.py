@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference
 from tenfold.chaos.programs.explore.evidence import count_write_calls
-from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule, excuse_rule
-from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
+from tenfold.chaos.programs.explore.runs import Excuse, Run
 from tenfold.chaos.programs.gating.plan import HOLDS
 from tenfold.chaos.programs.gating.trace import Status
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Ending, Failed, Layer, Raised, Value

@@ -42,7 +42,7 @@ from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces, lasting_writes
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.logs import ROUTES_MIN, LogUse
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Layer, Origin, Site
 from tenfold.chaos.programs.pytest_explore.recording import Recording, has_lasted

@@ -24,8 +24,8 @@ from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
 from tenfold.chaos.programs.explore.races.verdict import Harm
-from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_request
 from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.explore.sentences import as_sentence, describe_request
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.pytest_explore.half_done import HalfDone
 

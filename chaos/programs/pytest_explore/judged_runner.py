@@ -24,11 +24,10 @@ from typing import NamedTuple
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.comparison import Baseline, Difference, Dump
 from tenfold.chaos.programs.explore.evidence import count_write_calls, lasting_writes
-from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.races.logs import LogUse
 from tenfold.chaos.programs.explore.races.open_failures import has_answered_with_failure
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
-from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.runs import Excuse, Run
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.call_site import CallSite
 from tenfold.chaos.programs.gating.pacing import Pacing

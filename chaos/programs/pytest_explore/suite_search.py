@@ -27,10 +27,10 @@ from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.races.finding import RaceFinding
 from tenfold.chaos.programs.explore.races.logs import LogUse
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan
 from tenfold.chaos.programs.explore.running.budget import OVERTIME_S_MIN, OVERTIME_SHARE
 from tenfold.chaos.programs.explore.running.clean_runs import FIRST_QUIET_S
 from tenfold.chaos.programs.explore.search import SharedLearning
+from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.trace import ANY_RESOURCE, Request
 from tenfold.chaos.programs.in_process.pytest_plugin.messages import Case, CaseResult, CaseStatus

@@ -11,7 +11,7 @@ from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import Step, sends
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request, describe_result
+from tenfold.chaos.programs.explore.sentences import describe_request, describe_result
 from tenfold.chaos.programs.gating.trace import Request
 
 DEADLOCKS = ("40P01", "Neo.TransientError.Transaction.DeadlockDetected")

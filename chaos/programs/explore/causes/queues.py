@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.causes.definition import Explanation, cause_
 from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import Step, reads, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
 
 JOB_ID = re.compile(r"(?!OK$|\d+$)\w\S*")

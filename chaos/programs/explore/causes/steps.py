@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore.reporting.sentences import describe_condition, describe_request
+from tenfold.chaos.programs.explore.sentences import describe_condition, describe_request
 from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request, Trace
 

@@ -14,7 +14,7 @@ from tenfold.chaos.programs.explore.causes.failed_run import FailedRun
 from tenfold.chaos.programs.explore.causes.steps import Step, sends
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
 from tenfold.chaos.programs.explore.comparison import Change
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import Request, Status
 

@@ -21,8 +21,8 @@ from tenfold.chaos.programs.against.servers import PROTOCOLS, RealServer
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.judge import Assessment
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_shape
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape
 from tenfold.chaos.programs.gating.plan import GateFault, Plan, Shape
 from tenfold.chaos.programs.gating.trace import IncidentKind, Trace
 from tenfold.chaos.programs.runtime.experiment import Experiment

@@ -38,10 +38,10 @@ from tenfold.chaos.programs.explore.command.kept_servers import KeptServers
 from tenfold.chaos.programs.explore.command.program_actors import ProgramActors
 from tenfold.chaos.programs.explore.comparison import Dump
 from tenfold.chaos.programs.explore.races.open_failures import find_open_failure
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.explore.running.checkpoint import ClusterCheckpoint
 from tenfold.chaos.programs.explore.running.starting_data import StartingData, shift_sequences
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.gating.branch_point import DataCheckpoint
 from tenfold.chaos.programs.gating.driver import Driver, Observer
 from tenfold.chaos.programs.gating.front import Front

@@ -30,8 +30,8 @@ from tenfold.chaos.programs.explore.command.confirmation import (
 from tenfold.chaos.programs.explore.command.session import open_search, print_report, settings_for, write_report
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.judge import Assessment
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan
 from tenfold.chaos.programs.explore.runs import TRIED, Result
+from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import Shortcut
 from tenfold.chaos.programs.runtime.experiment import Experiment
 from tenfold.chaos.programs.runtime.guarding import guard_fresh_cluster

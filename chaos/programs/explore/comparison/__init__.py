@@ -15,7 +15,7 @@ For example:
 
 A run that leaves two such orders has one record too many, whatever their ids are.
 
-    ../masking.py    masks names, and flattens a record into fields
+    masking.py       masks names, and flattens a record into fields
     expectation.py   learns what the clean runs agree on, for one group
     baseline.py      compares a run with that, through `counts.py` or `fields.py`
     difference.py    the result

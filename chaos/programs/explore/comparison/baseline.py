@@ -8,7 +8,7 @@ from tenfold.chaos.programs.explore.comparison.counts import compare_counts
 from tenfold.chaos.programs.explore.comparison.difference import Difference, Dump, place_of
 from tenfold.chaos.programs.explore.comparison.expectation import Expectation, Variation, variation_in_count
 from tenfold.chaos.programs.explore.comparison.fields import compare_contents
-from tenfold.chaos.programs.explore.judging.masking import Group, Groups, Masks, Row
+from tenfold.chaos.programs.explore.comparison.masking import Group, Groups, Masks, Row
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.client.dump import Record
 

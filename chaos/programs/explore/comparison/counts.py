@@ -20,7 +20,7 @@ from tenfold.chaos.programs.explore.comparison.difference import (
     place_of,
 )
 from tenfold.chaos.programs.explore.comparison.expectation import Expectation
-from tenfold.chaos.programs.explore.judging.masking import Precision, Row, to_text
+from tenfold.chaos.programs.explore.comparison.masking import Precision, Row, to_text
 
 
 def compare_counts(expectation: Expectation, rows: list[Row], orphans: list[Row]) -> list[Difference]:

@@ -6,7 +6,7 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from tenfold.chaos.programs.explore.judging.masking import Group
+from tenfold.chaos.programs.explore.comparison.masking import Group
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.client.dump import Contract, Record
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 from tenfold.chaos.base.report.markup import format_count, shorten
 from tenfold.chaos.programs.explore.comparison.difference import place_of
-from tenfold.chaos.programs.explore.judging.masking import Group, Masks, Precision, Row
+from tenfold.chaos.programs.explore.comparison.masking import Group, Masks, Precision, Row
 from tenfold.client.dump import Record
 
 EXAMPLE_CHARACTERS_MAX = 50

@@ -19,7 +19,7 @@ from tenfold.chaos.programs.explore.comparison.difference import (
     place_of,
 )
 from tenfold.chaos.programs.explore.comparison.expectation import Expectation
-from tenfold.chaos.programs.explore.judging.masking import Precision, Row, to_text, type_of
+from tenfold.chaos.programs.explore.comparison.masking import Precision, Row, to_text, type_of
 from tenfold.client.dump import Contract, Record
 
 

@@ -6,9 +6,11 @@ A fault *hits* the first attempt of one call.
 
     writes.py           which writes took effect for good
     clean_traces.py     what the program usually does, and which writes a run has more often than that
+    knowledge.py        the traces and the data of the clean runs together
     faults.py           what became of the call that a fault hit
     compensation.py     whether an error handler ran, and what it undid
     interleavings.py    whether a client wrote on the strength of a read that another had outdated
+    failure_output.py   which line of a command's output says why it failed
     caches.py           whether the program treats a record as a cache entry or a lease
 
 These functions state facts, and judge nothing.

@@ -21,10 +21,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from tenfold.chaos.programs.explore import vocabulary
+from tenfold.chaos.programs.explore.comparison.masking import leaves
 from tenfold.chaos.programs.explore.evidence.clean_traces import CleanTraces
 from tenfold.chaos.programs.explore.evidence.faults import has_failed_for_caller
 from tenfold.chaos.programs.explore.evidence.writes import lasting_writes
-from tenfold.chaos.programs.explore.judging.masking import leaves
 from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.client.dump import Record
 

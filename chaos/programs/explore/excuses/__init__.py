@@ -7,13 +7,10 @@ observed that shows it. Reports list every excuse, so that a user can disagree.
     definition.py     what a rule consists of, and how to define one
     allowed.py        data that differs as a service, a library or chance allows
     intended.py       data that differs because the program seems to have chosen another outcome
+    skipped_ids.py, issued_numbers.py   the evidence for two of those rules
     failures.py       a command or a check that failed
     repeats.py        a failure that further runs have explained
 
 `judge.py` applies most of them. The rules for failed tests are in `pytest_explore/excuses.py`, and
 docs/internals/adding-an-excuse.md shows how to add one.
 """
-
-from tenfold.chaos.programs.explore.excuses.definition import Excuse
-
-__all__ = ["Excuse"]

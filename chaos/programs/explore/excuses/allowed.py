@@ -13,8 +13,9 @@ from dataclasses import replace
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Change, Difference, Variation
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
-from tenfold.chaos.programs.explore.excuses.definition import Excuse, excuse_rule
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.excuses.definition import excuse_rule
+from tenfold.chaos.programs.explore.runs import Excuse
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.job_queues.interface import Job
 from tenfold.chaos.programs.gating.trace import Request, Trace
 from tenfold.client.dump import Contract, Record

@@ -14,11 +14,11 @@ from typing import NamedTuple
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule
-from tenfold.chaos.programs.explore.judging.knowledge import Knowledge
-from tenfold.chaos.programs.explore.judging.skipped_ids import find_skipping_call
-from tenfold.chaos.programs.explore.reporting.sentences import describe_actor, describe_request
-from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.evidence.knowledge import Knowledge
+from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule
+from tenfold.chaos.programs.explore.excuses.skipped_ids import find_skipping_call
+from tenfold.chaos.programs.explore.runs import Excuse, Run
+from tenfold.chaos.programs.explore.sentences import describe_actor, describe_request
 from tenfold.chaos.programs.gating.plan import HOLDS
 from tenfold.chaos.programs.gating.trace import IncidentKind, Request, Trace
 

@@ -21,25 +21,11 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Generic, ParamSpec
 
+from tenfold.chaos.programs.explore.runs import Excuse
+
 Observed = ParamSpec("Observed")
 """The parameters of a rule. All rules that are tried together have the same ones."""
 OtherObserved = ParamSpec("OtherObserved")
-
-
-@dataclass(frozen=True)
-class Excuse:
-    """One application of a rule. Journals store it, so its fields keep their names."""
-
-    rule: str
-    """The public name of the rule."""
-    subject: str
-    """A clause that says what was excused."""
-    evidence: str
-    """A clause that says what was observed."""
-    place: str = ""
-    """For a difference, the pattern that `--ignore` would take."""
-    is_lenient: bool = False
-    """As for its rule."""
 
 
 @dataclass(frozen=True)

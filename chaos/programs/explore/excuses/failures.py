@@ -13,8 +13,8 @@ from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule, excuse_rule
-from tenfold.chaos.programs.explore.planning.fault_options import STALL
 from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.gating.plan import GateFault
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.client.dump import Contract
 
@@ -83,7 +83,7 @@ def counter_expired(run: Run, damage: Sequence[Difference], _clean: CleanTraces)
     """
     if not damage or (run.violation and not run.fails_check):
         return None
-    stalled = [request for fault, request in run.trace.hits.items() if fault.action == STALL]
+    stalled = [request for fault, request in run.trace.hits.items() if fault.action.kind == GateFault.STALL]
     increments = list(filter(vocabulary.is_increment, stalled))
     claims = [request for request in run.trace.requests if request.holdings and not request.is_delivery]
 

@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.comparison import Change, Difference
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, DifferenceRule
 from tenfold.chaos.programs.explore.excuses.definition import excuse_rule
 from tenfold.chaos.programs.explore.excuses.issued_numbers import find_issuer
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.trace import Request
 
 

@@ -22,9 +22,9 @@ from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import addresses, mask_random_ids
 from tenfold.chaos.programs.explore.comparison import Difference, Dump
+from tenfold.chaos.programs.explore.comparison.masking import leaves
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun
-from tenfold.chaos.programs.explore.judging.masking import leaves
-from tenfold.chaos.programs.explore.judging.skipped_ids import NUMBER
+from tenfold.chaos.programs.explore.excuses.skipped_ids import NUMBER
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace
 from tenfold.client.dump import Record

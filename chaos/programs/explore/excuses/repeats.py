@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.programs.explore.excuses.definition import Excuse, excuse_rule
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_shape
-from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.explore.excuses.definition import excuse_rule
+from tenfold.chaos.programs.explore.runs import Excuse, Result, Run
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape
 from tenfold.chaos.programs.gating.pacing import Shortcut
 
 SHORTCUT_REPEATS = 2

@@ -22,7 +22,7 @@ from tenfold.chaos.programs.explore.causes.replies import is_followed_up
 from tenfold.chaos.programs.explore.causes.steps import Step
 from tenfold.chaos.programs.explore.causes.timeline import Timeline
 from tenfold.chaos.programs.explore.causes.wrong_record import WrongRecord
-from tenfold.chaos.programs.explore.reporting.sentences import (
+from tenfold.chaos.programs.explore.sentences import (
     SUMMARY_CHARACTERS_MAX,
     describe_request,
     describe_result,

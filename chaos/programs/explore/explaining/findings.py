@@ -34,7 +34,7 @@ from tenfold.chaos.programs.explore.explaining.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.explaining.trigger import describe_trigger
 from tenfold.chaos.programs.explore.judging.judge import Assessment
 from tenfold.chaos.programs.explore.judging.levels import Level
-from tenfold.chaos.programs.explore.reporting.sentences import (
+from tenfold.chaos.programs.explore.sentences import (
     as_sentence,
     describe_actor,
     describe_failure,

@@ -19,7 +19,7 @@ from tenfold.chaos.programs.explore.causes.addressing import family_of
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
 from tenfold.chaos.programs.explore.explaining.diagnosis import Diagnosis, diagnose
 from tenfold.chaos.programs.explore.judging.judge import Assessment
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure
+from tenfold.chaos.programs.explore.sentences import describe_failure
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import HOLDS, PlannedFault, Shape
 from tenfold.chaos.programs.gating.trace import Request, Trace

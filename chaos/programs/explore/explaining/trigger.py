@@ -14,7 +14,7 @@ from tenfold.chaos.programs.explore.causes.unfinished import retry_refused
 from tenfold.chaos.programs.explore.comparison import Change
 from tenfold.chaos.programs.explore.evidence import CleanTraces
 from tenfold.chaos.programs.explore.judging.judge import Assessment
-from tenfold.chaos.programs.explore.reporting.sentences import describe_actor, describe_call, describe_condition
+from tenfold.chaos.programs.explore.sentences import describe_actor, describe_call, describe_condition
 from tenfold.chaos.programs.gating.plan import CRASHES, HOLDS, GateFault, PlannedFault
 from tenfold.chaos.programs.gating.trace import Request, Trace
 

@@ -25,14 +25,14 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from tenfold.chaos.programs.explore.comparison import Difference
+from tenfold.chaos.programs.explore.evidence.knowledge import Knowledge
 from tenfold.chaos.programs.explore.excuses import allowed, failures, intended
 from tenfold.chaos.programs.explore.excuses.compared_run import ComparedRun, ExcusedDifference, excuse_differences
-from tenfold.chaos.programs.explore.excuses.definition import Excuse, ExcuseRule
-from tenfold.chaos.programs.explore.judging.knowledge import Knowledge
+from tenfold.chaos.programs.explore.excuses.definition import ExcuseRule
 from tenfold.chaos.programs.explore.judging.raced_records import find_raced_records
 from tenfold.chaos.programs.explore.judging.surplus import find_surplus, has_overcome_faults
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure
-from tenfold.chaos.programs.explore.runs import Result, Run
+from tenfold.chaos.programs.explore.runs import Excuse, Result, Run
+from tenfold.chaos.programs.explore.sentences import describe_failure
 
 __all__ = ["Assessment", "Criteria", "Knowledge", "assess"]
 

@@ -18,8 +18,8 @@ from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.comparison import Baseline, Dump, Variation
 from tenfold.chaos.programs.explore.evidence import Interleaving, find_overwrites
 from tenfold.chaos.programs.explore.excuses.allowed import excuse_variation
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.cluster.ports import Clock
 
 SAMPLES_MIN = 2

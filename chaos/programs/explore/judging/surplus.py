@@ -27,7 +27,7 @@ from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference, Dump
 from tenfold.chaos.programs.explore.evidence import CleanTraces
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_times
 from tenfold.chaos.programs.gating.plan import PlannedFault, Shape
 from tenfold.chaos.programs.gating.trace import EVENTS_MAX, Request, Status, Trace

@@ -26,7 +26,7 @@ from urllib.parse import unquote_plus
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.addressing import family_of
 from tenfold.chaos.programs.explore.comparison.difference import describe_container
-from tenfold.chaos.programs.explore.judging.masking import leaves
+from tenfold.chaos.programs.explore.comparison.masking import leaves
 from tenfold.chaos.programs.explore.races.effects import Effect, former_records
 from tenfold.chaos.programs.explore.races.serial import Answer, Outcome, SerialOrder
 from tenfold.chaos.programs.gating import sql

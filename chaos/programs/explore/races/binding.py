@@ -22,7 +22,7 @@ from typing import NamedTuple
 from urllib.parse import quote, unquote
 
 from tenfold.chaos.programs.explore import vocabulary
-from tenfold.chaos.programs.explore.judging.masking import leaves
+from tenfold.chaos.programs.explore.comparison.masking import leaves
 from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids

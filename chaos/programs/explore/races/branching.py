@@ -26,7 +26,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
-from tenfold.chaos.programs.explore.judging.masking import leaves
+from tenfold.chaos.programs.explore.comparison.masking import leaves
 from tenfold.chaos.programs.explore.races.beyond_stores import CERTAIN_KINDS, Destination, count_outgoing
 from tenfold.chaos.programs.explore.races.binding import Example
 from tenfold.chaos.programs.explore.races.pair_judge import (

@@ -20,8 +20,8 @@ from typing import NamedTuple
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import names_same_row, overlaps
+from tenfold.chaos.programs.explore.comparison.masking import leaves, to_text
 from tenfold.chaos.programs.explore.evidence import Interleaving
-from tenfold.chaos.programs.explore.judging.masking import leaves, to_text
 from tenfold.chaos.programs.explore.races.effects import Effect
 from tenfold.chaos.programs.explore.races.race import Race, lane_of
 from tenfold.chaos.programs.gating import sql

@@ -22,7 +22,7 @@ import msgspec
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, Difference, describe_container
-from tenfold.chaos.programs.explore.judging.masking import NESTING_MAX, leaves, mask_current_times, to_text
+from tenfold.chaos.programs.explore.comparison.masking import NESTING_MAX, leaves, mask_current_times, to_text
 from tenfold.chaos.programs.gating.ids_and_times import LONG_ID, mask_ids
 from tenfold.client.dump import JSON, Record
 

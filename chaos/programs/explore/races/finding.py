@@ -37,8 +37,8 @@ from tenfold.chaos.programs.explore.races.explanation import explain_overlap, ex
 from tenfold.chaos.programs.explore.races.race import lane_of
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
-from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import as_sentence, describe_failure, describe_request
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids
 from tenfold.chaos.programs.gating.plan import GateFault, Lane, Pairing, Plan, PlannedFault
 

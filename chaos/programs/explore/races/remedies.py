@@ -16,7 +16,7 @@ from tenfold.chaos.programs.explore.causes.addressing import may_share_rows
 from tenfold.chaos.programs.explore.causes.definition import Cause
 from tenfold.chaos.programs.explore.causes.operations import is_deletion, only_inserts
 from tenfold.chaos.programs.explore.causes.races import lost_update, stale_cache_fill
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating import sql
 from tenfold.chaos.programs.gating.trace import HttpRequest, Request, Status
 

@@ -18,7 +18,7 @@ from tenfold.chaos.programs.explore import evidence, vocabulary
 from tenfold.chaos.programs.explore.causes.operations import is_deletion
 from tenfold.chaos.programs.explore.comparison import Baseline, Change, Difference
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
-from tenfold.chaos.programs.explore.judging.masking import to_text
+from tenfold.chaos.programs.explore.comparison.masking import to_text
 from tenfold.chaos.programs.explore.races.effects import Effect, Effects, find_effects
 from tenfold.chaos.programs.explore.runs import Run
 from tenfold.chaos.programs.gating.ids_and_times import mask_ids

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, format_count, shorten
 from tenfold.chaos.programs.explore.explaining.findings import Finding
-from tenfold.chaos.programs.explore.reporting.sentences import describe_result, fault_clause
+from tenfold.chaos.programs.explore.sentences import describe_result, fault_clause
 from tenfold.chaos.programs.explore.vocabulary import is_commit
 from tenfold.chaos.programs.gating.plan import HOLDS, GateFault, Lane
 from tenfold.chaos.programs.gating.trace import Event, Incident, Request, Status, Trace

@@ -34,8 +34,8 @@ from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.planning.coverage import count_planned, count_tried
 from tenfold.chaos.programs.explore.reporting.diagram import diagrams
-from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_plan
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run
+from tenfold.chaos.programs.explore.sentences import as_sentence, describe_plan
 
 ROWS_MAX = 200
 DIFFERENCES_MAX = 10

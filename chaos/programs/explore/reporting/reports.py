@@ -30,8 +30,8 @@ from tenfold.chaos.programs.explore.excuses.intended import MAY_BE_INTENDED
 from tenfold.chaos.programs.explore.explaining.findings import Finding
 from tenfold.chaos.programs.explore.exploration import EXAMPLES_MAX, Excused, Exploration
 from tenfold.chaos.programs.explore.reporting.page import Replay, write_page
-from tenfold.chaos.programs.explore.reporting.sentences import as_sentence, describe_plan, describe_shape
 from tenfold.chaos.programs.explore.runs import Result
+from tenfold.chaos.programs.explore.sentences import as_sentence, describe_plan, describe_shape
 from tenfold.chaos.programs.runtime.plan_file import planned_fault_document
 from tenfold.chaos.programs.runtime.terminal import (
     CONTROL_CHARACTERS,

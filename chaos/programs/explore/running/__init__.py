@@ -1,1 +1,1 @@
-"""Give each plan its result within the budget, on any `Runner`. `executor.py` is the place to start."""
+"""Make the runs of a search within the budget, on any `Runner`. `clean_runs.py` is the place to start."""

@@ -31,9 +31,9 @@ from tenfold.chaos.programs.explore.judging.judge import Criteria, Knowledge
 from tenfold.chaos.programs.explore.judging.samples import Samples
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.planning.contested_edits import contested_edits
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_request, describe_shape
 from tenfold.chaos.programs.explore.running.shortcuts import EXACT_SHORTCUTS, NO_SHORTCUTS, ShortcutTrial
 from tenfold.chaos.programs.explore.runs import Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_request, describe_shape
 from tenfold.chaos.programs.explore.vocabulary import touches
 from tenfold.chaos.programs.gating.holds import HOLD_S_MAX
 from tenfold.chaos.programs.gating.ids_and_times import find_tokens

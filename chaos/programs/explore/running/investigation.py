@@ -34,11 +34,11 @@ from tenfold.chaos.programs.explore.explaining.replay_plan import plan_to_repeat
 from tenfold.chaos.programs.explore.exploration import Exploration, StopReason
 from tenfold.chaos.programs.explore.judging.judge import Assessment, Criteria, assess
 from tenfold.chaos.programs.explore.planning.fault_options import RACE
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.running.shortcuts import EXACT_SHORTCUTS
 from tenfold.chaos.programs.explore.runs import FINDINGS, Result, Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_plan
 from tenfold.chaos.programs.gating.pacing import EXTRA_WAIT_S, Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan, PlannedFault
 

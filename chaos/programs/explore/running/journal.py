@@ -23,9 +23,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.chaos.programs.explore.excuses import Excuse
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round
-from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result
+from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Excuse, Result
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.cluster.errors import invalid
 

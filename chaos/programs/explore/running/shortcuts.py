@@ -23,8 +23,8 @@ from typing import Protocol
 from tenfold.chaos.programs.explore.excuses.repeats import shortcut_changes_clean_run
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.samples import Samples
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_shape
 from tenfold.chaos.programs.explore.runs import Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_shape
 from tenfold.chaos.programs.gating.pacing import Pacing, Shortcut
 from tenfold.chaos.programs.gating.plan import Plan, Shape
 

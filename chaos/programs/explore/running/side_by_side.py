@@ -28,13 +28,13 @@ from typing import Protocol
 from tenfold.chaos.programs.explore.excuses.repeats import find_premature_check
 from tenfold.chaos.programs.explore.exploration import Exploration
 from tenfold.chaos.programs.explore.judging.judge import Criteria, assess
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_plan, describe_shape
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns, Perform
 from tenfold.chaos.programs.explore.running.concurrency import run_concurrently
 from tenfold.chaos.programs.explore.running.investigation import REPEATS_MAX
 from tenfold.chaos.programs.explore.running.plan_lock import Mode, PlanLock, Seat
 from tenfold.chaos.programs.explore.runs import FINDINGS, Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_plan, describe_shape
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.cluster.errors import TenfoldError

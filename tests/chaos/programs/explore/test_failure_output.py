@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.chaos.programs.explore.reporting.failure_output import find_error_line
+from tenfold.chaos.programs.explore.evidence.failure_output import find_error_line
 
 EXCERPTS = {
     "node --test": (

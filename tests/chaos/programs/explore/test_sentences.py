@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.chaos.programs.explore.reporting.sentences import describe_shape
+from tenfold.chaos.programs.explore.sentences import describe_shape
 from tenfold.chaos.programs.gating.plan import Shape
 
 

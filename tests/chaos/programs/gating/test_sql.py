@@ -8,7 +8,7 @@ import sqlglot
 
 from tenfold.chaos.programs.explore.causes import operations
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
-from tenfold.chaos.programs.explore.reporting.sentences import describe_request
+from tenfold.chaos.programs.explore.sentences import describe_request
 from tenfold.chaos.programs.gating import events, sql
 from tenfold.chaos.programs.gating.pacing import Pacing
 from tenfold.chaos.programs.gating.scheduler import Scheduler

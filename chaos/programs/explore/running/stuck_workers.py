@@ -17,8 +17,8 @@ from __future__ import annotations
 
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.exploration import Exploration
-from tenfold.chaos.programs.explore.reporting.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.explore.runs import Run
+from tenfold.chaos.programs.explore.sentences import describe_plan, describe_shape
 from tenfold.chaos.programs.gating.loops import PERIODIC_S
 from tenfold.chaos.programs.gating.trace import ENDLESS_S, Loop
 from tenfold.chaos.programs.runtime.process_run import Failure, ProcessRun

@@ -11,7 +11,7 @@ Most functions return a *clause*, which has no capital letter and no full stop, 
 from __future__ import annotations
 
 from tenfold.chaos.base.report.markup import shorten
-from tenfold.chaos.programs.explore.reporting.failure_output import find_error_line
+from tenfold.chaos.programs.explore.evidence.failure_output import find_error_line
 from tenfold.chaos.programs.gating.plan import CRASHES, GateFault, Plan, PlannedFault, Shape
 from tenfold.chaos.programs.gating.sql import SQL_PROTOCOLS
 from tenfold.chaos.programs.gating.trace import Request, Status, Trace

@@ -30,12 +30,12 @@ from tenfold.chaos.programs.explore.planning.agenda import Agenda
 from tenfold.chaos.programs.explore.planning.candidate import Candidate
 from tenfold.chaos.programs.explore.planning.follow_ups import FollowUps
 from tenfold.chaos.programs.explore.races.examiner import Examined, RaceExaminer, TimeLimits
-from tenfold.chaos.programs.explore.reporting.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.explore.running.budget import OutOfTime
 from tenfold.chaos.programs.explore.running.clean_runs import CleanRuns
 from tenfold.chaos.programs.explore.running.investigation import Investigation
 from tenfold.chaos.programs.explore.running.journal import Entry, Journal
 from tenfold.chaos.programs.explore.runs import FINDINGS, TRIED, Result, Run, Runner
+from tenfold.chaos.programs.explore.sentences import describe_failure, describe_plan
 from tenfold.chaos.programs.gating.plan import Plan
 from tenfold.chaos.programs.gating.waiting_work import describe_wait
 from tenfold.chaos.programs.runtime.selection import Choice, Selection
