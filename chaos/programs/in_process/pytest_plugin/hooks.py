@@ -30,6 +30,7 @@ from typing import Any
 import pytest
 
 from ..refused_ports import NAMESPACE_VARIABLE, RefusedPorts
+from . import password_hashes
 from .adapters import Adapters
 from .adapters.advice import describe_tried_ports
 from .databases.drivers import advise_on_driver
@@ -307,7 +308,8 @@ class ExploreHooks:
             _fail_last_teardown(session, error)
 
     def _explore(self, session: pytest.Session, *, has_time: bool) -> None:
-        with self._cluster_variables(), warnings.catch_warnings():
+        hashes = password_hashes.PasswordHashes()
+        with self._cluster_variables(), warnings.catch_warnings(), hashes.cached():
             ignore_leaks()
             try:
                 results = self.runner.request(Explore(has_time), session)
@@ -316,6 +318,8 @@ class ExploreHooks:
                 session.shouldstop = "the exploration was interrupted"
             release(session, None)
             gc.collect()  # Leaked connections must warn now, while that is ignored.
+        if hashes.are_costly and not all(result["complete"] for result in results):
+            self.cluster.notes.append(password_hashes.ADVICE)
         for result in results:
             self._publish(self._waiting[result["test"]], CaseResult(**result))
 
