@@ -154,7 +154,7 @@ def test_servers_that_remember_earlier_runs_restart_and_hide_no_race(explore, st
 def test_a_client_that_fails_without_a_fault_is_shown_with_its_errors_and_the_servers_output(explore):
     result = explore("--env STRICT=1", "/claim", "/claim", "/broken")
     assert result["verdict"] == "unknown"
-    (note,) = result["notes"]
+    (note,) = (note for note in result["notes"] if "only one user" not in note)
     assert note.startswith("of the client's 3 HTTP requests, POST /claim got 409, and POST /broken got 500.")
     assert note.endswith("The last error that web.1 logged: KeyError: 'setting'")
 

@@ -1,6 +1,6 @@
 """An entry of the report for a race between two HTTP requests. It may be a finding, a warning or a note.
 
-    finding 1: Check then act in POST /redeem/{id}: postgres:credits gains 2 records instead of 1.
+    finding 1: Check then act in POST /redeem/{id}: both requests succeed, ...; postgres:credits gains 2 records ...
       1. A sends `select used from coupons where code = 'C1'`, and gets `SELECT 1 ('f')`.
       2. B sends `update coupons set used = true where code = 'C1'`.
       3. A sends `insert into credits ...`, which it does not send if it runs after B.
