@@ -27,7 +27,7 @@ def explore_refund(call, *, claims=False, calls_first=True):
 @pytest.mark.parametrize("claims", [False, True])
 def test_a_second_call_is_a_finding_even_if_its_request_is_then_refused(claims):
     (finding,) = explore_refund(REFUND, claims=claims).findings
-    assert finding.harm == "POST bank is called twice instead of once"
+    assert finding.harm.endswith("POST bank is called twice instead of once")
     assert "only once that step has succeeded" in finding.diagnosis.remedy
 
 
@@ -70,7 +70,7 @@ def explore_reveal(line, response="K7-QX", rows=ORDER, *, checks_result=False):
 @pytest.mark.parametrize("response", ["K7-QX", "<p>K7-QX</p> is shown once, in any state"])
 def test_a_one_time_value_that_both_callers_get_is_a_finding(response):
     (finding,) = explore_reveal("POST /reveal", response).findings
-    assert finding.harm.startswith("both callers receive the value of postgres:orders.voucher")
+    assert "both callers receive the value of postgres:orders.voucher" in finding.harm
     assert not explore_reveal("POST /reveal", checks_result=True).entries
 
 

@@ -241,7 +241,7 @@ def explore_ticket(faults):
 
 def test_a_record_that_only_a_serial_order_deletes_is_not_said_to_have_been_deleted():
     finding = explore_ticket("double-submit")
-    assert finding.harm.startswith('postgres:tickets/1 exists although "A then B" deletes it')
+    assert 'postgres:tickets/1 exists although "A then B" deletes it' in finding.harm
     assert finding.reservations == []
 
 

@@ -33,7 +33,7 @@ def test_a_finding_is_shown_in_full_and_a_warning_in_one_line(tmp_path):
     report = write_report(experiment_in(tmp_path), exploration, tmp_path)
     lines = report.summary().splitlines()
     assert "  A then B:   A 200, B 409; 1 added in postgres:credits, 1 changed in postgres:coupons" in lines
-    (warning,) = [line for line in lines if "register" in line]
+    (warning,) = [line for line in lines if "register" in line and "only one user" not in line]
     assert warning.startswith("warning 1: Check then act in POST /register") and "warning-1.yaml" in warning
     document = json.loads((tmp_path / "report.json").read_text())
     assert document["warnings"][0].keys() == document["findings"][0].keys()

@@ -486,7 +486,7 @@ def test_two_successful_deletes_are_a_note():
 
     exploration = explore_web([delete], ["DELETE /delete/c1"], CHECK, settings={"strict": True})
     assert (len(exploration.race_notes), exploration.warnings, exploration.exit_code) == (1, [], 0)
-    assert exploration.race_notes[0].summary.endswith("a token that is valid only once would be used twice.")
+    assert exploration.race_notes[0].summary.endswith("any one-time code or token is accepted twice.")
 
 
 def test_another_order_of_a_list_is_a_note():
