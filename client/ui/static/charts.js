@@ -10,10 +10,10 @@ const DASH_PATTERNS = ["none", "6 4", "1 4", "9 4 1 4"]; // so that lines differ
 const CHARACTER_WIDTH = 6.3; // an estimate for the 11 px labels
 const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600];
 const PIXELS_PER_TIME_TICK = 100;
-const PLOT_TOP = 22; // leaves space for the labels of bands
+const PLOT_TOP = 22; // leaves space for one row of the labels of bands
 const BAND_GAP = 2; // pixels that keep touching bands apart
-const BAND_LABEL_WIDTH_MIN = 70; // bands that start within fewer pixels share a label
-const OVERLAPPING_LABEL_WIDTH_MIN = 140; // the same for bands that overlap
+const BAND_ROW_HEIGHT = 18;
+const BAND_ROWS_MAX = 4;
 const AXIS_HEIGHT = 26;
 const PLOT_RIGHT = 12;
 const CURSOR_STEPS = 60; // arrow-key presses that cross a chart
@@ -121,14 +121,6 @@ function fitLabel(label, width) {
   return characters < 5 ? "" : `${label.slice(0, characters - 1)}…`;
 }
 
-/** Return all labels if they fit the width, or else the first one and the number of the others. */
-function fitLabels(labels, width) {
-  const joined = labels.join(", ");
-  if (labels.length === 1 || joined.length * CHARACTER_WIDTH <= width) return fitLabel(joined, width);
-  const others = ` +${labels.length - 1}`;
-  return fitLabel(labels[0], width - others.length * CHARACTER_WIDTH) + others;
-}
-
 function diamond(x, y, tone) {
   return svg("path", { class: `chart-mark ${toneClass(tone)}`, d: `M${x} ${y - 5}l5 5l-5 5l-5 -5z` });
 }
@@ -201,7 +193,11 @@ class Chart {
     if (!this.data || !this.width) return;
     const { left, height } = this.measure();
     this.box = { left, right: this.width - PLOT_RIGHT, top: PLOT_TOP, bottom: height - AXIS_HEIGHT };
-    this.plot.setAttribute("height", height);
+    this.bands = this.placeBands();
+    const extraHeight = BAND_ROW_HEIGHT * Math.max(0, ...this.bands.map((band) => band.row));
+    this.box.top += extraHeight;
+    this.box.bottom += extraHeight;
+    this.plot.setAttribute("height", height + extraHeight);
     this.drawing.replaceChildren(
       svg("g", {}, this.drawBands(), this.drawData(), this.drawTimeAxis(), this.drawMarks()),
     );
@@ -236,36 +232,40 @@ class Chart {
     return [svg("line", { class: "chart-axis", x1: left, x2: right, y1: bottom, y2: bottom }), labels];
   }
 
-  drawBands() {
-    const { top, bottom } = this.box;
-    const bands = this.data.bands.filter((band) => this.overlapsChart(band)).sort((a, b) => a.start - b.start);
-    const shades = bands.map((band) => {
-      const x = this.x(band.start);
-      const width = Math.max(2, this.x(band.end ?? Infinity) - x - BAND_GAP);
-      return svg(
-        "g",
-        { class: toneClass(band.tone ?? "warning") },
-        svg("rect", { class: "chart-band", x, width, y: top - 4, height: bottom - top + 4 }),
-        svg("rect", { class: "chart-band-edge", x, width, y: top - 6, height: 2 }),
-      );
+  /**
+   * Return the visible bands in pixels, each in the lowest row that has space for it and its whole label.
+   *
+   * The widest bands choose first. A band that fits in no row gets the row -1, and only the read-out names it.
+   */
+  placeBands() {
+    const visible = this.data.bands.filter((band) => this.overlapsChart(band)).sort((a, b) => a.start - b.start);
+    const bands = visible.map(({ start, end, label, tone }) => {
+      const x = this.x(start);
+      const width = Math.max(2, this.x(end ?? Infinity) - x - BAND_GAP);
+      const text = fitLabel(label, this.width - CHARACTER_WIDTH);
+      const textWidth = (text.length + 1) * CHARACTER_WIDTH;
+      const left = Math.min(x, this.width - textWidth);
+      return { x, width, text, left, right: Math.max(x + width, left + textWidth), tone: toneClass(tone ?? "warning") };
     });
-    return [shades, this.drawBandLabels(bands)];
+    const rows = Array.from({ length: BAND_ROWS_MAX }, () => []);
+    for (const band of [...bands].sort((a, b) => b.width - a.width)) {
+      band.row = rows.findIndex((row) => row.every((other) => other.right <= band.left || band.right <= other.left));
+      rows[band.row]?.push(band);
+    }
+    return bands;
   }
 
-  /** Label bands that are sorted by their start. Those that start too close together share one label. */
-  drawBandLabels(bands) {
-    const groups = [];
-    for (const band of bands) {
-      const x = this.x(band.start);
-      const last = groups.at(-1);
-      const reach = last && band.start < last.end ? OVERLAPPING_LABEL_WIDTH_MIN : BAND_LABEL_WIDTH_MIN;
-      if (last && x - last.x < reach) last.labels.push(band.label);
-      else groups.push({ x, end: band.end ?? Infinity, tone: band.tone ?? "warning", labels: [band.label] });
-    }
-    return groups.map(({ x, tone, labels }, index) => {
-      const width = (groups[index + 1]?.x ?? this.width) - x - CHARACTER_WIDTH;
-      const attributes = { class: `chart-band-label ${toneClass(tone)}`, x, y: this.box.top - 10 };
-      return svg("text", attributes, fitLabels(labels, width));
+  drawBands() {
+    const { top, bottom } = this.box;
+    return this.bands.map(({ x, width, text, left, row, tone }) => {
+      const y = top - 6 - Math.max(0, row) * BAND_ROW_HEIGHT;
+      return svg(
+        "g",
+        { class: tone },
+        svg("rect", { class: "chart-band", x, width, y: top - 4, height: bottom - top + 4 }),
+        svg("rect", { class: "chart-band-edge", x, width, y, height: 2 }),
+        row >= 0 && svg("text", { class: `chart-band-label ${tone}`, x: left, y: y - 4 }, text),
+      );
     });
   }
 
@@ -281,10 +281,12 @@ class Chart {
 
   annotationKeys() {
     const keys = [];
-    if (this.options.bandLegend && this.data.bands.some((band) => this.overlapsChart(band))) {
+    if (this.options.bandLegend && this.bands.length) {
+      const unnamed = this.bands.filter((band) => band.row < 0).length;
+      const hint = unnamed ? ` (${unnamed} without space for a label: point at them)` : "";
       const area = svg("rect", { class: "chart-band", width: 20, height: 12 });
       const edge = svg("rect", { class: "chart-band-edge", width: 20, height: 2 });
-      keys.push(legendKey(svg("g", { class: "tone-warning" }, area, edge), this.options.bandLegend));
+      keys.push(legendKey(svg("g", { class: "tone-warning" }, area, edge), this.options.bandLegend + hint));
     }
     if (this.options.markLegend && this.visibleMarks().length) {
       keys.push(legendKey(diamond(12, 6, "muted"), this.options.markLegend));

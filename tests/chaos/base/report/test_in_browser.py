@@ -1,5 +1,7 @@
 """The reports in Chromium: they draw every chart, run no text as code, and load nothing but themselves."""
 
+from itertools import combinations
+
 import pytest
 from playwright.sync_api import expect
 
@@ -58,6 +60,20 @@ def test_faults_that_touch_or_start_together_stay_apart_and_keep_their_labels(pa
     ]
     page.goto(write_user_test(tmp_path, faults=faults).path.as_uri())
     leaders = page.locator("section", has=page.get_by_role("heading", name="Leaders")).locator(".chart-plot")
-    expect(leaders.locator(".chart-band-label")).to_contain_text(["partition", "kill n2", "pause n3, clock n1"])
+    expect(leaders.locator(".chart-band-label")).to_have_text(["partition n1", "kill n2", "pause n3", "clock n1"])
     first, second, *_ = (band.bounding_box() for band in leaders.locator(".chart-band").all())
     assert second["x"] - (first["x"] + first["width"]) >= 1
+
+
+def test_crowded_faults_have_whole_labels_that_do_not_overlap(page, tmp_path):
+    kills = [InjectedFault("kill", f"holder-{n}", START_S + n / 8, START_S + n / 8 + 0.01) for n in range(60)]
+    faults = [*kills, InjectedFault("pause", "n3", START_S + 5, START_S + 7)]
+    page.goto(write_user_test(tmp_path, faults=faults).path.as_uri())
+    leaders = page.locator("section", has=page.get_by_role("heading", name="Leaders"))
+    labels = leaders.locator(".chart-band-label")
+    expect(labels).to_contain_text(["pause n3"])
+    assert set(labels.all_text_contents()) < {"pause n3", *(f"kill holder-{n}" for n in range(60))}
+    expect(leaders.locator(".chart-legend")).to_contain_text(f"({len(faults) - labels.count()} without space")
+    boxes = labels.evaluate_all("all => all.map(label => label.getBoundingClientRect().toJSON())")
+    for a, b in combinations(boxes, 2):
+        assert a["right"] <= b["left"] or b["right"] <= a["left"] or a["bottom"] <= b["top"] or b["bottom"] <= a["top"]
