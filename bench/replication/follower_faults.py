@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from enum import StrEnum
 from itertools import chain
 from statistics import median
 from typing import NamedTuple
 
+from tenfold.bench.faults import injected
 from tenfold.bench.load import Operation
 from tenfold.bench.replication.cases import SLOW_FOLLOWER_MS, Case, Work
-from tenfold.bench.replication.testbed import FAULT_DURATION, Testbed
+from tenfold.bench.replication.testbed import Testbed
 from tenfold.chaos.base.statistics import percentile
 
 PUTS = 200
@@ -78,28 +80,20 @@ async def _run_trial(testbed: Testbed, fault: FollowerFault, follower: str, puts
     put = testbed.operation(Case(Work.PUT))
     delay_s = SLOW_FOLLOWER_MS / 1000
     await _time_puts(put, HEALTHY_PUTS)
-    match fault:
-        case FollowerFault.NONE:
-            return await _time_puts(put, puts)
-        case FollowerFault.SLOW_DISK:
-            async with local.faults.slow_disk(follower, by=delay_s, duration=FAULT_DURATION):
-                return await _time_puts(put, puts)
-        case FollowerFault.SLOW_LINK:
-            async with local.faults.latency(follower, by=delay_s / 2, duration=FAULT_DURATION):  # In each direction.
-                return await _time_puts(put, puts)
-        case FollowerFault.PAUSE:
-            await local.pause(follower)
-            try:
-                return await _time_puts(put, puts)
-            finally:
-                await local.resume(follower)
-        case FollowerFault.BURSTS:
-            latencies_ms: list[float] = []
-            while len(latencies_ms) < puts:
-                async with local.faults.slow_disk(follower, by=delay_s, duration=FAULT_DURATION):
-                    latencies_ms += await _time_puts(put, BURST_PUTS)
-                latencies_ms += await _time_puts(put, BURST_EVERY_PUTS - BURST_PUTS)
-            return latencies_ms
+    if fault is FollowerFault.BURSTS:
+        latencies_ms: list[float] = []
+        while len(latencies_ms) < puts:
+            async with injected(local, "slow-disk", follower, delay_s=delay_s):
+                latencies_ms += await _time_puts(put, BURST_PUTS)
+            latencies_ms += await _time_puts(put, BURST_EVERY_PUTS - BURST_PUTS)
+        return latencies_ms
+    injections = {
+        FollowerFault.SLOW_DISK: injected(local, "slow-disk", follower, delay_s=delay_s),
+        FollowerFault.SLOW_LINK: injected(local, "latency", follower, delay_s=delay_s / 2),  # in each direction
+        FollowerFault.PAUSE: injected(local, "pause", follower),
+    }
+    async with nullcontext() if fault is FollowerFault.NONE else injections[fault]:
+        return await _time_puts(put, puts)
 
 
 async def _time_puts(put: Operation, count: int) -> list[float]:

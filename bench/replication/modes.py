@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
 from enum import StrEnum
 from functools import partial
 from itertools import count
@@ -18,10 +18,11 @@ from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.cluster import VALUE_BYTES, BenchCluster
+from tenfold.bench.faults import injected
 from tenfold.bench.load import Operation, measure_window
 from tenfold.bench.peers.plain_client import PlainClient
 from tenfold.bench.replication.cases import BASE_REPLICAS, Work
-from tenfold.bench.replication.testbed import FAULT_DURATION, SHARD
+from tenfold.bench.replication.testbed import SHARD
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import CACHE_DATABASE, MAIN_DATABASE
 from tenfold.client.cli.output import note
@@ -170,17 +171,10 @@ class _Trial:
         """Run all modes at once across a failover, heal the cluster, and read the acknowledged keys back."""
         local = self._cluster.local
         requests = [partial(self._request, mode, node) for mode in MODES for node in local.nodes]
-        async with _repeating(self._increment, *requests):
+        async with AsyncExitStack() as faults, _repeating(self._increment, *requests):
             await self._wait_for_replies()
-            leader = await self._find_leader()
-            if fault is LeaderFault.KILL:
-                await local.kill(leader)
-                await self._wait_for_replies()
-            else:
-                async with local.faults.partition(leader, duration=FAULT_DURATION):
-                    await self._wait_for_replies()
-        if fault is LeaderFault.KILL:
-            await local.restart(leader)
+            await faults.enter_async_context(injected(local, fault.name.lower(), await self._find_leader()))
+            await self._wait_for_replies()
         await self._cluster.wait_until_caught_up()
         leader = await self._find_leader()
         for mode, keys in self._acknowledged_keys.items():

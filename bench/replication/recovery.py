@@ -18,6 +18,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from tenfold.bench.cluster import FILL_BATCH, KEY_BYTES, BenchCluster, RandomData
+from tenfold.bench.faults import injected
 from tenfold.bench.load import LoadGenerator, Phase, ProcessUsage
 from tenfold.bench.peers.servers import HOST
 from tenfold.bench.ratios import Figure
@@ -118,8 +119,8 @@ async def _measure_round(cluster: BenchCluster, size_mib: int) -> Rebuild:
     try:
         healthy = await generator.start_phase("healthy", HEALTHY_S)
         await generator.start_phase("down")
-        await local.destroy(follower)
-        await local.restart(follower)
+        async with injected(local, "wipe", follower):
+            pass  # The follower starts again at once.
         rebuilding = await generator.start_phase("rebuilding")
         await poll_until(lambda: _votes(cluster, follower), REBUILD_TIMEOUT_S, f"{follower} was not rebuilt", POLL_S)
     finally:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from tenfold.bench.cluster import BenchCluster, Pair, RandomData
+from tenfold.bench.faults import injected
 from tenfold.bench.load import Operation
 from tenfold.bench.lock import acquire_release_operation
 from tenfold.bench.replication.cases import (
@@ -50,11 +51,6 @@ BLOB_BYTES = BLOCK_BYTES
 """The smallest object that is erasure-coded."""
 POSTGRES_TIMEOUT_S = 120.0
 POSTGRES_POLL_S = 0.1
-FAULT_DURATION = "24h"
-"""Longer than any run. Each fault is removed when its block ends."""
-
-Injection = Callable[[], AbstractAsyncContextManager[object]]
-"""Injects one fault for the duration of a block."""
 
 
 def describe_missing_postgres() -> str:
@@ -198,40 +194,30 @@ class Testbed:
         are_all_running = len(local.launcher.processes(local.nodes)) == len(local.nodes)
         if setup.followers is Followers.ONE_DEAD and are_all_running:
             await self.cluster.kill(await self._find_follower())
-        # The followers are looked up first, because the faults would slow down those requests.
-        injections = [*await self._plan_latencies(setup), *await self._plan_slow_disks(setup, leader)]
+        # All faults are planned first, because they would slow down the requests that look up the followers.
+        faults = [fault async for fault in self._plan_delays(setup, leader)]
         async with AsyncExitStack() as stack:
-            for injection in injections:
-                await stack.enter_async_context(injection())
+            for fault in faults:
+                await stack.enter_async_context(fault)
             yield
 
-    async def _plan_latencies(self, setup: Setup) -> list[Injection]:
-        """Return the faults that add the round trips of `setup`."""
+    async def _plan_delays(self, setup: Setup, leader: str) -> AsyncIterator[AbstractAsyncContextManager[None]]:
+        """Yield the faults that add the round trips and the slow fsyncs of `setup`."""
         local = self.cluster.local
-        latency = partial(local.faults.latency, duration=FAULT_DURATION)
-        injections: list[Injection] = []
         if setup.rtt_ms:
             for position, node in enumerate(local.nodes[:-1]):
                 later_nodes = local.nodes[position + 1 :]  # Each pair of nodes gets exactly one fault.
-                injections.append(partial(latency, node, peers=later_nodes, by=_one_way_delay_s(setup.rtt_ms)))
+                yield injected(local, "latency", node, peers=later_nodes, delay_s=_one_way_delay_s(setup.rtt_ms))
         if setup.far_rtt_ms:
             extra_rtt_ms = setup.far_rtt_ms - setup.rtt_ms  # It adds to the delay between all nodes.
-            injections.append(partial(latency, await self._find_follower(), by=_one_way_delay_s(extra_rtt_ms)))
-        return injections
-
-    async def _plan_slow_disks(self, setup: Setup, leader: str) -> list[Injection]:
-        """Return the faults that slow down the fsyncs of all nodes, and of the slow followers of `leader`."""
-        local = self.cluster.local
-        slow_disk = partial(local.faults.slow_disk, duration=FAULT_DURATION)
-        injections: list[Injection] = []
+            yield injected(local, "latency", await self._find_follower(), delay_s=_one_way_delay_s(extra_rtt_ms))
         if setup.fsync_ms:
-            injections.append(partial(slow_disk, *local.nodes, by=setup.fsync_ms / 1000))
+            yield injected(local, "slow-disk", *local.nodes, delay_s=setup.fsync_ms / 1000)
         if setup.followers is Followers.ONE_SLOW:
-            injections.append(partial(slow_disk, await self._find_follower(), by=SLOW_FOLLOWER_MS / 1000))
+            yield injected(local, "slow-disk", await self._find_follower(), delay_s=SLOW_FOLLOWER_MS / 1000)
         elif setup.followers is Followers.ALL_SLOW:
             followers = [node for node in local.nodes if node != leader]
-            injections.append(partial(slow_disk, *followers, by=SLOW_FOLLOWER_MS / 1000))
-        return injections
+            yield injected(local, "slow-disk", *followers, delay_s=SLOW_FOLLOWER_MS / 1000)
 
 
 @asynccontextmanager

@@ -9,8 +9,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, closing
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from statistics import linear_regression, median, stdev
@@ -18,6 +18,7 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from tenfold.bench.faults import injected
 from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
 from tenfold.bench.space import datasets
 from tenfold.bench.space.datasets import Dataset, RedisKeys, WrongDataError
@@ -68,16 +69,6 @@ LEAK_STANDARD_ERRORS = 3
 
 Points = Sequence[tuple[float, float]]
 """Seconds into the run, and MiB."""
-Inject = Callable[[str], AbstractAsyncContextManager[object]]
-"""Injects a fault into a node for the duration of a block."""
-
-
-class FaultKind(NamedTuple):
-    """A kind of fault, and the endless sequence of nodes into which it is injected."""
-
-    name: str
-    inject: Inject
-    victims: Iterator[str]
 
 
 class Load(NamedTuple):
@@ -173,21 +164,18 @@ class Soak:
 
     async def _inject_faults(self) -> None:
         """Kill, pause and partition one node at a time, in turn and at fixed intervals."""
-        faults, nodes = self._cluster.faults, self._cluster.nodes
+        nodes = self._cluster.nodes
         interval_s = min(FAULT_INTERVAL_S, self._duration_s / PERIODS_PER_RUN_MIN)
-        kinds = itertools.cycle(
-            [
-                FaultKind("kill", faults.kill, itertools.cycle(nodes[1:])),  # The first node is never killed.
-                FaultKind("pause", faults.pause, itertools.cycle(nodes)),
-                FaultKind("partition", faults.partition, itertools.cycle(nodes[::-1])),
-            ]
-        )
-        for number in range(1, round(self._duration_s / interval_s)):
+        victims = {
+            "kill": itertools.cycle(nodes[1:]),  # The first node is never killed.
+            "pause": itertools.cycle(nodes),
+            "partition": itertools.cycle(nodes[::-1]),
+        }
+        for number, fault in zip(range(1, round(self._duration_s / interval_s)), itertools.cycle(victims)):
             await self._sleep_until(number * interval_s)
-            kind = next(kinds)
-            node = next(kind.victims)
-            self._results.faults.append(f"{kind.name} {node}")
-            async with kind.inject(node):
+            node = next(victims[fault])
+            self._results.faults.append(f"{fault} {node}")
+            async with injected(self._cluster, fault, node):
                 await asyncio.sleep(min(FAULT_S, interval_s / FAULT_LENGTHS_PER_INTERVAL_MIN))
 
     async def _sample_periodically(self) -> None:
