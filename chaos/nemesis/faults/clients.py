@@ -1,20 +1,28 @@
-"""The faults of client processes."""
+"""The faults of client processes: the workers of a built-in workload, or the user's own program."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from enum import StrEnum
 
 from tenfold.chaos.nemesis.fault import Fault
 
-CLIENT_FAULT_MEANINGS = {
-    "kill": "The process was killed with SIGKILL and started again. Work that it had begun was left unfinished, and "
-    "messages that it had not acknowledged were delivered again.",
-    "pause": "The process was frozen with SIGSTOP, as in a long garbage collection. Its locks, leases and visibility "
-    "timeouts may have expired before it resumed.",
-    "partition": "The process could not reach the cluster.",
-    "leave": "The process exited cleanly and was replaced.",
+
+class ClientFault(StrEnum):
+    KILL = "kill"
+    LEAVE = "leave"
+    PAUSE = "pause"
+    PARTITION = "partition"
+
+
+CLIENT_FAULT_MEANINGS: dict[str, str] = {
+    ClientFault.KILL: "The process was killed with SIGKILL and started again. Work that it had begun was left "
+    "unfinished, and messages that it had not acknowledged were delivered again.",
+    ClientFault.LEAVE: "The process exited cleanly and was replaced.",
+    ClientFault.PAUSE: "The process was frozen with SIGSTOP, as in a long garbage collection. Its locks, leases and "
+    "visibility timeouts may have expired before it resumed.",
+    ClientFault.PARTITION: "The process could not reach the cluster.",
 }
-"""The faults that hit a client process: a worker of a built-in workload, or the user's own program."""
 
 
 class Holder(Fault):

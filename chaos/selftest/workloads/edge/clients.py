@@ -22,10 +22,12 @@ from urllib.parse import urlsplit
 
 import aiohttp
 
+from tenfold.chaos.nemesis.faults.clients import ClientFault
+from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.workloads.edge.service import ServiceConfig
 from tenfold.chaos.selftest.workloads.generic.clients import LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
-from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
+from tenfold.chaos.selftest.workloads.generic.workers import Undo, Worker, WorkerPool
 from tenfold.client.edge.spec import BALANCERS, PREFIX
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.security.addresses import split_address
@@ -42,7 +44,7 @@ ADD_SIBLING_SHARE = 0.5  # of the changes that do not remove it
 MEAN_REQUEST_INTERVAL_S = 0.04
 ROUTE_CHANGE_INTERVAL_S = 0.2
 MESSAGE_INTERVAL_S = 0.25
-KILL_INTERVAL_RANGE_S = (3.0, 8.0)
+KILLS = ClientSchedule([ClientFault.KILL], interval_s=(3.0, 8.0))
 RETRY_DELAY_S = 0.2
 RESPONSE_TIMEOUT_S = 20.0
 GET_TRIES_MAX = 10
@@ -99,10 +101,8 @@ class EdgeClients(WorkerPool):
         """Run the clients, the route changes and the kills until the workload is stopped."""
         requests = [self._send_requests(number) for number in range(HTTP_CLIENTS)]
         websockets = [self._hold_websockets(number) for number in range(WEBSOCKET_CLIENTS)]
-        try:
-            await self.run_clients([*requests, *websockets, self._change_routes(), self._kill_services()])
-        finally:
-            await self.stop_workers()  # No client needs the services any more. This raises if one of them has failed.
+        clients = [*requests, *websockets, self._change_routes()]
+        await self.run_under_faults(KILLS.at_intensity(self._intensity), clients=clients)
 
     async def start_replacement(self, service: Worker) -> Worker:
         """Start a service in place of one that was killed."""
@@ -158,12 +158,11 @@ class EdgeClients(WorkerPool):
         change = self._client.edge.route(PATH, servers, balance=rng.choice(BALANCERS))
         await process.call("route", PATH, _without_result(change), value=" ".join(names))
 
-    async def _kill_services(self) -> None:
-        """Keep killing a random service and routing around it."""
-        rng = random.Random(f"{self._seed}/services")
-        while not await self.wait_for_stop(rng.uniform(*KILL_INTERVAL_RANGE_S) / self._intensity):
-            await self.kill(rng.randrange(len(self.workers)))
-            await self._change_route(rng, LogicalProcess(self))
+    async def inject(self, fault: ClientFault, rng: random.Random) -> Undo | None:
+        """Inject a fault into a service, and route around it."""
+        undo = await super().inject(fault, rng)
+        await self._change_route(rng, LogicalProcess(self))
+        return undo
 
     # -- Clients -------------------------------------------------------------------------------------------------------
 

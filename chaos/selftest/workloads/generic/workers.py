@@ -11,16 +11,20 @@ partition `cut`, and a clean exit `leave`.
 from __future__ import annotations
 
 import asyncio
+import random
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
 from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
+from typing import Any
 
 import msgspec
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.nemesis.faults.clients import ClientFault
+from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.history import EventType, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BACKGROUND_OPERATIONS, BaseWorkload, WorkerConfig
 from tenfold.chaos.selftest.workloads.generic.interface import ProcessContext, WorkloadContext
@@ -189,34 +193,43 @@ class WorkerPool(BaseWorkload):
         return Worker(name, process)
 
     async def start_replacement(self, worker: Worker, /) -> Worker:
-        """Start a worker in place of one that has exited. A subclass that uses `kill` or `leave` must define this."""
+        """Start a worker in place of one that has exited. A subclass with such faults must define this."""
         raise NotImplementedError
 
-    async def kill(self, index: int) -> None:
-        """Kill the worker at this index of `workers`, and replace it."""
-        await self._replace_worker(index, "kill", lambda worker: worker.signal(SIGKILL))
+    async def run_under_faults(
+        self, *schedules: ClientSchedule, clients: Iterable[Coroutine[Any, Any, None]] = ()
+    ) -> None:
+        """Run the schedules and the `clients` of this process until the workload is stopped, then stop the workers."""
+        rng = random.Random(f"{self._context.seed}/{self.workers[0].kind}")
+        try:
+            await self.run_clients([*clients, *(schedule.run(self, rng) for schedule in schedules)])
+        finally:
+            await self.stop_workers()  # They must have stopped writing before the final reads.
 
-    async def leave(self, index: int) -> None:
-        """Let the worker at this index of `workers` exit cleanly, and replace it."""
-        await self._replace_worker(index, "leave", Worker.ask_to_exit)
+    async def inject(self, fault: ClientFault, rng: random.Random) -> Undo | None:
+        """Inject a fault into a random worker, and return what undoes it. A worker that exits is replaced at once."""
+        match fault:
+            case ClientFault.PAUSE:
+                return self.pause_worker(rng.random())
+            case ClientFault.PARTITION:
+                return self.partition_worker(rng.random(), rng.choice(tuple(PARTITION_DIRECTIONS)))
+            case ClientFault.KILL | ClientFault.LEAVE:
+                await self.replace_worker(rng.randrange(len(self.workers)), fault)
+                return None
 
-    async def _replace_worker(self, index: int, fault: str, terminate: Callable[[Worker], None]) -> None:
-        """End a worker with `terminate`, record that as `fault`, and start another one in its place."""
+    async def replace_worker(self, index: int, fault: ClientFault) -> None:
+        """Kill the worker at this index of `workers` or let it leave, and start another one in its place."""
         worker = self.workers[index]
         self._begin_fault(worker, fault)
-        terminate(worker)
+        if fault is ClientFault.KILL:
+            worker.signal(SIGKILL)
+        else:
+            worker.ask_to_exit()
         await worker.wait_or_kill()
         self._count_outcomes(worker)
         self.outcome_counts["info"] += max(0, worker.open_operations)  # No completion will follow.
         self.recorder.record_fault("ok", f"{fault}-{worker.kind}", node=worker.name)
         self.workers[index] = await self.start_replacement(worker)
-
-    async def undo_after(self, seconds: float, undo: Undo) -> None:
-        """End a fault after `seconds`, or earlier if the workload is stopped or this task is cancelled."""
-        try:
-            await self.wait_for_stop(seconds)
-        finally:
-            undo()
 
     def pause_worker(self, draw: float) -> Undo:
         """Pause a worker that has no active fault, if there is one. `draw`, in [0, 1), selects it.

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 import secrets
 import sys
 from collections.abc import Callable
@@ -20,11 +19,13 @@ from contextlib import suppress
 
 import structlog
 
+from tenfold.chaos.nemesis.faults.clients import ClientFault, Holder
+from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.leaders import LeaderWatch, record_loop_lag
 from tenfold.chaos.selftest.workloads.generic import clients
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
-from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Undo, Worker, WorkerPool
+from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.lock.clients.observer import Observer
 from tenfold.chaos.selftest.workloads.lock.clients.pacing import keep_fitting_to_host
 from tenfold.chaos.selftest.workloads.lock.clients.turns import LockClients, Options
@@ -42,10 +43,8 @@ from tenfold.node.faults.network import Network
 from tenfold.node.faults.table import FaultTable
 
 HOLDER_COUNT = 4
-KILL_INTERVAL_S = (1.4, 2.2)
-FAULT_INTERVAL_S = (1.5, 4.0)
-"""The range of the time between the end of one pause or partition and the start of the next."""
-FAULT_DURATION_S = (1.0, 4.0)
+KILLS = ClientSchedule([ClientFault.KILL], interval_s=(1.4, 2.2))
+INTERRUPTIONS = ClientSchedule([ClientFault.PAUSE, ClientFault.PARTITION], interval_s=(1.5, 4.0), duration_s=(1.0, 4.0))
 STDIN_BYTES = 65_536
 """The most that a holder reads from stdin at once."""
 
@@ -73,7 +72,6 @@ class HolderProcesses(Observer, WorkerPool):
         assert context.processes is not None
         turns_per_s = context.processes.intensity * Options().turns_per_s
         super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
-        self._rng = random.Random(f"{context.seed}/holders")
         nodes = NodeClient(_dial_with(context.processes.token))
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
 
@@ -87,14 +85,10 @@ class HolderProcesses(Observer, WorkerPool):
             await holder.wait_until_ready()
 
     async def run(self) -> None:
-        await self.run_clients([self._run_holders(), self.run_probes()])
-
-    async def _run_holders(self) -> None:
-        """Inject faults until the workload stops, then wait for the holders to finish their turns."""
-        try:
-            await self.run_clients([self._kill_periodically(), self._pause_or_partition_periodically()])
-        finally:
-            await self.stop_workers()  # The holders must have stopped writing before the final reads.
+        requested = self._process_context.faults
+        kills = KILLS if Holder.name in requested else KILLS.limited_to(requested)
+        schedules = kills.at_intensity(self._process_context.intensity), INTERRUPTIONS.limited_to(requested)
+        await self.run_clients([self.run_under_faults(*schedules), self.run_probes()])
 
     async def close(self) -> None:
         """Stop recording, and stop the holders in case `run` was never reached."""
@@ -106,29 +100,6 @@ class HolderProcesses(Observer, WorkerPool):
         addresses = list(self._process_context.addresses.values())
         settings = {"addresses": addresses, "shards": self._context.shards, "options": self.options}
         return await self.start_worker("holder", __name__, HolderConfig, token=self._process_context.token, **settings)
-
-    async def _kill_periodically(self) -> None:
-        """Keep killing and replacing a random holder, if the run includes such faults.
-
-        The fault kind "kill" applies to both nodes and holders, and the kind "holder" kills only holders.
-        """
-        while not await self.wait_for_stop(self._rng.uniform(*KILL_INTERVAL_S) / self._process_context.intensity):
-            if any(kind in self._process_context.faults for kind in ("kill", "holder")):
-                await self.kill(self._rng.randrange(len(self.workers)))
-
-    def _partition_holder(self, draw: float) -> Undo:
-        """Partition a holder in a random direction. `draw`, from 0 to 1, selects the holder."""
-        return self.partition_worker(draw, self._rng.choice(tuple(PARTITION_DIRECTIONS)))
-
-    async def _pause_or_partition_periodically(self) -> None:
-        """Keep pausing or partitioning one holder at a time, if the run includes such faults."""
-        injectors = {"pause": self.pause_worker, "cut": self._partition_holder}  # by the name of the fault kind
-        enabled = [inject for kind, inject in injectors.items() if kind in self._process_context.faults]
-        while not await self.wait_for_stop(self._rng.uniform(*FAULT_INTERVAL_S)):
-            if enabled:
-                inject = self._rng.choice(enabled)
-                undo = inject(self._rng.random())
-                await self.undo_after(self._rng.uniform(*FAULT_DURATION_S), undo)
 
 
 def _dial_with(token: str) -> Dial:

@@ -12,11 +12,11 @@ The group uses the incremental rebalance protocol (KIP-848) if the seed is odd, 
 from __future__ import annotations
 
 import asyncio
-import random
-from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Literal
 
+from tenfold.chaos.nemesis.faults.clients import ClientFault
+from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
@@ -25,8 +25,9 @@ from tenfold.chaos.selftest.workloads.stream.probes import PROBES
 WRITERS = 2
 READERS = 4
 RECORDS_PER_S = 8000
-FAULT_INTERVAL_RANGE_S = (4.0, 9.0)
-PAUSE_RANGE_S = (1.0, 10.0)
+FAULTS = ClientSchedule(
+    [ClientFault.KILL, ClientFault.LEAVE, ClientFault.PAUSE], interval_s=(4.0, 9.0), duration_s=(1.0, 10.0)
+)
 DRAIN_TIMEOUT_S = 120.0
 SECURITY_SETTINGS = {
     "KAFKA_SECURITY_PROTOCOL": "security.protocol",
@@ -47,7 +48,6 @@ class KafkaWorkload(WorkerPool):
     def __init__(self, context: WorkloadContext) -> None:
         super().__init__(context.recorder)
         self._context = context
-        self._random = random.Random(f"{context.seed}/group")
         self._servers = self._process_context.variables["KAFKA_BOOTSTRAP_SERVERS"]
         variables = self._process_context.variables
         self._security = {setting: variables[name] for name, setting in SECURITY_SETTINGS.items() if name in variables}
@@ -92,33 +92,7 @@ class KafkaWorkload(WorkerPool):
         return await self._start_client("writer" if client.kind == "writer" else "reader")
 
     async def run(self) -> None:
-        """Inject faults into the clients until the workload is stopped, then let them exit."""
-        try:
-            await self.run_clients([self._inject_faults()])
-        finally:
-            await self.stop_workers()  # The clients must have stopped before the final readers start.
-
-    async def _inject_faults(self) -> None:
-        """At random intervals, pause a random client, or kill it or let it leave and then replace it.
-
-        Only the kinds of faults that the run requests are used. Leaving counts as a kind of kill.
-        """
-        faults: list[Callable[[int], Awaitable[None]]] = []
-        if "kill" in self._process_context.faults:
-            faults += [self.kill, self.leave]
-        if "pause" in self._process_context.faults:
-            faults.append(self._pause_client)
-        while not await self.wait_for_stop(self._random.uniform(*FAULT_INTERVAL_RANGE_S)):
-            if faults:
-                fault = self._random.choice(faults)
-                await fault(self._random.randrange(len(self.workers)))
-
-    async def _pause_client(self, position: int) -> None:
-        """Pause the client at this position of `workers` for a random time."""
-        pause_s = self._random.uniform(*PAUSE_RANGE_S)
-        draw = position / len(self.workers)  # `pause_worker` selects a worker by a number in [0, 1)
-        resume = self.pause_worker(draw)
-        await self.undo_after(pause_s, resume)
+        await self.run_under_faults(FAULTS.limited_to(self._process_context.faults))
 
     async def read_back(self) -> None:
         """Start one more reader for what is left of the input, and one for the whole output.

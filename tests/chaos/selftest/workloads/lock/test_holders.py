@@ -17,6 +17,7 @@ import psutil
 import pytest
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.nemesis.faults.clients import ClientFault
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.chaos.selftest.workloads.generic.interface import ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.workers import PARTITION_DIRECTIONS, Worker
@@ -94,7 +95,7 @@ async def test_a_holder_that_is_being_killed_gets_no_other_fault(
     assert (holders.operations, holders.unknown) == (2, 1)
     with (tmp_path / "holder-one.jsonl").open("a") as file:
         file.write('"fail"}\n')
-    await holders.kill(0)
+    await holders.replace_worker(0, ClientFault.KILL)
     assert first.process.returncode == -9 and (holders.operations, holders.unknown) == (4, 2), (
         "as in the summary, its last operation counts, the one that it left open is unknown, and none counts twice"
     )
@@ -153,5 +154,5 @@ async def test_a_worker_that_ignores_the_request_to_leave_is_killed(
 
     monkeypatch.setattr(holders, "start_replacement", reuse_other)
     async with asyncio.timeout(10):
-        await holders.leave(0)
+        await holders.replace_worker(0, ClientFault.LEAVE)
     assert stuck.process.returncode == -signal.SIGKILL
