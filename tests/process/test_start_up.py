@@ -28,6 +28,7 @@ NOT_IN_A_NODE = (
     ),
     "tenfold.node.protocols.memcached",
     "tenfold.node.protocols.bolt",
+    "tenfold.node.engines.postgres",
     "neo4j",
     *("tenfold.node.protocols.zookeeper", "tenfold.node.engines.zookeeper.model", "kazoo"),
     *("tenfold.node.protocols.mongodb", "bson"),

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator
 from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.postgres import programs
 from tenfold.node.engines.postgres.settings import SUPERUSER
-from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest
 
 PIECE_BYTES = 1 << 20
 """The most bytes of the archive that are yielded at a time."""
@@ -59,19 +57,3 @@ async def read_base_backup(node_directory: Path) -> AsyncGenerator[bytes, None]:
             stderr_file.seek(0)
             reason = " ".join(stderr_file.read().decode(errors="replace").split())
             raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres: {reason}")
-
-
-class BaseBackupService:
-    """The RPC service `PostgresBackup`, for a backup that is taken from another host."""
-
-    async def read(self, request: BaseBackupRequest, context: object) -> AsyncIterator[BaseBackupPiece]:
-        """Stream a base backup of this node's server. A final, empty piece with `last` shows that it is complete.
-
-        The node's directory is the working directory. Fails with UNAVAILABLE if the node has no Postgres data.
-        """
-        if not programs.DATA.exists():
-            raise TenfoldError(Code.UNAVAILABLE, "cannot back up Postgres: this node has no copy of it")
-        async with aclosing(read_base_backup(Path.cwd())) as pieces:
-            async for piece in pieces:
-                yield BaseBackupPiece(data=piece)
-        yield BaseBackupPiece(last=True)
