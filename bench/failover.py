@@ -18,6 +18,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.cluster import SHARDS, BenchCluster, RandomData
+from tenfold.bench.faults import injected
 from tenfold.bench.peers import etcd
 from tenfold.bench.peers.servers import enter_temporary_directory
 from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
@@ -84,9 +85,8 @@ async def _fail_over_tenfold(cluster: BenchCluster, data: RandomData) -> float:
         await cluster.client.kv.put(key, data.value)
 
     killed_at = asyncio.get_running_loop().time()
-    await cluster.local.kill(victim)
-    gaps_ms = await asyncio.gather(*(measure_gap_ms(partial(put_in_shard, shard), killed_at) for shard in shards))
-    await cluster.local.restart(victim)
+    async with injected(cluster.local, "kill", victim):
+        gaps_ms = await asyncio.gather(*(measure_gap_ms(partial(put_in_shard, shard), killed_at) for shard in shards))
     await cluster.wait_until_caught_up()
     return max(gaps_ms)
 
