@@ -1,7 +1,7 @@
 """`tenfold chaos`: test your program, or Tenfold itself, under faults.
 
-`chaos explore`, `chaos test` and `chaos replay` test the user's own program. They are defined in `programs/`, and only
-registered here. The rest of this module is about testing Tenfold itself.
+`chaos explore`, `chaos test` and `chaos replay` test the user's own program. They are defined in `programs/`, which is
+imported only for them. The rest of this module is about testing Tenfold itself.
 
 `chaos run` runs an experiment: built-in workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
@@ -18,6 +18,7 @@ import asyncio
 import inspect
 from collections.abc import Iterable
 from functools import partial
+from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
 
@@ -27,15 +28,13 @@ from tenfold.chaos.base.run_directory import create_run_directory, to_directory_
 from tenfold.chaos.nemesis.catalog import FAULTS, fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
-from tenfold.chaos.programs import chaos_test_command, replay_command
-from tenfold.chaos.programs.explore.command import command_line as explore
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
 from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Output, fail, note
-from tenfold.client.cli.overview import CHOOSING_FAULTS
+from tenfold.client.cli.overview import CHOOSING_FAULTS, TENFOLD_ITSELF, YOUR_PROGRAM
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.remote.target import target_in_environment
@@ -55,9 +54,7 @@ WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
 """The services whose workload has another name."""
 ALL_SERVICES = ",".join(workloads_with("workload"))
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
-YOUR_PROGRAM = "Test your program"
-TENFOLD_ITSELF = "Test Tenfold itself"
-"""The headings of `tenfold chaos --help`."""
+PROGRAM_COMMANDS = "tenfold.chaos.programs.commands"
 DEFAULT_REPLICAS = 3
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
@@ -87,9 +84,12 @@ class PresetGroup(Group):
         default.format_help(type(context)(default, parent=context.parent, info_name=context.info_name), formatter)
 
 
-app = typer.Typer(no_args_is_help=True, epilog=CHOOSING_FAULTS)
+app = typer.Typer(
+    no_args_is_help=True,
+    epilog=CHOOSING_FAULTS,
+    cls=Group.with_late_commands(["explore", "test", "replay"], lambda _: import_module(PROGRAM_COMMANDS).app),
+)
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
-run_app = typer.Typer(no_args_is_help=True, cls=PresetGroup)
 RUN_HELP = (
     "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
@@ -98,20 +98,6 @@ RUN_HELP = (
     "or pass the options of `any`.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
-)
-command(app, "explore", rich_help_panel=YOUR_PROGRAM, interrupted=explore.INTERRUPTED_MESSAGE)(explore.chaos_explore)
-command(app, "test", rich_help_panel=YOUR_PROGRAM, interrupted=chaos_test_command.INTERRUPTED_MESSAGE)(
-    chaos_test_command.chaos_test
-)
-command(app, "replay", rich_help_panel=YOUR_PROGRAM, interrupted=replay_command.INTERRUPTED_MESSAGE)(
-    replay_command.chaos_replay
-)
-app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
-app.add_typer(
-    nemesis_app,
-    name="nemesis",
-    help="Kill random nodes of a running cluster, without a workload or checks.",
-    rich_help_panel=YOUR_PROGRAM,
 )
 
 
@@ -556,8 +542,16 @@ def _with_default(parameter: inspect.Parameter, default: Any) -> inspect.Paramet
     return parameter.replace(default=default)
 
 
-def _register_preset(preset: Preset) -> None:
-    """Add a command that calls `run` with the preset's defaults and offers only its visible options."""
+def _find_preset(name: str) -> Preset:
+    """Return the preset in the `experiment.py` of a service, or one of those for the cluster itself."""
+    if module := load_modules("experiment").get(name):
+        return Preset(name, module.__doc__ or "", module.DEFAULTS, module.HIDDEN_OPTIONS)
+    return next(preset for preset in CLUSTER_PRESETS if preset.name == name)
+
+
+def _load_preset(name: str) -> typer.Typer:
+    """Return an app whose command calls `run` with a preset's defaults, and offers only its visible options."""
+    preset = _find_preset(name)
     defaults: dict[str, Any] = {"name": "" if preset.name == "any" else preset.name, **dict(preset.defaults)}
     hidden = {"name", "in_groups", *preset.hidden_options.split()}
     if preset.name != "any":
@@ -578,18 +572,20 @@ def _register_preset(preset: Preset) -> None:
     # Typer reads the options from this attribute, which function types do not declare.
     run_preset.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run_preset.__doc__ = preset.help
-    command(run_app, preset.name, interrupted=INTERRUPTED_MESSAGE)(run_preset)
+    preset_app = typer.Typer()
+    command(preset_app, name, interrupted=INTERRUPTED_MESSAGE)(run_preset)
+    return preset_app
 
 
-def _register_presets() -> None:
-    """Add the commands for the cluster itself, and one for each service that has an `experiment.py`."""
-    for preset in CLUSTER_PRESETS:
-        _register_preset(preset)
-    for name, module in load_modules("experiment").items():
-        _register_preset(Preset(name, module.__doc__ or "", module.DEFAULTS, module.HIDDEN_OPTIONS))
-
-
-_register_presets()
+PRESET_NAMES = (*(preset.name for preset in CLUSTER_PRESETS), *workloads_with("experiment"))
+run_app = typer.Typer(no_args_is_help=True, cls=PresetGroup.with_late_commands(PRESET_NAMES, _load_preset))
+app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
+app.add_typer(
+    nemesis_app,
+    name="nemesis",
+    help="Kill random nodes of a running cluster, without a workload or checks.",
+    rich_help_panel=YOUR_PROGRAM,
+)
 
 
 def _print_verdict(findings: CheckResult, output: Output, report_path: Path | None = None) -> int:

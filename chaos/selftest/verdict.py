@@ -39,7 +39,6 @@ from tenfold.chaos.selftest.checkers.result import (
 from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, entries_of, find_timed_faults
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
-from tenfold.chaos.selftest.workloads.lock.holds import missed_short_deadline
 from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
@@ -186,7 +185,8 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     undecided = []
     calls = (operation for operation in history.operations if operation.f not in _BACKGROUND_REQUESTS)
     if not history.header.options.get("strict_timing", True):
-        calls = (call for call in calls if not missed_short_deadline(call))
+        specs = [load_modules("workload")[name].WORKLOAD for name in workload_names(history.header)]
+        calls = (call for call in calls if not any(spec.missed_short_deadline(call) for spec in specs))
     errors = [call.error for call in calls if counts_as_failed(call)]
     failed = sum(error not in _INTENDED_FAILURES for error in errors)
     timed_out = sum(error in _TIMEOUTS for error in errors)

@@ -53,3 +53,7 @@ SYNONYMS = (
     ("list", "scan", "ls", "keys"),
 )
 """Verbs for the same job. A group that lacks one suggests the first that it has."""
+
+YOUR_PROGRAM = "Test your program"
+TENFOLD_ITSELF = "Test Tenfold itself"
+"""The headings of `tenfold chaos --help`."""

@@ -4,6 +4,7 @@ Imports are most of the time that both take. A feature that needs one of these m
 """
 
 import asyncio
+import json
 import os
 import subprocess
 import sys
@@ -11,6 +12,7 @@ import sys
 import psutil
 import pytest
 
+from tenfold.chaos.selftest.workloads.registry import workloads_with
 from tenfold.cluster.local import forking, node_command
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.process.command import LIMIT_S, REPOSITORY, is_alive, wait_until
@@ -40,6 +42,7 @@ NOT_IN_A_SHORT_COMMAND = (
     *(f"tenfold.client.{name}" for name in ("blob", "cache", "edge", "items", "lock", "queue", "search", "stream")),
 )
 """`ssl` is missing from both lists because asyncio imports it."""
+NOT_IN_THE_CORE = ("tenfold.chaos.programs", "tenfold.node.engines.postgres")
 
 LIST_MODULES_AT_EXIT = (
     "import atexit, runpy, sys\n"
@@ -58,6 +61,44 @@ def test_a_short_command_imports_only_what_it_uses(cluster_dir):
     command = [sys.executable, "-c", program, "kv", "put", "start-up", "value", "--dir", str(cluster_dir)]
     process = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT_S, cwd=REPOSITORY, check=True)
     assert forbidden_among(process.stdout.split(), NOT_IN_A_SHORT_COMMAND) == []
+
+
+def modules_of(directory, *words):
+    """Run a command in `directory`, and return the JSON that it printed and the modules that it loaded."""
+    program = LIST_MODULES_AT_EXIT + "runpy.run_module('tenfold', run_name='__main__')"
+    command = [sys.executable, "-c", program, *words, "--json"]
+    process = subprocess.run(command, capture_output=True, text=True, timeout=3 * LIMIT_S, cwd=directory)
+    document, _, modules = process.stdout.rstrip().rpartition("\n")
+    assert document, process.stderr
+    return json.loads(document), modules.split()
+
+
+@pytest.mark.long
+def test_up_imports_no_extension(tmp_path):
+    try:
+        _, modules = modules_of(tmp_path, "up", "--nodes", "1", "--shards", "1", "--dir", "c")
+    finally:
+        modules_of(tmp_path, "down", "--dir", "c")
+    assert forbidden_among(modules, [*NOT_IN_THE_CORE, "tenfold.chaos.selftest"]) == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("line", "workloads"),
+    [
+        ("chaos run --nodes 1 --shards 1 --duration 1s --faults clock", "kv,lock,queue,stream,blob"),
+        ("sim run --seed 1 --minutes 0.02", "queue"),
+    ],
+)
+def test_an_experiment_imports_only_its_own_workloads(tmp_path, line, workloads):
+    result, modules = modules_of(tmp_path, *line.split(), "--workload", workloads)
+    assert "verdict" in result and forbidden_among(modules, NOT_IN_THE_CORE) == []
+    folders = {
+        module.rpartition(".")[2]
+        for module in modules
+        if module.startswith("tenfold.chaos.selftest.workloads.") and (REPOSITORY / module.replace(".", "/")).is_dir()
+    }
+    assert folders & {*workloads_with("workload"), *workloads_with("experiment")} == set(workloads.split(","))
 
 
 async def test_a_node_imports_no_protocol_or_slow_library_before_it_is_used(tmp_path, monkeypatch):

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
-from tenfold.chaos.selftest.history import History, Recorder
+from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
@@ -99,3 +99,5 @@ class WorkloadSpec(NamedTuple):
     """The service's other promises that a fault could break, one sentence each. The manual lists them."""
     probes: Sequence[Probe] = ()
     """The scenarios that run around staged failovers on real processes. The workloads of a service share them."""
+    missed_short_deadline: Callable[[Operation], bool] = lambda operation: False
+    """Whether an operation failed only by a deadline of the workload's own, which only `--strict-timing` enforces."""

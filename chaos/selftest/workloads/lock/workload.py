@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.workloads.lock.clients.holders import HolderProcesse
 from tenfold.chaos.selftest.workloads.lock.clients.observer import Observer
 from tenfold.chaos.selftest.workloads.lock.clients.turns import Options
 from tenfold.chaos.selftest.workloads.lock.guarantees import GUARANTEES, NOT_CHECKED
+from tenfold.chaos.selftest.workloads.lock.holds import missed_short_deadline
 
 SIMULATED_CLIENTS_MAX = 3
 """Kept low, because every lease that waits or holds opens an event stream."""
@@ -69,5 +70,11 @@ They are chosen so that some requests hit a limit, but not most of them.
 """
 
 WORKLOAD = WorkloadSpec(
-    create_clients, check_history, LIMIT_RANGES, rate_per_s=50, guarantees=GUARANTEES, not_checked=NOT_CHECKED
+    create_clients,
+    check_history,
+    LIMIT_RANGES,
+    rate_per_s=50,
+    guarantees=GUARANTEES,
+    not_checked=NOT_CHECKED,
+    missed_short_deadline=missed_short_deadline,
 )
