@@ -30,7 +30,8 @@ NOT_IN_A_NODE = (
     ),
     "tenfold.node.protocols.memcached",
     "tenfold.node.protocols.bolt",
-    "tenfold.node.engines.postgres",
+    # Of Postgres, only the search for its programs is loaded, to tell whether SQL can be offered.
+    *("tenfold.node.engines.postgres.base_backup", "tenfold.node.engines.postgres.settings"),
     "neo4j",
     *("tenfold.node.protocols.zookeeper", "tenfold.node.engines.zookeeper.model", "kazoo"),
     *("tenfold.node.protocols.mongodb", "bson"),
@@ -87,7 +88,7 @@ def test_up_imports_no_extension(tmp_path):
     ("line", "workloads"),
     [
         ("chaos run --nodes 1 --shards 1 --duration 1s --faults clock", "kv,lock,queue,stream,blob"),
-        ("sim run --seed 1 --minutes 0.02", "queue"),
+        ("sim run --seed 1 --minutes 0.05", "queue"),
     ],
 )
 def test_an_experiment_imports_only_its_own_workloads(tmp_path, line, workloads):
