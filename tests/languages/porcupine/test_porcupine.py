@@ -56,7 +56,8 @@ def test_generated_histories(count, size, unknown):
 def test_the_history_of_a_real_run(tmp_path):
     options = "--workload", "kv", "--faults", "kill,partition", "--nodes", 3, "--shards", 2, "--duration", "10s"
     with start_command("chaos", "run", *options, "--out", tmp_path / "run") as process:
-        process.communicate(timeout=400)
+        stdout, _ = process.communicate(timeout=400)
+    assert process.returncode == 0, stdout.decode()
     operations = read_history(tmp_path / "run" / "history.jsonl").operations
     assert {("delete", "ok"), ("put", "info")} <= {(operation.f, operation.type) for operation in operations}
     histories = list(group_by_key(operations).values())

@@ -96,8 +96,8 @@ class Watcher:
         return violations[:REPORTED_VIOLATIONS_MAX]
 
     def _find_repeated_writes(self, writes: list[Operation]) -> list[str]:
-        """Find writes, acknowledged or not, that took effect twice. Each write has a unique value."""
-        written = {(write.key, write.value) for write in writes}
+        """Find writes, acknowledged or not, that took effect twice. Each has a unique value, except deletes."""
+        written = {(write.key, write.value) for write in writes if write.value}
         first_versions: dict[tuple[str, str], int] = {}
         violations = []
         for (key, version), value in self._values.items():

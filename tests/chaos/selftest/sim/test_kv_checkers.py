@@ -44,6 +44,14 @@ def test_a_watcher_detects_duplicate_reordered_and_wrong_events():
     assert "one write took effect twice" in watcher.check([write(12, "v12")])[0]
 
 
+def test_two_deletes_of_a_key_are_not_one_write_but_each_must_be_reported():
+    watcher = Watcher(1)
+    for version in (14, 19):
+        watcher.record(WatchEvent(Change.DELETE, b"k", b"", version, None))
+    assert watcher.check([write(14, ""), write(19, "")]) == []
+    assert len(watcher.check([write(14, ""), write(16, ""), write(19, "")])) == 1
+
+
 def test_a_stale_read_that_is_older_than_it_says_is_found():
     seen = [StaleRead(2.0, "k", 6, 950), StaleRead(2.0, "k", 7, 0)]
     assert check_stale_reads(seen, [write(7, "v")]) == []
