@@ -29,6 +29,7 @@ class Segment(msgspec.Struct):
     """A committed segment, as `meta.json` describes it."""
 
     segment_id: str
+    max_doc: int
     deletes: Deletes | None = None
 
     def file_names(self) -> list[str]:
@@ -44,6 +45,13 @@ class IndexMeta(msgspec.Struct):
     """The part of tantivy's `meta.json` that lists the committed segments."""
 
     segments: list[Segment]
+    opstamp: int
+    """Grows with every commit. A merge of segments keeps it."""
+
+    @property
+    def document_count(self) -> int:
+        deleted = sum(segment.deletes.num_deleted_docs for segment in self.segments if segment.deletes)
+        return sum(segment.max_doc for segment in self.segments) - deleted
 
 
 class Footer(msgspec.Struct):
@@ -52,17 +60,21 @@ class Footer(msgspec.Struct):
     crc: int
 
 
+def read_meta(directory: Path) -> IndexMeta:
+    """Return the description of an index's latest commit. Raises OSError or a decoding error."""
+    return msgspec.json.decode((directory / "meta.json").read_bytes(), type=IndexMeta)
+
+
 def is_intact(directory: Path) -> bool:
     """Return whether every file of the committed segments exists and matches its checksum.
 
     A directory without `meta.json` has no committed segments, and is intact. Raises OSError if reading a file fails.
     A merge that deletes a segment during the check looks like damage, which costs a rebuild but loses no data.
     """
-    meta_path = directory / "meta.json"
-    if not meta_path.exists():
+    if not (directory / "meta.json").exists():
         return True
     try:
-        meta = msgspec.json.decode(meta_path.read_bytes(), type=IndexMeta)
+        meta = read_meta(directory)
         return all(_matches_checksum(directory / name) for segment in meta.segments for name in segment.file_names())
     except (FileNotFoundError, msgspec.DecodeError):
         return False

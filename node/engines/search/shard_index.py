@@ -32,6 +32,7 @@ from tenfold.node.engines.search.fields import encode_analysis, parse_fields
 from tenfold.node.engines.search.layout import Layout
 from tenfold.node.engines.search.messages import JsonObject, ShardRequest, ShardResult
 from tenfold.node.engines.search.nested import ancestor_marker
+from tenfold.node.engines.search.position_file import read_position, write_position
 from tenfold.node.engines.search.shard_search import ShardSearch
 from tenfold.node.engines.search.store import DocumentRow
 from tenfold.node.storage.threads import Panic
@@ -41,8 +42,6 @@ HEAP_BYTES = 15_000_000
 HEAP_BYTES_PER_SLOT = 16_000
 """Tantivy counts several kilobytes against the writer's budget for each field. Without this allowance, a wide index is
 flushed after every document, and each flush writes a segment with all of its fields."""
-POSITION_FILE = "at"
-"""Holds `committed_seq`. The documents alone do not show it if the last changes were deletions."""
 MERGE_NICENESS = 19
 """The lowest scheduling priority, for the threads that merge tantivy's segments."""
 QUEUED_DOCUMENTS_MAX = 10_000
@@ -104,9 +103,9 @@ class ShardIndex(Layout):
         self.searcher = self._index.searcher()
         highest = self.searcher.aggregate(Query.all_query(), {"seq": {"max": {"field": "_seq"}}})
         position = int(highest["seq"]["value"] or 0)
-        position_file = self.path / POSITION_FILE
-        if position and position_file.exists():  # an index without documents starts at 0, whatever the file says
-            position = max(position, int(position_file.read_text() or 0))
+        recorded_position = read_position(self.path)
+        if position:  # an index without documents starts at 0, whatever the file says
+            position = max(position, recorded_position)
         self.committed_seq = position
         self.added_seq = position
 
@@ -172,7 +171,7 @@ class ShardIndex(Layout):
             if not self._merges_deprioritized:  # only now have the writer's threads set their names
                 self._merges_deprioritized = True
                 _deprioritize_merge_threads()
-            (self.path / POSITION_FILE).write_text(str(seq))
+            write_position(self.path, seq)
         self.committed_seq = seq
 
     def stop_idle_writer(self) -> None:
