@@ -13,6 +13,7 @@ import fcntl
 import os
 import secrets
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
@@ -20,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats import key_ring
-from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
+from tenfold.cluster.formats.key_ring import KEY_BYTES, DamagedKeys, Ring
 from tenfold.cluster.local.durable_files import replace_file
 from tenfold.cluster.local.layout import MASTER_KEYS
 
@@ -63,7 +64,8 @@ class DataKeyCipher:
             return AESGCM(keys[name]).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
         except InvalidTag:
             raise TenfoldError(
-                Code.CONDITION_FAILED, f"the master key {name} is not the key that encrypted this data"
+                Code.CONDITION_FAILED,
+                f"the master key {name} is not the key that encrypted this data; restore {MASTER_KEYS}",
             ) from None
 
 
@@ -78,10 +80,10 @@ class MasterKeys(DataKeyCipher):
     def _load_keys(self) -> Ring:
         """Return the keys by name, rereading the file if it has changed. The first process to need a key creates it."""
         if not self._path.exists():
-            self._update_file(lambda lines: lines or [_new_key_line()])
+            self._update_file(lambda stored: stored or key_ring.new_key())
         status = self._path.stat()
         if (status.st_mtime_ns, status.st_size) != self._cached_version:
-            self._ring = _parse(self._path.read_text().splitlines())
+            self._ring = _read_ring(self._path)
             self._cached_version = (status.st_mtime_ns, status.st_size)
         return self._ring
 
@@ -93,22 +95,32 @@ class MasterKeys(DataKeyCipher):
         stored = self._load_keys() if self._path.exists() or self._path.is_symlink() else {}
         if key_ring.merge(stored, ring) == stored:
             return stored
-        self._update_file(lambda lines: format_ring(key_ring.merge(_parse(lines), ring)))
+        self._update_file(lambda stored: key_ring.merge(stored, ring))
         return self._load_keys()
+
+    def repair(self, ring: Ring) -> None:
+        """Replace a damaged file with the keys of other hosts."""
+        self._update_file(lambda stored: key_ring.merge(stored, ring), replaces_damaged=True)
+
+    def open(self, sealed: bytes, name: str) -> bytes:
+        """Decrypt a data key. A missing file is not created for that, because a new key would decrypt nothing."""
+        if not os.path.lexists(self._path):
+            raise TenfoldError(Code.CONDITION_FAILED, f"{self._path.absolute()} is missing; restore it or a backup")
+        return super().open(sealed, name)
 
     def renew(self) -> None:
         """Start a key rotation by adding a master key.
 
         If there are several keys already, an earlier rotation is unfinished. Nothing is added, so that it can resume.
         """
-        self._update_file(lambda lines: [*lines, _new_key_line()] if len(lines) < 2 else lines)
+        self._update_file(lambda stored: stored | key_ring.new_key() if len(stored) < 2 else stored)
 
     def remove(self, names: list[str]) -> None:
         """Remove the master keys with these names. No data key may be encrypted with them any more."""
-        self._update_file(lambda lines: [line for line in lines if line.split()[0] not in names])
+        self._update_file(lambda stored: {name: key for name, key in stored.items() if name not in names})
 
-    def _update_file(self, update: Callable[[list[str]], list[str]]) -> None:
-        """Replace the file's lines with `update(lines)`, under a lock on its directory.
+    def _update_file(self, update: Callable[[Ring], Ring], *, replaces_damaged: bool = False) -> None:
+        """Replace the file's ring with `update(ring)`, under a lock on its directory.
 
         Raises Unavailable if the file is a dangling symbolic link, for example to a disk that is not mounted yet.
         """
@@ -118,23 +130,28 @@ class MasterKeys(DataKeyCipher):
         try:
             fcntl.flock(directory, fcntl.LOCK_EX)
             path = self._path.resolve()
-            lines = [line for line in path.read_text().splitlines() if line.strip()] if path.exists() else []
-            replace_file(path, "".join(f"{line}\n" for line in update(lines)).encode())
+            try:
+                stored = _read_ring(path) if path.exists() else {}
+            except DamagedKeys:
+                if not replaces_damaged:
+                    raise
+                stored = {}
+            replace_file(path, "".join(f"{line}\n" for line in format_ring(update(stored))).encode())
             self._cached_version = None  # The new file may have the same size and, on a coarse clock, the same time.
         finally:
             os.close(directory)
 
 
-def _parse(lines: list[str]) -> Ring:
-    """Return the keys in the lines of a master key file."""
-    return {name: bytes.fromhex(key) for name, key in (line.split() for line in lines if line.strip())}
+def _read_ring(path: Path) -> Ring:
+    """Return the keys in a master key file. Raises DamagedKeys."""
+    with suppress(ValueError):
+        lines = filter(str.strip, path.read_text("utf-8-sig").splitlines())
+        ring = {name: bytes.fromhex(key) for name, key in map(str.split, lines)}
+        if ring and all(key_ring.is_intact(name, key) for name, key in ring.items()):
+            return ring
+    raise DamagedKeys(Code.CONDITION_FAILED, f"{path.absolute()} is damaged; restore that file or a backup")
 
 
 def format_ring(ring: Ring) -> list[str]:
     """Return the lines of a master key file."""
     return [f"{name} {key.hex()}" for name, key in ring.items()]
-
-
-def _new_key_line() -> str:
-    """Return a line of the file with a random name and a new key."""
-    return f"{secrets.token_hex(4)} {secrets.token_hex(KEY_BYTES)}"

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.formats.key_ring import KEY_BYTES, Ring
+from tenfold.cluster.formats.key_ring import KEY_BYTES, DamagedKeys, Ring, merge
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.remote.master_keys import exchange_with
 from tenfold.cluster.ring.zones import is_majority
@@ -97,19 +97,24 @@ class KeyExchange:
         outcomes = await asyncio.gather(*(exchange_with(self._nodes, address, own_ring) for address in addresses))
         # The outcome is None for a peer that did not answer.
         rings = {peer: ring for peer, ring in zip(peers, outcomes, strict=True) if ring is not None}
+        if not own_ring and any(rings.values()):
+            await asyncio.to_thread(self._master_keys().repair, merge(*rings.values()))
         for ring in rings.values():
             own_ring = await self._merge(ring)
         self._up_to_date_peers = set(rings)
         rings[host.node.config.node] = own_ring
         members = [host.node.config.node, *host.node.peers.members()]
-        for name in own_ring:
-            holders = [node for node in members if name in rings.get(node, ())]
+        for name, key in own_ring.items():
+            holders = [node for node in members if rings.get(node, {}).get(name) == key]
             if is_majority(holders, members, host.node.map.current):
                 self._on_majority.add(name)
 
     async def _read_ring(self) -> Ring:
-        """Return this node's ring. Raises Unavailable if its file cannot be read."""
-        return await self._merge({})  # Merging an empty ring adds nothing.
+        """Return this node's ring, which is empty if its file is missing or damaged. Raises Unavailable."""
+        try:
+            return await self._merge({})  # Merging an empty ring adds nothing.
+        except DamagedKeys:
+            return {}
 
     async def _merge(self, ring: Ring) -> Ring:
         """Merge `ring` into this node's file, and return the merged ring. Raises Unavailable on an I/O error."""

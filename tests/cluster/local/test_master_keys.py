@@ -22,3 +22,13 @@ def test_a_dangling_link_is_not_followed_to_create_a_new_file(tmp_path, change):
     with pytest.raises(TenfoldError, match="master-keys links to"):
         change(MasterKeys(path))
     assert not target.exists()
+
+
+def test_a_flipped_bit_anywhere_is_named_and_encrypts_nothing(tmp_path):
+    path = tmp_path / "master-keys"
+    MasterKeys(path).new()
+    intact = path.read_bytes().strip()
+    for offset, byte in enumerate(intact):
+        path.write_bytes(intact[:offset] + bytes([byte ^ 1]) + intact[offset + 1 :])
+        with pytest.raises(TenfoldError, match="master-keys is damaged"):
+            MasterKeys(path).new()

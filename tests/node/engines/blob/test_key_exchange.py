@@ -1,11 +1,12 @@
 """Hosts with master key files of their own read each other's data keys, and use a new key only once it is safe."""
 
+import os
 from types import SimpleNamespace
 
 import pytest
 
 from tenfold.cluster.errors import TenfoldError, Unavailable
-from tenfold.cluster.formats.key_ring import begin_rotation
+from tenfold.cluster.formats.key_ring import begin_rotation, end_rotation
 from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.shard_map import first_map
@@ -78,3 +79,27 @@ async def test_a_zone_with_most_nodes_is_neither_enough_nor_needed_for_a_key(tmp
         await hosts.exchanges["n3"].require_on_majority(name)
     hosts.down = {"n3", "n4", "n5"}
     await hosts.exchanges["n1"].require_on_majority(name)
+
+
+async def test_a_damaged_file_is_repaired_from_the_other_hosts_and_never_passed_on(tmp_path):
+    hosts = Hosts(tmp_path)
+    ring = end_rotation(begin_rotation(FIRST))
+    for file in hosts.files.values():
+        file.merge(ring)
+    intact = (tmp_path / "n2").read_bytes()
+    for damaged in (b"3" + intact[1:], intact[:-9] + b"00000000\n", intact[:40], b""):
+        (tmp_path / "n2").write_bytes(damaged)
+        os.utime(tmp_path / "n2", (0, 0))  # The clock may be too coarse to show the change.
+        for node in ("n1", "n2"):
+            await hosts.exchanges[node].sync_keys_to_decrypt("unknown")
+        assert {(tmp_path / node).read_bytes() for node in hosts.files} == {intact}
+
+
+async def test_a_damaged_key_without_a_checksum_neither_spreads_nor_encrypts(tmp_path):
+    hosts = Hosts(tmp_path)
+    (name,) = FIRST
+    (tmp_path / "n2").write_text(f"{name} {'01' * 32}")
+    with pytest.raises(Unavailable, match="majority"):
+        await hosts.exchanges["n2"].require_on_majority(name)
+    await hosts.exchanges["n1"].require_on_majority(name)
+    assert hosts.files["n1"].merge({}) == hosts.files["n3"].merge({}) == FIRST
