@@ -9,8 +9,9 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.durable_files import make_directory, replace_file
-from tenfold.cluster.security.certificates import KeyPair, create_authority
+from tenfold.cluster.security.certificates import KeyPair, create_authority, load_authority
 
 TLS_DIRECTORY = "tls"
 
@@ -43,5 +44,11 @@ class ClientTls:
             self._root.rmdir()
 
     def read_authority(self) -> KeyPair:
-        """Return the CA's certificate and key. Raises OSError."""
-        return KeyPair(self._ca_path.read_bytes(), self._key_path.read_bytes())
+        """Return the CA's certificate and key. Raises InvalidArgument if either is missing or damaged."""
+        return load_authority(self._ca_path, self._key_path)
+
+    def check_complete(self) -> None:
+        """Raise InvalidArgument if only the key is left, so that a lost certificate does not turn TLS off."""
+        if self._key_path.exists() and not self.ca_file:
+            advice = f"restore it, create a new CA with --tls, or delete {self._key_path.name} to go without TLS"
+            raise invalid("tls", f"{self._ca_path} is missing; {advice}")

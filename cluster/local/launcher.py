@@ -94,6 +94,15 @@ class Launcher:
         """The contents of cluster.json, read on every access because another command may have changed them."""
         return self.layout.read()
 
+    def verified_cluster_file(self) -> ClusterFile:
+        """Return the contents of cluster.json, unless it contradicts the nodes' records or the nodes that are alive."""
+        cluster = self.layout.read_verified()
+        changes = [self.layout.changed_protocol_setting(cluster, node) for node in self.processes(cluster.names)]
+        if changes and all(changes):  # Otherwise a node.json is damaged, which the next start replaces.
+            problem = f"{self.layout.cluster_path}: {changes[0]} differs from that of the running nodes"
+            raise invalid("dir", f"{problem}; restore it, or stop them first with `tenfold down`")
+        return cluster
+
     def processes(self, nodes: Sequence[str]) -> dict[str, psutil.Process]:
         """Return the live process of each of `nodes` that has one, and reap the children that have exited."""
         for node in [node for node, child in self._children.items() if child.poll() is not None]:
@@ -152,7 +161,7 @@ class Launcher:
         async with directory_lock(self.layout.lock_path):
             alive = self.processes(nodes)
             down = [node for node in nodes if node not in alive]
-            cluster = self.layout.read_verified()
+            cluster = self.verified_cluster_file()
             self.moved = {}
             self.lost = [node for node in down if self.layout.is_lost(cluster.entry(node))]
             unusable = self._unusable_directories(cluster)
@@ -199,7 +208,7 @@ class Launcher:
         if count < 1:
             raise invalid("count", f"{count}, must be at least 1")
         async with directory_lock(self.layout.lock_path):
-            cluster = self.layout.read_verified()
+            cluster = self.verified_cluster_file()
             added_later = [entry for entry in cluster.nodes if not entry.is_founding]
             never_joined = [entry for entry in added_later if entry.node not in member_names]
             alive = self.processes([entry.node for entry in never_joined])
@@ -225,7 +234,7 @@ class Launcher:
     async def dismiss(self, node: str) -> None:
         """Stop a removed node, take it out of cluster.json and delete its directory. Idempotent."""
         async with directory_lock(self.layout.lock_path):
-            cluster = self.layout.read_verified()
+            cluster = self.verified_cluster_file()
             if node in cluster.names:
                 await self.stop([node])
                 cluster.remove(node)
@@ -264,6 +273,8 @@ class Launcher:
     def _apply_tls(self, cluster: ClusterFile) -> None:
         """Create or delete the CA for clients. Raises InvalidArgument for a change while any node is alive."""
         files = ClientTls(self.layout.root)
+        if self.tls is None:
+            files.check_complete()
         if self.tls is None or self.tls == bool(files.ca_file):
             return
         if self.processes(cluster.names):

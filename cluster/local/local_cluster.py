@@ -341,7 +341,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         Returns once they accept connections, which may be before their replicas have caught up. The result lists the
         nodes that had to be killed.
         """
-        chosen = check_node_names(self.layout.read_verified(), nodes)  # Stop no node that could not start again.
+        chosen = check_node_names(self.launcher.verified_cluster_file(), nodes)  # Stop none that could not start.
         killed = await self.launcher.stop(chosen)
         await self.launcher.start(chosen)
         return killed
@@ -359,7 +359,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         """
         _, report = resolve_argument("report", report, tell, unset=_discard_line)
         restart = RollingRestart(self.launcher, self._status_replies, self.shard_map, report)
-        chosen = check_node_names(self.layout.read_verified(), nodes) or self.nodes
+        chosen = check_node_names(self.launcher.verified_cluster_file(), nodes) or self.nodes
         async with directory_lock(self.layout.rolling_path, wait_s=0):
             return await restart.run(chosen)
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.security.addresses import parse_ip
 
 if TYPE_CHECKING:  # cryptography is slow to import, and clients need only the two names below.
@@ -30,6 +32,26 @@ class KeyPair(NamedTuple):
 
     def __repr__(self) -> str:
         return "KeyPair(...)"
+
+
+def load_authority(certificate_path: Path, key_path: Path) -> KeyPair:
+    """Read a CA, and verify its signature and its key. Raises InvalidArgument, naming the file that is damaged."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    path = certificate_path
+    try:
+        certificate_pem = path.read_text("ascii").encode()
+        certificate = x509.load_pem_x509_certificate(certificate_pem)
+        certificate.verify_directly_issued_by(certificate)
+        path = key_path
+        key_pem = path.read_bytes()
+        if load_pem_private_key(key_pem, password=None).public_key() != certificate.public_key():
+            raise ValueError("it is the key of another certificate")
+    except Exception as error:  # The library's errors have no common base class.
+        problem = error.strerror if isinstance(error, OSError) else "it is damaged"
+        raise invalid("dir", f"{path.absolute()}: {problem}, so no certificate can be issued; restore it") from error
+    return KeyPair(certificate_pem, key_pem)
 
 
 def create_authority(cluster_id: str) -> KeyPair:

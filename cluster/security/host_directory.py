@@ -14,12 +14,13 @@ from __future__ import annotations
 
 from pathlib import Path
 from shlex import quote
+from zlib import crc32
 
 import msgspec
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.durable_files import make_directory, replace_file
-from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.certificates import KeyPair, load_authority
 from tenfold.cluster.security.token import Token, hash_certificate
 
 FORMAT = 1
@@ -38,6 +39,16 @@ class Secrets(msgspec.Struct):
 
     def __repr__(self) -> str:
         return f"Secrets(version={self.version})"
+
+
+class _StoredChecksum(msgspec.Struct):
+    """A further field of the secrets file, which 0.7.0 and earlier neither write nor read."""
+
+    crc: int | None = None
+
+
+def _checksum(secrets: Secrets) -> int:
+    return crc32(msgspec.json.encode([secrets.version, secrets.token_secret, secrets.secret]))
 
 
 class TrustFiles:
@@ -59,20 +70,25 @@ class TrustFiles:
         self.write_secrets(secrets)
 
     def read_authority(self) -> KeyPair:
-        return KeyPair(_read(self.ca_path), _read(self.key_path))
+        return load_authority(self.ca_path, self.key_path)
 
     def read_secrets(self) -> Secrets:
         """Read the secrets file. Raises InvalidArgument if it is unreadable, invalid or in a newer format."""
+        content = _read(self.secrets_path)
         try:
-            secrets = msgspec.json.decode(_read(self.secrets_path), type=Secrets)
-        except msgspec.DecodeError as error:
+            secrets = msgspec.json.decode(content, type=Secrets)
+            checksum = msgspec.json.decode(content, type=_StoredChecksum).crc
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise invalid("dir", f"{self.secrets_path}: {error}") from None
         if secrets.format > FORMAT:
             raise invalid("dir", f"{self.secrets_path} has format {secrets.format}, newer than this program's {FORMAT}")
+        if checksum not in (None, _checksum(secrets)):
+            raise invalid("dir", f"{self.secrets_path} is damaged; copy it from another host")
         return secrets
 
     def write_secrets(self, secrets: Secrets) -> None:
-        replace_file(self.secrets_path, msgspec.json.encode(secrets))
+        fields = msgspec.structs.asdict(secrets) | {"crc": _checksum(secrets)}
+        replace_file(self.secrets_path, msgspec.json.encode(fields))
 
     def token(self) -> Token:
         """Return the join token in its full form."""

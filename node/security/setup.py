@@ -55,7 +55,7 @@ def _local_security(config: NodeConfig, settings: ProtocolSettings, tls: ClientT
         try:
             authority = tls.read_authority()
             security.certificate = NodeCertificate(authority, config.node, [config.host], CERTIFICATE_LIFETIME_S)
-        except (OSError, ValueError) as error:
+        except ValueError as error:
             raise invalid("dir", f"{tls.ca_file}: no certificate can be issued: {error}") from None
         security.ca_file = Path(tls.ca_file)
     return security

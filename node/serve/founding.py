@@ -120,7 +120,7 @@ def read_founding(files: TrustFiles) -> Founding | None:
         return msgspec.json.decode(files.founding_path.read_bytes(), type=Founding)
     except FileNotFoundError:
         return None
-    except msgspec.DecodeError as error:
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise invalid("dir", f"{files.founding_path}: {error}") from None
 
 

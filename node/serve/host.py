@@ -57,14 +57,15 @@ def _check_options_suit_directory(host: HostDirectory, options: ServeOptions) ->
         raise invalid("init", "is needed for --expect, --shards, --replicas, --protocols, --repair-after and --no-auth")
     if host.exists():
         return
+    if stray := next(host.root.glob(f"*/{NODE_FILE}"), None):
+        problem = f"{stray.parent} has lost its folder `trust`, or the file `secrets` in it"
+        raise invalid("dir", f"{problem}; restore that, or delete the directory and use --join")
     if not options.init and not options.join:
         raise invalid("dir", f"{host.root} contains no node; use --init on the first host and --join on the others")
     if not options.join:
         options.chosen_token_secret()  # Raises if the token cannot be used for a new cluster.
     elif options.token is None:
         raise missing_token()
-    if stray := next(host.root.glob(f"*/{NODE_FILE}"), None):
-        raise invalid("dir", f"{stray.parent} has lost its folder `trust`; delete the directory and use --join")
 
 
 def _lock(host: HostDirectory) -> None:
@@ -89,6 +90,7 @@ async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
         if not host.exists():
             create_cluster(host, options)
         directory = host.node_directory
+        TrustFiles(directory).read_authority()  # A damaged certificate would look like that of another cluster.
         _check_same_node(directory, options)
         config = await _load_or_build_config(directory, options)
     # Delete the id under which this host enrolled. If it ever loses the node's directory, it must count as a new host.

@@ -75,7 +75,7 @@ async def rotate_local_secret(layout: Layout) -> Rotation:
     without authentication.
     """
     async with directory_lock(layout.lock_path):
-        cluster = layout.read()
+        cluster = layout.read_verified()
         if cluster.protocols is None or not cluster.protocols.secret:
             raise invalid("rotate_secret", "this cluster runs without authentication, so it has no secret")
         secret = new_secret()

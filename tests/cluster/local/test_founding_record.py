@@ -86,3 +86,13 @@ def test_a_damaged_record_counts_as_missing(tmp_path):
     path = used_directory(tmp_path).node_directory("n1") / RECORD_FILE
     path.write_bytes(path.read_bytes().replace(b'"shards":3', b'"shards":2'))
     assert read_record(path.parent) is None
+
+
+def test_the_secret_may_change_only_while_all_nodes_are_down(tmp_path, monkeypatch):
+    layout = used_directory(tmp_path)
+    layout.cluster_path.write_text(layout.cluster_path.read_text().replace('"secret": "', '"secret": "other'))
+    launcher = Launcher(layout)
+    assert launcher.verified_cluster_file().protocols.secret == "other"
+    monkeypatch.setattr(launcher, "processes", lambda _: ["n1", "n3"])
+    with refused(Code.INVALID_ARGUMENT, "secret differs from that of the running nodes"):
+        launcher.verified_cluster_file()
