@@ -284,7 +284,7 @@ def test_tidy():
 
 @pytest.mark.long
 def test_a_warning_causes_no_500_and_a_real_one_comes_with_its_exception(project):
-    project.write(WARNING_TEST, "filterwarnings = error::UserWarning")
+    project.write(WARNING_TEST, "filterwarnings = error:it is already gone")
     (project.root / "app.py").write_text(WARNING_APP)
     report, output = explore(project, "--tenfold-faults=double-submit")
     (warning,) = report["warnings"]
