@@ -18,6 +18,7 @@ from typing import Any
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.fault import NodeFault
+from tenfold.chaos.nemesis.schedules.rounds import STEP_TIMEOUT_S
 from tenfold.chaos.nemesis.steps import FaultLog, StepRunner
 from tenfold.chaos.nemesis.target import NotCaughtUp, Target
 
@@ -47,7 +48,13 @@ class Nemesis:
         self.down += _taken_down(fault, entry)
         self.injected[fault.step.name] += 1
         await self.steps.run_on_all(
-            fault.step.name, fault.nodes, fault.inject(), note=note, entry=entry, delay_ms=fault.longest_delay_ms
+            fault.step.name,
+            fault.nodes,
+            fault.inject(),
+            within_s=STEP_TIMEOUT_S,
+            note=note,
+            entry=entry,
+            delay_ms=fault.longest_delay_ms,
         )
 
     async def _describe_leadership(self, fault: NodeFault) -> str:
@@ -57,7 +64,9 @@ class Nemesis:
     async def undo(self, fault: NodeFault, note: str = "") -> None:
         """End a fault. Raises RecoveryError, and the fault then stays active, so that `heal` tries again."""
         entry = self._active[fault]
-        await self.steps.run_on_all(fault.step.undo_step, fault.nodes, fault.undo(), note=note, entry=entry)
+        await self.steps.run_on_all(
+            fault.step.undo_step, fault.nodes, fault.undo(), within_s=STEP_TIMEOUT_S, note=note, entry=entry
+        )
         del self._active[fault]
         if entry is not None:
             self._timeline_ended_at = asyncio.get_running_loop().time()

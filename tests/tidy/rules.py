@@ -11,7 +11,7 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 
 ADAPTERS = (
     "chaos/programs/against/",
-    "chaos/programs/chaos_test/crashes.py",
+    "chaos/nemesis/real_target.py",
     "chaos/programs/chaos_test/injector.py",
     "chaos/programs/in_process/",
     "chaos/programs/isolation/relay.py",

@@ -34,7 +34,8 @@ class StagedFault(NodeFault):
 
     @property
     def note(self) -> str:
-        return self._fault.note or f"leads data shards {sorted(self._failover.shards)}; cut off first"
+        shards = sorted(self._failover.shards)
+        return self._fault.note or (f"leads data shards {shards}; cut off first" if shards else "cut off first")
 
     async def inject(self) -> None:
         if self.step.effects & Effect.KILLS:

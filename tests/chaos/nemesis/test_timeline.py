@@ -29,8 +29,9 @@ def run(entries, duration_s=10, random_faults=(), cluster=None):
 
     async def main():
         clock = asyncio.get_running_loop().time
-        nemesis = Nemesis(RealTarget(cluster), Recorder(file, make_header(1, {}, {}), lambda: round(clock() * 1e9)))
-        await asyncio.sleep(SETUP_S)
+        start_ns = round((clock() - SETUP_S) * 1e9)
+        recorder = Recorder(file, make_header(1, {}, {}), lambda: round(clock() * 1e9), start=start_ns)
+        nemesis = Nemesis(RealTarget(cluster), recorder)
         timeline = Timeline(nemesis, entries, duration_s, seed=1)
         schedule = RandomSchedule(nemesis, must_wait=timeline.takes_node_down_soon)
         await schedule.start()
@@ -88,6 +89,14 @@ def test_a_long_outage_of_all_nodes_is_one_fault_and_no_failure_to_recover():
 def test_a_node_that_never_catches_up_is_still_reported():
     with pytest.raises(RecoveryError, match="60 s after the fault of n1 was undone"):
         run([Entry("kill", "n1", 1, 1)], cluster=FakeCluster(5, 1, lag_looks=10**6))
+
+
+@pytest.mark.parametrize("step", ["kill", "restart"])
+def test_a_step_that_hangs_ends_the_run(step):
+    cluster = FakeCluster()
+    setattr(cluster, step, lambda node: asyncio.Event().wait())
+    with pytest.raises(RecoveryError, match=f"{step} of n1 failed: did not finish within 120 s"):
+        run([Entry("kill", "n1", 1, 1)], cluster=cluster)
 
 
 def test_random_faults_keep_clear_of_the_timeline():
