@@ -1,19 +1,31 @@
-"""Keep grpc.aio's completion thread alive for the life of the process.
+"""Keep grpc.aio's completion thread alive for the life of the process, and from blocking.
 
 grpc.aio has one thread per process that delivers completed operations to event loops. It stops that thread in the
 destructor of the last channel or server, possibly during garbage collection. There it can wait for the thread while the
 thread waits for a loop that no longer exists, and the process hangs (gRPC issue 22365).
+
+The thread wakes a loop by writing one byte per operation to a socket. The loop handles all waiting operations but reads
+only one byte, so on a busy loop the socket fills up. The thread then blocks until about 210 further turns of the loop
+have read enough, and meanwhile no call of the process completes or even times out. We discard the surplus bytes.
 
 A fork does not copy the thread and gRPC does not start another, so calls in a forked child would never complete.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
-from functools import cache
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import cache, partial
+from itertools import count
 
 from tenfold.cluster.errors import invalid
 
+DRAIN_EVERY = 8
+"""Only one wake-up in this many pays for the extra system calls."""
+DRAIN_BYTES_MAX = 4096
 FORK_EARLIER = 'fork before the first client starts, or use multiprocessing.get_context("spawn")'
 """The advice that ends every error about using a client after a fork."""
 
@@ -27,7 +39,42 @@ def ensure_started() -> None:
     import grpc.aio
 
     require_same_process()
-    grpc.aio.init_grpc_aio()
+    with _draining_new_readers(asyncio.get_running_loop()):
+        grpc.aio.init_grpc_aio()
+
+
+@contextmanager
+def _draining_new_readers(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
+    """Wrap the reader that grpc.aio adds to a loop when it first sees it. Its socket is not otherwise accessible."""
+    add_reader = loop.add_reader
+
+    def add_draining_reader(source: socket.socket | int, handle: Callable[..., object], *arguments: object) -> None:
+        reader: Callable[[], object] = partial(handle, *arguments)
+        add_reader(source, _draining(source, reader) if isinstance(source, socket.socket) else reader)
+
+    attributes = getattr(loop, "__dict__", {})
+    attributes["add_reader"] = add_draining_reader
+    try:
+        yield
+    finally:
+        del attributes["add_reader"]
+
+
+def _draining(wake_ups: socket.socket, handle: Callable[[], object]) -> Callable[[], None]:
+    """Return a reader that now and then discards all bytes but the one that `handle` reads.
+
+    No wake-up is lost, because `handle` runs afterwards and takes every operation that those bytes announced.
+    """
+    turns = count(1)
+
+    def read() -> None:
+        if next(turns) % DRAIN_EVERY == 0:
+            with suppress(BlockingIOError):  # The loop of another thread shares the socket.
+                surplus = len(wake_ups.recv(DRAIN_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)) - 1
+                wake_ups.recv(max(0, surplus), socket.MSG_DONTWAIT)
+        handle()
+
+    return read
 
 
 def require_same_process() -> None:
