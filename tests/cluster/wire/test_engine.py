@@ -16,6 +16,7 @@ POLLER = "_poll_wrapper"
 
 async def test_the_engine_outlives_its_last_channel():
     channel = dial("127.0.0.1:1")
+    channel._multicallable("Node", "Status")  # The channel of gRPC is created only when a call needs it.
     await channel.close()
     del channel
     gc.collect()
