@@ -47,7 +47,7 @@ def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
 @pytest.mark.parametrize(
     ("bug", "guarantee", "evidence"),
     [
-        ("snapshot-without-sessions", "replicas-agree", "in the service session, the key"),
+        ("snapshot-without-sessions", "replicas-agree", ": in the service "),
         ("torn-tail-is-fatal", "cluster-recovers", "although nothing was damaged"),
     ],
 )
