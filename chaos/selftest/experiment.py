@@ -262,6 +262,7 @@ class _Experiment:
         self._logs = directory / "logs"
         self._probes: ProbeRunner | None = None
         self._monitor: RecoveryMonitor  # created with the history
+        self._open_workloads = AsyncExitStack()
         self._start_ns = time.monotonic_ns()
 
     async def record_history(self, timeline: ClusterTimeline) -> None:
@@ -284,9 +285,8 @@ class _Experiment:
                 watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
                 await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster)
-                workloads = [
-                    await self._open_workload(name, stack, recorder, slots) for name in self._options.workloads
-                ]
+                await stack.enter_async_context(self._open_workloads)
+                workloads = [await self._open_workload(name, recorder, slots) for name in self._options.workloads]
                 self._probes = self._open_probes(stack, recorder)
                 workloads += [self._probes] if self._probes is not None else []
                 await self._run_workloads(workloads, recorder, slots[0].client)
@@ -301,10 +301,8 @@ class _Experiment:
         options["lying_clocks"] = self._options.has_effect(Effect.SKEWS_CLOCK)
         return make_header(self._options.seed, options, await describe_cluster(self._cluster))
 
-    async def _open_workload(
-        self, name: str, stack: AsyncExitStack, recorder: Recorder, slots: Sequence[ClientSlot]
-    ) -> BaseWorkload:
-        """Create and open the workload `name`, with its share of the request rate. `stack` closes it."""
+    async def _open_workload(self, name: str, recorder: Recorder, slots: Sequence[ClientSlot]) -> BaseWorkload:
+        """Create and open the workload `name`, with its share of the request rate."""
         options = self._options
         (self._worker_histories / name).mkdir(parents=True)
         intensity = 1.0 if len(options.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
@@ -323,7 +321,7 @@ class _Experiment:
             recorder.for_workload(name), slots, options.shards, options.seed, rate_per_s, processes
         )
         workload: BaseWorkload = load_modules("workload")[name].WORKLOAD.create(context)
-        stack.push_async_callback(workload.close)
+        self._open_workloads.push_async_callback(workload.close)
         await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
         return workload
 
@@ -365,6 +363,7 @@ class _Experiment:
             repairs = ChunkInspector(self._cluster, client, recorder).wait_until_intact()
             await wait_with_progress("the repair of blob files", repairs, None, self._progress)
             if self._options.small_limits and "kv" in self._options.workloads:
+                await self._open_workloads.aclose()  # A gap in their feeds would weaken their checks.
                 stalled_watch = check_stalled_watch(client, recorder)
                 await wait_with_progress("a stalled watch", stalled_watch, STEP_TIMEOUT_S, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone

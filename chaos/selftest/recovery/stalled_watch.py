@@ -2,7 +2,7 @@
 
 One watch stays open without reading, and another resumes later from the same position. Meanwhile a key receives more
 data than the feed and the connection hold together. That empties the feed for all other readers too, so this check
-runs after the workloads' final reads.
+runs after the workloads are closed.
 """
 
 from __future__ import annotations

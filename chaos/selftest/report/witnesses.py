@@ -127,7 +127,7 @@ def _build_chart(
         list(lanes.values()),
         list(legend.values()),
         bands=bands,
-        marks=[Mark(bisect_left(times_ns, occurred_ns(event)) - 0.5, event.note or "") for event in recoveries],
+        marks=[Mark(max(0, bisect_left(times_ns, occurred_ns(event)) - 0.5), event.note or "") for event in recoveries],
         mark_legend="snapshot or restart" if recoveries else "",
         step_times=[time_ns / 1e9 for time_ns in times_ns],
     )
