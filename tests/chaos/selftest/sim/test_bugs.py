@@ -52,7 +52,7 @@ def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
     ],
 )
 def test_the_bug_of_a_guarantee_of_the_cluster_violates_it(bug, guarantee, evidence):
-    result = find_bug(bug, 12.0, islice(seeds_in_search_order(CATALOGUE[bug].profile), 32))
+    result = find_bug(bug, 12.0, islice(seeds_in_search_order(CATALOGUE[bug].profile), 32), because=evidence)
     (violated,) = (row for row in result.guarantees if row.result == "violated")
     assert violated.name == guarantee and evidence in violated.evidence, result.seed
 
