@@ -185,6 +185,14 @@ ShippedLimits = Annotated[
         "so that a short run reaches flushes and snapshots.",
     ),
 ]
+Rate = Annotated[
+    int | None,
+    typer.Option(
+        help="Share this many operations per second among the workloads. Those with their own processes or large "
+        "objects keep their own pace. Default: 800, and in `all` 60 for each workload.",
+        min=1,
+    ),
+]
 RunningCluster = Annotated[
     Path | None,
     typer.Option(
@@ -295,6 +303,7 @@ async def run(
     bug: PlantedBug = None,
     sync: Sync = True,
     shipped_limits: ShippedLimits = False,
+    rate: Rate = None,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
@@ -331,6 +340,7 @@ async def run(
         require=_parse_required(require, workloads),
         bug=_parse_bug(bug),
         sync=sync,
+        rate=rate,
         file=str(file or ""),
         small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
     )

@@ -142,6 +142,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether the nodes sync their logs before they acknowledge a write."""
     small_limits: bool = False
     """Whether a temporary cluster gets the limits of `recovery/limits.py`, and faults are aimed at its recovery."""
+    rate: int | None = None
+    """Replaces `RATE_PER_S`."""
     file: str = ""
     """The experiment file, if there is one."""
     timeline: tuple[Entry, ...] = ()
@@ -316,7 +318,7 @@ class _Experiment:
             logs=self._logs,
             intensity=intensity,
         )
-        rate_per_s = intensity * RATE_PER_S / len(options.workloads)
+        rate_per_s = intensity * (options.rate or RATE_PER_S) / len(options.workloads)
         context = WorkloadContext(
             recorder.for_workload(name), slots, options.shards, options.seed, rate_per_s, processes
         )

@@ -37,9 +37,11 @@ from tenfold.chaos.selftest.verdict import (
 
 GROUPS = "groups"
 GROUP_SIZE_MAX = 3
+WORKLOAD_RATE_PER_S = 60
+"""At the usual rate, three workloads saturate two cores."""
 HEAVY_WORKLOADS = ("lock", "kafka", "jobs", "edge", "postgres", "graph", "s3", "blob", "elastic", "kv", "zookeeper")
 """They start processes of their own, or keep a core busy, so they go into different groups."""
-OVERHEAD_S = 40.0
+OVERHEAD_S = 50.0
 """About how long a group takes to start, to finish its last faults, to read back and to be checked."""
 
 RunExperiment = Callable[[Options, Path, Progress], Awaitable[Outcome]]
@@ -58,6 +60,7 @@ def plan_groups(options: Options) -> dict[str, Options]:
             workloads=workloads,
             faults=_faults_for(workloads, options.faults),
             seed=options.seed + number,  # On a running cluster, this also keeps the groups' keys apart.
+            rate=options.rate or WORKLOAD_RATE_PER_S * len(workloads),
             require=(),
         )
     return groups

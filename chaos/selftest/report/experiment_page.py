@@ -294,7 +294,7 @@ def repeat_command(header: Header) -> str:
     words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(workload_names(header))]
     if options.get("faults"):
         words += ["--faults", ",".join(map(standard_fault_name, options["faults"]))]
-    for name in ("nodes", "replicas", "shards", "rounds"):
+    for name in ("nodes", "replicas", "shards", "rounds", "rate"):
         if options.get(name):
             words += [f"--{name}", str(options[name])]
     if "duration_s" in options:
