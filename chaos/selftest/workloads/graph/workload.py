@@ -52,46 +52,56 @@ class PlannedTransfer(NamedTuple):
     pause_s: float
 
 
+def connect(context: WorkloadContext) -> AsyncDriver:
+    # Imported late, because every chaos command loads this module and the driver is slow to import.
+    from tenfold.client.cli.commands.graph.connection import open_driver
+
+    if context.processes is None or "NEO4J_URI" not in context.processes.variables:
+        raise invalid("load", "graph needs a cluster that serves the protocol graph")
+    return open_driver(context.processes.variables, context.processes.ca_file)
+
+
+@asynccontextmanager
+async def open_transaction(driver: AsyncDriver, graph: str, deadline_s: float) -> AsyncIterator[AsyncTransaction]:
+    """Run the block in a transaction, and commit it unless the block raises an exception.
+
+    `deadline_s` is a duration from now, which covers connecting, the block and the commit. A failure raises
+    TenfoldError with one of these codes:
+
+    * TRANSACTION_ABORTED: the server replied with an error, so nothing was committed.
+    * UNREACHABLE: the connection failed or the time ran out before the commit was sent, so nothing was committed.
+    * UNKNOWN_OUTCOME: the same happened once the commit had begun, so it may have taken effect.
+
+    A TenfoldError of the block passes through unchanged.
+    """
+    from neo4j.exceptions import DriverError, Neo4jError  # The driver is slow to import.
+
+    code_if_disconnected = Code.UNREACHABLE
+    try:
+        async with asyncio.timeout(deadline_s), driver.session(database=graph) as session:
+            transaction = await session.begin_transaction()
+            try:
+                yield transaction
+                code_if_disconnected = Code.UNKNOWN_OUTCOME
+                await transaction.commit()
+            except asyncio.CancelledError:
+                session.cancel()  # The driver requires this on cancellation; it closes the connection.
+                raise
+    except Neo4jError as error:
+        raise TenfoldError(Code.TRANSACTION_ABORTED, str(error)) from None
+    except (DriverError, OSError) as error:  # OSError includes TimeoutError.
+        raise TenfoldError(code_if_disconnected, repr(error)) from None
+
+
 class GraphBank:
     """The bank in one graph. All clients share it and its driver's pool of connections."""
 
     def __init__(self, driver: AsyncDriver) -> None:
         self.driver = driver
 
-    @asynccontextmanager
-    async def _transaction(self, deadline_s: float) -> AsyncIterator[AsyncTransaction]:
-        """Run the block in a transaction, and commit it unless the block raises an exception.
-
-        `deadline_s` is a duration from now, which covers connecting, the block and the commit. A failure raises
-        TenfoldError with one of these codes:
-
-        * TRANSACTION_ABORTED: the server replied with an error, so nothing was committed.
-        * UNREACHABLE: the connection failed or the time ran out before the commit was sent, so nothing was committed.
-        * UNKNOWN_OUTCOME: the same happened once the commit had begun, so it may have taken effect.
-
-        A TenfoldError of the block passes through unchanged.
-        """
-        from neo4j.exceptions import DriverError, Neo4jError  # The driver is slow to import.
-
-        code_if_disconnected = Code.UNREACHABLE
-        try:
-            async with asyncio.timeout(deadline_s), self.driver.session(database=GRAPH) as session:
-                transaction = await session.begin_transaction()
-                try:
-                    yield transaction
-                    code_if_disconnected = Code.UNKNOWN_OUTCOME
-                    await transaction.commit()
-                except asyncio.CancelledError:
-                    session.cancel()  # The driver requires this on cancellation; it closes the connection.
-                    raise
-        except Neo4jError as error:
-            raise TenfoldError(Code.TRANSACTION_ABORTED, str(error)) from None
-        except (DriverError, OSError) as error:  # OSError includes TimeoutError.
-            raise TenfoldError(code_if_disconnected, repr(error)) from None
-
     async def open(self, accounts: Sequence[str], initial_balance: int) -> None:
         """Delete everything in the graph `GRAPH`, including the ledger of an earlier run, and create the accounts."""
-        async with self._transaction(SLOW_STEP_TIMEOUT_S) as transaction:
+        async with open_transaction(self.driver, GRAPH, SLOW_STEP_TIMEOUT_S) as transaction:
             await transaction.run("MATCH (n) DETACH DELETE n")
             await transaction.run(OPEN_ACCOUNTS, names=list(accounts), balance=initial_balance)
 
@@ -108,7 +118,7 @@ class GraphBank:
         `stall`, the client sleeps for `plan.pause_s` between reading the balances and writing them. Raises TenfoldError
         with CONDITION_FAILED if a balance would become negative.
         """
-        async with self._transaction(deadline_s) as transaction:
+        async with open_transaction(self.driver, GRAPH, deadline_s) as transaction:
             summary = await (await transaction.run(RECORD_TRANSFER, name=plan.name)).consume()
             is_repeated = not summary.counters.nodes_created  # MERGE found the transfer in the ledger.
             if is_repeated:
@@ -125,7 +135,7 @@ class GraphBank:
     async def read(self, accounts: Sequence[str], *, deadline_s: float) -> Mapping[str, AccountState]:
         """Read the accounts in two queries, which must see the same state."""
         middle = len(accounts) // 2
-        async with self._transaction(deadline_s) as transaction:
+        async with open_transaction(self.driver, GRAPH, deadline_s) as transaction:
             first_half = await _read_accounts(transaction, accounts[:middle])
             return first_half | await _read_accounts(transaction, accounts[middle:])
 
@@ -134,7 +144,7 @@ class GraphBank:
 
     async def read_ledgers(self) -> Mapping[str, Sequence[str]]:
         """Return the names of all committed transfers. This bank has one ledger, which is named "ledger"."""
-        async with self._transaction(SLOW_STEP_TIMEOUT_S) as transaction:
+        async with open_transaction(self.driver, GRAPH, SLOW_STEP_TIMEOUT_S) as transaction:
             return {"ledger": await (await transaction.run(READ_LEDGER)).value()}
 
 
@@ -151,12 +161,7 @@ class GraphWorkload(BankWorkload):
     """The share of transfers whose caller gives up early."""
 
     def __init__(self, context: WorkloadContext) -> None:
-        # Imported late, because every chaos command loads this module and the driver is slow to import.
-        from tenfold.client.cli.commands.graph.connection import open_driver
-
-        if context.processes is None or "NEO4J_URI" not in context.processes.variables:
-            raise invalid("load", "graph needs a cluster that serves the protocol graph")
-        self._bank = GraphBank(open_driver(context.processes.variables, context.processes.ca_file))
+        self._bank = GraphBank(connect(context))
         light_context = context._replace(rate_per_s=min(context.rate_per_s * RATE_SHARE, RATE_PER_S_MAX))
         super().__init__(light_context, lambda client: self._bank)
 

@@ -7,13 +7,12 @@ version 0. Its key is wrapped in a hash tag, so that it lands on the shard that 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, check_registers
 from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
+from tenfold.chaos.selftest.workloads.cache.redis.connection import connect, transaction
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 from tenfold.client.kv.results import KvValue
@@ -26,26 +25,17 @@ DATABASE = 9
 """The number of the Redis database that the workload makes write-through."""
 STORE_PREFIX = "cached/"
 """The prefix under which Tenfold's replicated key-value store keeps the keys of that database."""
-SOCKET_TIMEOUT_S = 8
 
 
 class RedisWorkload(RegisterWorkload):
     """The register workload, which itself implements the `Store` methods `put`, `compare_and_set` and `get`.
 
-    `deadline_s` is ignored, and SOCKET_TIMEOUT_S applies instead.
+    `deadline_s` is ignored, and the socket's timeout applies instead.
     """
 
     def __init__(self, context: WorkloadContext) -> None:
-        assert context.processes is not None
-        # redis is optional, so it is imported only when this workload runs.
-        import redis.asyncio
-
-        self._redis_module = redis
         self._cache = context.slots[0].client.cache
-        pool = redis.asyncio.ConnectionPool.from_url(
-            context.processes.variables["REDIS_URL"], db=DATABASE, retry=None, socket_timeout=SOCKET_TIMEOUT_S
-        )
-        self._redis = redis.asyncio.Redis(connection_pool=pool)
+        self._redis = connect(context, DATABASE)
         options = RegisterOptions(rate_per_s=context.rate_per_s)
         super().__init__(context.recorder, [self], context.shards, context.seed, options)
 
@@ -56,26 +46,8 @@ class RedisWorkload(RegisterWorkload):
     async def close(self) -> None:
         await self._redis.aclose()
 
-    @asynccontextmanager
-    async def _pipeline(self) -> AsyncIterator[Pipeline]:
-        """Open a transaction, and raise redis-py's errors as TenfoldError.
-
-        A failed WATCH raises CONDITION_FAILED, which means that nothing was written. Any other error raises
-        UNAVAILABLE, which leaves the outcome unknown.
-        """
-        try:
-            async with self._redis.pipeline() as pipeline:
-                yield pipeline
-        except self._redis_module.WatchError as error:
-            # redis-py also raises WatchError if the connection breaks, even after it has sent EXEC.
-            connection_errors = self._redis_module.ConnectionError, self._redis_module.TimeoutError
-            is_unknown = isinstance(error.__context__, connection_errors)
-            raise TenfoldError(Code.UNAVAILABLE if is_unknown else Code.CONDITION_FAILED, str(error)) from None
-        except self._redis_module.RedisError as error:
-            raise TenfoldError(Code.UNAVAILABLE, str(error)) from None
-
     async def put(self, key: str, value: str, *, deadline_s: float) -> int:
-        async with self._pipeline() as pipeline:
+        async with transaction(self._redis) as pipeline:
             return await _write(pipeline, key, value)
 
     async def compare_and_set(self, key: str, value: str, *, version: int, deadline_s: float) -> int:
@@ -83,7 +55,7 @@ class RedisWorkload(RegisterWorkload):
 
         Raises VERSION_MISMATCH if it is at another version. WATCH detects a concurrent write.
         """
-        async with self._pipeline() as pipeline:
+        async with transaction(self._redis) as pipeline:
             await pipeline.watch(_hash_tag(key))
             current_version = int(await pipeline.hget(_hash_tag(key), "version") or 0)
             if current_version != version:
@@ -92,7 +64,7 @@ class RedisWorkload(RegisterWorkload):
             return await _write(pipeline, key, value)
 
     async def get(self, key: str, *, deadline_s: float) -> KvValue | None:
-        async with self._pipeline() as pipeline:
+        async with transaction(self._redis) as pipeline:
             pipeline.hmget(_hash_tag(key), ["value", "version"])
             ((value, version),) = await pipeline.execute()
         return KvValue(value, int(version)) if version else None

@@ -11,7 +11,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from tenfold.chaos.selftest.checkers.bank import ACCOUNTS, BANK_GUARANTEES, AccountState, check_bank
 from tenfold.chaos.selftest.workloads.generic.bank import Bank, BankWorkload
@@ -21,8 +21,11 @@ from tenfold.chaos.selftest.workloads.mongodb.workload import DATABASE, OPEN_TIM
 from tenfold.cluster.errors import Code, TenfoldError
 
 if TYPE_CHECKING:
+    from pymongo import AsyncMongoClient
     from pymongo.asynchronous.client_session import AsyncClientSession
+    from pymongo.asynchronous.collection import AsyncCollection
 
+Document = dict[str, Any]
 Result = TypeVar("Result")
 
 COLLECTIONS_MAX = 3
@@ -35,6 +38,44 @@ RATE_SHARE = 0.1
 RATE_PER_S_MAX = 30.0
 
 
+async def transact(
+    client: AsyncMongoClient[Document],
+    body: Callable[[AsyncClientSession], Awaitable[Result]],
+    rng: random.Random,
+    deadline_s: float,
+) -> Result:
+    """Run `body` in a transaction, and again after a transient error. Raises TenfoldError."""
+    from pymongo.errors import PyMongoError
+
+    code = Code.TRANSACTION_ABORTED
+    try:
+        async with asyncio.timeout(deadline_s), client.start_session() as session:
+            while True:
+                try:
+                    async with await session.start_transaction():
+                        result = await body(session)
+                        code = Code.UNKNOWN_OUTCOME  # Leaving the block commits.
+                    return result
+                except PyMongoError as error:
+                    if not error.has_error_label("TransientTransactionError"):
+                        raise
+                    code = Code.TRANSACTION_ABORTED
+                await asyncio.sleep(rng.uniform(0, RETRY_PAUSE_S_MAX))
+    except (PyMongoError, TimeoutError) as error:
+        if code is Code.TRANSACTION_ABORTED and isinstance(error, PyMongoError):
+            code = Code.UNREACHABLE  # It had no effect either, but the checker must not take it for contention.
+        raise TenfoldError(code, repr(error)) from None
+
+
+def collections_in_shards(
+    client: AsyncMongoClient[Document], prefix: str, shards: int
+) -> list[AsyncCollection[Document]]:
+    """Return one collection in each of the first few shards."""
+    used_shards = range(1, min(shards, COLLECTIONS_MAX) + 1)
+    names = [next(keys_in_shard(shard, shards, f"{DATABASE}.{prefix}")) for shard in used_shards]
+    return [client[DATABASE][name.removeprefix(f"{DATABASE}.")] for name in names]
+
+
 class MongoBank(Bank):
     """The accounts are spread over collections, and the ledger is another one. All clients share this object."""
 
@@ -42,33 +83,11 @@ class MongoBank(Bank):
         self.client = connect(context)
         self._database = self.client[DATABASE]
         self._random = random.Random(context.seed)
-        shards = range(1, min(context.shards, COLLECTIONS_MAX) + 1)
-        names = [next(keys_in_shard(shard, context.shards, f"{DATABASE}.accounts")) for shard in shards]
-        collections = [self._database[name.removeprefix(f"{DATABASE}.")] for name in names]
-        self._collections = {account: collections[number % len(names)] for number, account in enumerate(ACCOUNTS)}
+        collections = collections_in_shards(self.client, "accounts", context.shards)
+        self._collections = {account: collections[number % len(collections)] for number, account in enumerate(ACCOUNTS)}
 
     async def _transact(self, body: Callable[[AsyncClientSession], Awaitable[Result]], deadline_s: float) -> Result:
-        """Run `body` in a transaction, and again after a transient error. Raises TenfoldError."""
-        from pymongo.errors import PyMongoError
-
-        code = Code.TRANSACTION_ABORTED
-        try:
-            async with asyncio.timeout(deadline_s), self.client.start_session() as session:
-                while True:
-                    try:
-                        async with await session.start_transaction():
-                            result = await body(session)
-                            code = Code.UNKNOWN_OUTCOME  # Leaving the block commits.
-                        return result
-                    except PyMongoError as error:
-                        if not error.has_error_label("TransientTransactionError"):
-                            raise
-                        code = Code.TRANSACTION_ABORTED
-                    await asyncio.sleep(self._random.uniform(0, RETRY_PAUSE_S_MAX))
-        except (PyMongoError, TimeoutError) as error:
-            if code is Code.TRANSACTION_ABORTED and isinstance(error, PyMongoError):
-                code = Code.UNREACHABLE  # It had no effect either, but the checker must not take it for contention.
-            raise TenfoldError(code, repr(error)) from None
+        return await transact(self.client, body, self._random, deadline_s)
 
     async def open(self, accounts: Sequence[str], initial_balance: int) -> None:
         """Create the accounts, and delete the ledger of an earlier run."""

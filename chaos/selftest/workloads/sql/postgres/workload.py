@@ -12,7 +12,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -62,25 +63,30 @@ class PlannedTransfer(NamedTuple):
     pause_s: float
 
 
-class PostgresBank:
-    """The workload's `Bank`, in the database at `url`. All clients share it and its pool of connections.
+class ConnectionPool:
+    """Connections to the cluster's `DATABASE_URL`. Each is reused until it fails."""
 
-    `ca_file` has the CA certificate if the endpoint uses TLS.
-    """
-
-    def __init__(self, url: str, ca_file: str | None = None) -> None:
+    def __init__(self, context: WorkloadContext) -> None:
+        url = context.processes.variables.get("DATABASE_URL") if context.processes else None
+        if url is None:
+            raise invalid(
+                "load", "postgres needs psycopg and a Postgres installation; `tenfold up` prints what to install"
+            )
         # Imported late, because every chaos command loads this module and psycopg is slow to import.
         import psycopg
 
+        logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns about each statement that is abandoned
         self._url = url
+        ca_file = context.processes.ca_file if context.processes else None
         self._connect = partial(psycopg.AsyncConnection.connect, sslrootcert=ca_file)
         # OSError includes TimeoutError.
         # uvloop raises RuntimeError if the descriptor of a lost connection has already been reused.
         self._errors = (psycopg.Error, OSError, RuntimeError)
         self._idle: list[AsyncConnection[TupleRow]] = []
 
-    async def _execute(self, statement: str, *parameters: object, deadline_s: float = DEADLINE_S) -> list[TupleRow]:
-        """Run `statement` and return its rows. A connection is reused until it fails. Raises TenfoldError.
+    @asynccontextmanager
+    async def borrow(self, deadline_s: float) -> AsyncIterator[AsyncConnection[TupleRow]]:
+        """Lend a connection in autocommit mode, and raise the block's errors as TenfoldError.
 
         `deadline_s` is a duration from now, which includes connecting. The code of the error is UNREACHABLE if no
         connection was made, UNKNOWN_OUTCOME if the session ended or the time ran out after that, CONDITION_FAILED for
@@ -92,11 +98,9 @@ class PostgresBank:
             async with asyncio.timeout(deadline_s):
                 connection = self._idle.pop() if self._idle else await self._connect(self._url, autocommit=True)
                 code_if_disconnected = Code.UNKNOWN_OUTCOME
-                cursor = await connection.execute(statement, parameters)
-                rows = await cursor.fetchall() if cursor.description else []
+                yield connection
             self._idle.append(connection)
             connection = None  # so that `finally` does not close it
-            return rows
         except self._errors as error:
             raise TenfoldError(_classify_error(error, code_if_disconnected), str(error)) from None
         finally:
@@ -106,6 +110,18 @@ class PostgresBank:
     async def close(self) -> None:
         for connection in self._idle:
             await connection.close()
+
+
+class PostgresBank:
+    """The workload's `Bank`. All clients share it and its pool of connections."""
+
+    def __init__(self, context: WorkloadContext) -> None:
+        self.pool = ConnectionPool(context)
+
+    async def _execute(self, statement: str, *parameters: object, deadline_s: float = DEADLINE_S) -> list[TupleRow]:
+        async with self.pool.borrow(deadline_s) as connection:
+            cursor = await connection.execute(statement, parameters)
+            return await cursor.fetchall() if cursor.description else []
 
     async def open(self, accounts: Sequence[str], initial_balance: int) -> None:
         """Create the tables and the function `pay`, and insert the accounts. This waits for Postgres to start."""
@@ -163,17 +179,11 @@ class PostgresWorkload(BankWorkload):
     abandon_share = 0.03  # the share of transfers whose client gives up before the response
 
     def __init__(self, context: WorkloadContext) -> None:
-        url = context.processes.variables.get("DATABASE_URL") if context.processes else None
-        if url is None:
-            raise invalid(
-                "load", "postgres needs psycopg and a Postgres installation; `tenfold up` prints what to install"
-            )
-        self._bank = PostgresBank(url, context.processes.ca_file if context.processes else None)
-        logging.getLogger("psycopg").setLevel(logging.ERROR)  # it warns about each transfer that is abandoned
+        self._bank = PostgresBank(context)
         super().__init__(context, lambda client: self._bank)
 
     async def close(self) -> None:
-        await self._bank.close()
+        await self._bank.pool.close()
 
 
 WORKLOAD = WorkloadSpec(PostgresWorkload, check_bank, simulated=False, needs_postgres=True, guarantees=BANK_GUARANTEES)
