@@ -171,6 +171,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """In the same completion: the last time at which the connection was certainly open."""
     tries: int = 1
     """How often the client sent the request, if it repeats requests itself."""
+    lists: list[list[int]] | None = None
+    """In the completion of a list-append transaction: the result of each of its reads."""
 
     # Events of `NEMESIS`.
     joint_fault: str | None = None
@@ -194,6 +196,10 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     # Events of `PROBE`.
     lost_writes: int = 0
     repaired_files: int = 0
+    trial: int = 0
+    """Numbers the executions of probes, from 1."""
+    call: int = 0
+    """Numbers the calls of a trial, from 1. The trial's result has none."""
 
 
 class Operation(msgspec.Struct, gc=False):
@@ -228,6 +234,7 @@ class Operation(msgspec.Struct, gc=False):
     open_at_ns: int | None = None
     tries: int = 1
     held: bool | None = None
+    lists: list[list[int]] | None = None
 
     @property
     def done_ns(self) -> int:
@@ -548,6 +555,7 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
     operation.completed_ns = completion.time
     operation.version = completion.version
     operation.found = completion.found
+    operation.lists = completion.lists
     operation.held = completion.held
     operation.tries = completion.tries
     operation.open_at_ns = completion.open_at_ns

@@ -137,8 +137,8 @@ async def write_pairs(trial: Trial) -> None:
         await kv.transaction([is_absent], pair(name))
 
     await scenarios.write_through_failover(trial, [write_in_transaction, lambda name: kv.batch(pair(name))])
-    first_halves = {item.value async for item in kv.scan(prefix=f"{prefix}a/")}
-    second_halves = {item.value async for item in kv.scan(prefix=f"{prefix}b/")}
+    first_halves = {item.value async for item in trial.scan(f"{prefix}a/")}
+    second_halves = {item.value async for item in trial.scan(f"{prefix}b/")}
     expect(len(first_halves ^ second_halves), 0, f"the number of half-written pairs under {prefix}")
 
 
@@ -170,7 +170,7 @@ async def watch_through_failover(trial: Trial) -> None:
         events: list[WatchEvent] = []
 
         async def collect() -> None:
-            async for event in watch:
+            async for event in trial.calls.iterate("kv.watch", key, watch):
                 events.append(event)
 
         async def has_caught_up() -> bool:

@@ -1,6 +1,7 @@
 """Turns the events of the process `PROBE` into the results of guarantees.
 
-An event's `f` is the full name of a guarantee, and its type is what was observed:
+A trial's calls (`calls.py`) are followed by its result, whose `f` is the full name of a guarantee. Its type is
+what was observed:
 
 ok     one occasion, in which the guarantee held
 fail   a violation, which `note` describes; `lost_writes` counts the acknowledged writes that were lost
@@ -19,6 +20,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResu
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History
+from tenfold.chaos.selftest.workloads.probes.calls import calls_before
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 
 _WITHOUT_FINDING = (GuaranteeResult.HELD, GuaranteeResult.NOT_EXERCISED)
@@ -35,7 +37,9 @@ def add_probe_findings(check: CheckResult, history: History, probes: Sequence[Pr
         events = [event for event in history.probes if event.f == probe.name]
         failures = [event for event in events if event.type == "fail"]
         questions = [event.note or "" for event in events if event.error]
-        violations += [Witness(_describe(event), guarantee=probe.name) for event in failures]
+        violations += [
+            Witness(_describe(event), calls_before(event, history.probes), guarantee=probe.name) for event in failures
+        ]
         undecided += [f"{probe.name}: {question}" for question in questions]
         lost += sum(event.lost_writes for event in failures)
         rows[probe.name] = _merge(probe, _assess(probe, events, violations, questions), rows.get(probe.name))

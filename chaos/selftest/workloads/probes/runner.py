@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from tenfold.chaos.nemesis.failover import Failover
 from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
+from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
@@ -64,7 +65,8 @@ class ProbeRunner(BaseWorkload):
             if shard in failover.shards and not lacks_its_fault:
                 prefix = f"probe-{self._seed}-{len(self._trials)}"
                 asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
-                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed)
+                calls = CallRecorder(self.recorder, len(self._trials) + 1)
+                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed, calls)
                 self._trials.append(start_task(self._run_trial(probe, trial, shard), probe.name))
         await failover.prepared.wait()
 
@@ -83,11 +85,12 @@ class ProbeRunner(BaseWorkload):
         def record(outcome: EventType, **fields: Json) -> None:
             if outcome != "info":
                 self._exercised.add(probe)
-            self.recorder.record(PROBE, outcome, probe.name, shard=shard, **fields)
+            self.recorder.record(PROBE, outcome, probe.name, shard=shard, trial=trial.calls.trial, **fields)
 
         limit = asyncio.timeout(TRIAL_TIMEOUT_S)
         try:
             async with limit, trial.client:
+                trial.calls.attach(trial.client, probe.guarantee.service)
                 await probe.scenario(trial)
         except Violated as violation:
             record("fail", note=str(violation), lost_writes=violation.lost)

@@ -8,14 +8,16 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator, Awaitable, Callable, Collection
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar
 
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.client.client import Client
+from tenfold.client.kv.results import KvItem
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken, Stream
 from tenfold.cluster.wire.channel import GrpcChannel
@@ -76,8 +78,17 @@ class Trial:
     """One execution of a probe in `shard`. `client` is its own and has not started, and `prefix` is unique."""
 
     def __init__(
-        self, client: Client, failover: Failover, shard: int, prefix: str, faults: Collection[str], asks_deposed: bool
+        self,
+        client: Client,
+        failover: Failover,
+        shard: int,
+        prefix: str,
+        faults: Collection[str],
+        asks_deposed: bool,
+        calls: CallRecorder,
     ) -> None:
+        self.calls = calls
+        """Records the client's coroutine methods by itself. Iterations and other calls must be made through it."""
         self.client = client
         self.asks_deposed = asks_deposed
         self.faults = faults
@@ -98,6 +109,9 @@ class Trial:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
         shard_of = shard_of or (lambda name: self.client._router.shard_of(name.encode()))
         return next(name for name in self._names if shard_of(name) == self._shard)
+
+    def scan(self, prefix: str) -> AsyncIterator[KvItem]:
+        return self.calls.iterate("kv.scan", prefix, self.client.kv.scan(prefix=prefix))
 
     async def own_addresses(self, protocol: str) -> dict[str, str]:
         """Return the address at which each running node alone serves a protocol. Raises NoOccasion."""

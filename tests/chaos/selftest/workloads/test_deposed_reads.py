@@ -19,7 +19,7 @@ async def test_a_late_read_is_no_occasion_although_an_earlier_status_showed_a_le
 
     router = SimpleNamespace(_dial=lambda address: SimpleNamespace(call=call))
     failover = Failover("n1", [1], is_pause=True)
-    trial = Trial(SimpleNamespace(_router=router), failover, 1, "probe", ["pause"], asks_deposed=True)
+    trial = Trial(SimpleNamespace(_router=router), failover, 1, "probe", ["pause"], asks_deposed=True, calls=None)
     router.bulk_channel = router._dial
     failover.claimed_shards = [1]
     failover.resumed.set()

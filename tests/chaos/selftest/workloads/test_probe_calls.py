@@ -1,0 +1,43 @@
+"""The calls of a probe are in the history, and a violation shows those on its data."""
+
+import pytest
+
+from tenfold.chaos.selftest.history import PROBE, Recorder, make_header, read_history
+from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
+from tenfold.cluster.errors import Code, TenfoldError
+
+
+class Keys:
+    async def get(self, key):
+        return b"old"
+
+    async def put(self, key, value, *, ttl=None):
+        await self.get(key)
+        if ttl:
+            raise TenfoldError(Code.DEADLINE_EXCEEDED)
+        return 7
+
+
+class Client:
+    def __init__(self, recorder, trial):
+        self.kv = Keys()
+        CallRecorder(recorder, trial).attach(self, "kv")
+
+
+async def test_a_violation_comes_with_the_calls_that_show_it(tmp_path):
+    path = tmp_path / "history.jsonl"
+    with Recorder(path, make_header(1, {}, {})) as recorder:
+        kv = Client(recorder, 1).kv
+        await kv.put("probe-1-0-1", "new")
+        await kv.put("probe-1-0-12", "of another key")
+        await Client(recorder, 2).kv.put("probe-1-0-1", "of another trial")
+        with pytest.raises(TenfoldError):
+            await kv.put("probe-1-0-2", "unknown", ttl=1)
+        await kv.get("probe-1-0-1")
+        recorder.record(PROBE, "fail", "kv-durable", trial=1, note="probe-1-0-1 was old")
+    history = read_history(path)
+    assert [event.type for event in history.probes[1::2]] == ["ok", "ok", "ok", "info", "ok"]
+    (witness,) = check_history(history, path).witnesses()
+    shown = [call.f + call.value for call in witness.operations]
+    assert shown == ["kv.put('new') returned 7", "kv.get() returned b'old'"]
