@@ -13,10 +13,12 @@ from tenfold.node.engines.cache.durable.keyspace import Batch, DurableKeyspace
 from tenfold.node.engines.cache.durable.layout import Writes
 from tenfold.node.engines.cache.durable.messages import Request
 from tenfold.node.engines.cache.durable.receipts import Receipts
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
+ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
 
 plant_in_cache = partial(plant, workload="redis", simulated=False)
@@ -52,6 +54,12 @@ def cache_expires_early(keyspace: DurableKeyspace, key: bytes, value: Value, exp
     """A key of a durable database expires after a tenth of its TTL."""
     now_ms = int(time.time() * 1000)
     ORIGINAL_PUT(keyspace, key, value, expiry_ms and now_ms + (expiry_ms - now_ms) // 10)
+
+
+@plant_in_cache(Keyspace, "put")
+def cache_outlives_ttl(keyspace: Keyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
+    """A key of the cache database expires an hour late."""
+    ORIGINAL_VOLATILE_PUT(keyspace, key, value, expiry_ms and expiry_ms + 3_600_000)
 
 
 @plant_in_cache(PersistedKeyspace, "_invalidate_if_stale")

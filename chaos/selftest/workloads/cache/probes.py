@@ -1,4 +1,4 @@
-"""The guarantees of the durable Redis database and of a bound one, each with its probe.
+"""The guarantees of the durable Redis database, of a bound one and of the cache, each with its probe.
 
 A probe connects to each node's own Redis port. On the shared port, one node often accepts a whole burst of connections.
 """
@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.workloads.cache.volatile_expiry import expire_cached_keys
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
@@ -66,6 +67,12 @@ EXPIRES = cache_guarantee(
     "A TTL spans a failover. It counts wall-clock time, so the run must have no clock faults.",
     advice="use --faults kill without clock, which moves the time by which Redis keys expire",
     bug="cache-expires-early",
+)
+VOLATILE_EXPIRES = cache_guarantee(
+    "volatile-expires",
+    "A key of the cache database expires when its TTL ends, by the clock of its node.",
+    "Keys get a TTL from five commands at a new leader, and are read together with its clock until they are gone.",
+    bug="cache-outlives-ttl",
 )
 INVALIDATED = cache_guarantee(
     "invalidated",
@@ -305,5 +312,6 @@ PROBES = (
     ),
     durable_probe(ATOMIC, write_pairs, "no pair of keys was half written"),
     durable_probe(EXPIRES, expire_keys, "keys expired, and none early", unless_fault="clock"),
+    Probe(VOLATILE_EXPIRES, expire_cached_keys, "cached keys expired on time"),
     Probe(INVALIDATED, change_cached_key, "the cache followed each write to the store"),
 )
