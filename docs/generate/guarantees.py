@@ -6,7 +6,9 @@ from collections.abc import Iterator, Mapping
 
 from docs.generate.markdown import code_list, paragraph, table
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
+from tenfold.chaos.selftest.checkers.dependency_graph import Isolation
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.list_append import isolation_guarantee
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tenfold.chaos.selftest.workloads.registry import load_modules
 
@@ -19,6 +21,8 @@ HEADINGS_BY_WORKLOAD = {
     "redis": "Cache",
 }
 """The workloads whose guarantees each have a planted bug."""
+
+APPEND_WORKLOADS = [name for name in load_modules("workload") if name.startswith("append")]
 
 STREAM_TERMS = paragraph(
     """The first four are also guarantees of queues. For a stream, and for Kafka and Kinesis, a *message* is a record,
@@ -55,12 +59,22 @@ def blocks() -> Iterator[str]:
         if promises := modules[workload].WORKLOAD.not_checked:
             yield "`chaos run` does not check these promises:"
             yield "\n".join(f"* {promise}" for promise in promises)
+    yield "## Transactions"
+    yield paragraph(
+        f"Each of these workloads checks the isolation of one API. The occasion is the same for all. "
+        f"{isolation_guarantee(Isolation.SNAPSHOT).occasion}"
+    )
+    isolated = {name: guarantee for name, guarantee in guarantees_of(APPEND_WORKLOADS).items() if guarantee.bug}
+    yield table(
+        ("Guarantee", "Promise", "To break it"),
+        [(f"`{name}`", guarantee.promise, f"`--bug {guarantee.bug}`") for name, guarantee in isolated.items()],
+    )
     yield "## Other workloads"
     yield paragraph(
         """`sqs`, `kafka`, `s3` and `jobs` also run the [probes](../guides/chaos.md#staged-failovers) of the service
         that they use, and report those under the names above."""
     )
-    listed = guarantees_of(HEADINGS_BY_WORKLOAD)
+    listed = guarantees_of(HEADINGS_BY_WORKLOAD) | isolated
     names_by_definition: dict[tuple[str, str], list[str]] = {}
     for name, guarantee in guarantees_of(modules).items():
         if name not in listed:

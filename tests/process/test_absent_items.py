@@ -1,7 +1,7 @@
 """An item comes and goes while a transaction relies on its absence, in each protocol that reads before it commits.
 
 The native transactions are in tests/node/engines/two_phase_commit. Those of DynamoDB, Cassandra and ZooKeeper are one
-request, whose conditions are evaluated at its commit.
+request, whose conditions hold at its commit. The list-append workloads check all of them under contention.
 """
 
 import pymongo

@@ -6,7 +6,7 @@ from collections import defaultdict
 
 import pytest
 
-from docs.generate.guarantees import HEADINGS_BY_WORKLOAD
+from docs.generate.guarantees import APPEND_WORKLOADS, HEADINGS_BY_WORKLOAD
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tests.process.command import running_cluster, start_command, tenfold, wait_until
@@ -31,14 +31,21 @@ def planted_runs():
     for workload in HEADINGS_BY_WORKLOAD:
         for name, guarantee in guarantees_of([workload]).items():
             names_by_run[workload, guarantee.faults, guarantee.bug].append(name)
+    for workload in APPEND_WORKLOADS:
+        name = f"{workload}-isolated"
+        names_by_run[workload, "kill", guarantees_of([workload])[name].bug].append(name)
+    for bug in ("deletes-always-find-their-key", "abandoned-writes-count-as-failed"):
+        names_by_run["kv", "kill", bug].append("kv-linearizable")
+    bugs_in_ci = {guarantees_of(HEADINGS_BY_WORKLOAD)[name].bug for name in CHECKED_IN_CI}
     for run, names in names_by_run.items():
-        marks = () if CHECKED_IN_CI.intersection(names) else pytest.mark.extended
+        marks = () if run[-1] in bugs_in_ci else pytest.mark.extended
         yield pytest.param(*run, names, id="+".join(names), marks=marks)
 
 
 @pytest.mark.parametrize(("workload", "faults", "bug", "names"), list(planted_runs()))
 def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_path):
-    duration = "15s" if workload == "lock" else "3s"  # The other occasions come with the first fault.
+    # The occasions of the other workloads come with the first fault.
+    duration = "15s" if workload in ("lock", *APPEND_WORKLOADS) else "3s"
     code, results, output = run_chaos(
         tmp_path, "--workload", workload, "--faults", faults, "--bug", bug, "--duration", duration
     )
@@ -51,6 +58,14 @@ def test_a_correct_cluster_holds_every_guarantee_under_kills_and_pauses(workload
     assert results.keys() == guarantees_of(workloads.split(",")).keys() | CLUSTER_GUARANTEES.keys()
     results.pop("blob-repaired", None)  # It needs the fault damage.
     assert (code, set(results.values())) == (0, {"held"}), output
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("workload", APPEND_WORKLOADS)
+def test_each_api_has_the_isolation_that_it_promises(workload, tmp_path):
+    options = "--faults", "kill,pause,partition", "--duration", "15s", "--require", "all"
+    code, _, output = run_chaos(tmp_path, "--workload", workload, *options)
+    assert code == 0, output
 
 
 def test_an_interrupted_run_reports_the_violation_that_it_saw(tmp_path):

@@ -11,6 +11,7 @@ from pkgutil import iter_modules
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs import (
+    isolation,
     log,
     members,
     pages,
@@ -38,6 +39,7 @@ MODULES = (
     *load_modules("bugs").values(),
     pages,
     transactions,
+    isolation,
 )
 """The modules that define bugs, in the order in which `tenfold sim bugs` searches for them."""
 ALL_BUGS: MappingProxyType[str, Bug] = MappingProxyType({bug.name: bug for module in MODULES for bug in module.BUGS})

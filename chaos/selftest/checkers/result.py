@@ -179,6 +179,7 @@ def build_result(
     proofs: Iterable[str] = (),
     unverified: int = 0,
     guarantees: Sequence[Assessment] = (),
+    operations_per_key_min: int = OPERATIONS_PER_KEY_MIN,
 ) -> CheckResult:
     """Combine a checker's findings with the figures that all workloads share.
 
@@ -197,7 +198,9 @@ def build_result(
     faults = len(injected_faults(history.faults))
     if not keys or not acknowledged:
         undecided = [*undecided, "no write was acknowledged, so there was nothing to check"]
-    low_confidence_reasons = list(_low_confidence_reasons(len(operations), unknown, faults, keys))
+    low_confidence_reasons = list(
+        _low_confidence_reasons(len(operations), unknown, faults, keys, operations_per_key_min)
+    )
     texts = [violation.text for violation in violations]
     result = Result(
         verdict=verdict_for(texts, undecided),
@@ -240,13 +243,15 @@ def counts_as_failed(operation: Operation) -> bool:
     return operation.type == "fail" and not is_refusal
 
 
-def _low_confidence_reasons(operations: int, unknown: int, faults: int, keys: int) -> Iterator[str]:
+def _low_confidence_reasons(
+    operations: int, unknown: int, faults: int, keys: int, operations_per_key_min: int
+) -> Iterator[str]:
     """Yield the reasons why a run with these counts proves little."""
     if unknown > UNKNOWN_SHARE_MAX * operations:
         yield f"{unknown} of {operations} operations have an unknown outcome, over {UNKNOWN_SHARE_MAX:.0%}"
     if not faults:
         yield "no fault was injected into a node"
-    if operations < max(OPERATIONS_MIN, OPERATIONS_PER_KEY_MIN * keys):
+    if operations < max(OPERATIONS_MIN, operations_per_key_min * keys):
         yield f"only {operations} operations on {keys} keys"
 
 

@@ -201,6 +201,8 @@ def _describe_response(operation: Operation) -> str:
     if operation.type != "ok":
         outcome = "failed" if operation.type == "fail" else "unknown"
         return f"{outcome}: {shorten(operation.error or 'no answer', VALUE_CHARACTERS_MAX)}"
+    if operation.lists:
+        return ", ".join(str(elements or "absent") for elements in operation.lists)
     if operation.lock_reply.token:
         return f"token {operation.lock_reply.token}"
     if operation.version is not None:

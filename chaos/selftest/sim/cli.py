@@ -62,7 +62,7 @@ Faults = Annotated[
 Workload = Annotated[
     str,
     typer.Option(
-        help="Run these comma-separated workloads: kv, bank, blob, items, kafka, lock, queue, search, sql, "
+        help="Run these comma-separated workloads: kv, append, bank, blob, items, kafka, lock, queue, search, sql, "
         "stream or all."
     ),
 ]

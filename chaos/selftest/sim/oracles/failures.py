@@ -45,6 +45,7 @@ class FailureKind(StrEnum):
     WRONG_STALENESS = "age of stale reads"
     TWO_ANSWERS = "one answer a sequence"
     WRONG_BALANCE = "sums of accounts"
+    NOT_ISOLATED = "isolation"
     BROKEN_LOCK = "laws of locks"
     WRONG_DELIVERY = "handing over"
     NOT_EXACTLY_ONCE = "exactly once"

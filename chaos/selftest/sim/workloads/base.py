@@ -50,6 +50,7 @@ NO_PROBES = "needs a staged failover, which only `tenfold chaos run` has"
 
 KIND_BY_WORKLOAD = MappingProxyType(
     {
+        "append": FailureKind.NOT_ISOLATED,
         "bank": FailureKind.WRONG_BALANCE,
         "sql": FailureKind.WRONG_BALANCE,
         "lock": FailureKind.BROKEN_LOCK,

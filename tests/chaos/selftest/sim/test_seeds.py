@@ -72,6 +72,8 @@ def extended(*values):
         *(long("sql", seed) for seed in (2, 5, 6)),
         *(extended("sql", seed) for seed in (3, 4, *range(7, PROFILE_CYCLE + 1))),
         long("search", 1),
+        long("append", 1),
+        *(extended("append", seed) for seed in range(2, 7)),
         *(extended("bank", seed) for seed in (77, 115, 348, 355)),
         *(long("blob", seed) for seed in (4, 5)),
         *(extended("blob", seed) for seed in (1, 2, 3, *range(6, PROFILE_CYCLE + 1))),
@@ -316,6 +318,9 @@ def test_a_bug_is_found(name, workload):
         extended("reads-between-two-finishes", "the total of all accounts"),
         ("writers-ignore-what-is-prepared", "bank, "),
         ("finishes-repeat", "bank, "),
+        ("absence-is-not-validated", "break strict serializability"),
+        extended("only-first-reads-are-validated", "as absent and then"),
+        extended("single-reads-are-torn", "balance"),
     ],
 )
 def test_a_bug_in_two_phase_commit_is_found(name, evidence):

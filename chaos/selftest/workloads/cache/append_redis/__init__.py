@@ -1,0 +1,1 @@
+"""The list-append workload for the Redis protocol."""
