@@ -18,6 +18,7 @@ from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Tri
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Compare, Condition, Put
 from tenfold.client.kv.watch import Watch, WatchEvent
+from tenfold.cluster.errors import Compacted
 
 kv_guarantee = partial(Guarantee, service="kv", advice=ADD_FAILOVERS)
 
@@ -158,6 +159,13 @@ async def expire_keys(trial: Trial) -> None:
 
 
 async def watch_through_failover(trial: Trial) -> None:
+    try:
+        await _compare_watches(trial)
+    except Compacted:  # It is the right answer once the workloads have filled a short change feed.
+        raise NoOccasion("the change feed had discarded the changes before they were read") from None
+
+
+async def _compare_watches(trial: Trial) -> None:
     kv = trial.client.kv
     key = trial.new_name()
 
