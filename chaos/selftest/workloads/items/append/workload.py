@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.workloads.generic.list_append import (
     list_append_spec,
     paced,
 )
+from tenfold.client.items.definitions import build_create_request, describe_new_table
 
 TABLE = "chaos-lists"
 APPEND = "SET entries = list_append(if_not_exists(entries, :empty), :new)"
@@ -20,9 +21,13 @@ APPEND = "SET entries = list_append(if_not_exists(entries, :empty), :new)"
 class ItemLists(ListStore):
     def __init__(self, context: WorkloadContext) -> None:
         self._client = context.slots[0].client
+        self._is_simulated = context.processes is None
 
     async def open(self) -> None:
-        await self._client.items.create(TABLE, partition="id")
+        description = describe_new_table(build_create_request(TABLE, "id", sort="", indexes={}))
+        if self._is_simulated:  # A seed could not repeat a random ID or the date.
+            description |= {"TableId": "lists", "CreationDateTime": 0}
+        await self._client.items.create_from_description(description)
 
     async def transact(self, plan: Plan, think_s: float) -> Lists:
         async with self._client.transaction(deadline_s=DEADLINE_S) as transaction:
