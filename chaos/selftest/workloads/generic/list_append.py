@@ -4,7 +4,10 @@ A few lists are in use at a time, and each is soon replaced, so that reads stay 
 client also creates and deletes one transient key after another, while the others read it.
 
 Clients run in *rounds*: all begin a few transactions at about the same time, and then rest. Even a low rate therefore
-gives contention. Each API implements `ListStore`, and is checked at the isolation that its manual promises.
+gives contention. A round opens with a *race*, in which pairs of clients read each other's transient key and create
+their own. It is write skew if both find the key absent and commit.
+
+Each API implements `ListStore`, and is checked at the isolation that its manual promises.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 
 CLIENTS = 5
 RATE_PER_S_MAX = 40.0
-TRANSACTIONS_PER_ROUND = 3
+TRANSACTIONS_PER_ROUND = 4
 DEADLINE_S = 8.0
 OPEN_DEADLINE_S = 90.0
 """Some services start on their first use."""
@@ -33,7 +36,7 @@ APPENDS_PER_LIST = 8
 SHAPES = ((0, 1), (0, 2), (1, 0), (2, 0), (3, 0), (1, 1), (2, 1), (2, 1), (2, 2))
 """The numbers of lists that a transaction reads and appends to."""
 TRANSIENT_READ_SHARE = 0.4
-TRANSIENT_WRITE_SHARE = 0.4
+TRANSIENT_WRITE_SHARE = 0.2
 REREAD_SHARE = 0.5
 SLOW_SHARE = 0.3
 THINK_S_MAX = 0.15
@@ -127,11 +130,14 @@ class ListAppendWorkload(BaseWorkload):
         rng = Random(f"{self._seed}/append/{number}")
         process = LogicalProcess(self)
         is_created = False  # whether this client's transient key exists
-        async for _ in self._turns():
+        async for is_race in self._turns():
             plan = self._draw_plan(rng)
             own_key = self._transient_keys[number]
             if is_created:
                 plan = plan._replace(deletes=[own_key])
+            elif is_race:
+                partner_key = self._transient_keys[(number ^ 1) % CLIENTS]
+                plan = Plan([partner_key], {own_key: next(self._elements)})
             elif rng.random() < TRANSIENT_WRITE_SHARE:
                 plan = plan._replace(appends={**plan.appends, own_key: next(self._elements)})
             think_s = rng.uniform(0, THINK_S_MAX) if rng.random() < SLOW_SHARE else 0.0
@@ -140,12 +146,12 @@ class ListAppendWorkload(BaseWorkload):
             if own_key in plan.written_keys and not is_created:
                 self._transient_keys[number] = next(self._new_transient_keys)
 
-    async def _turns(self) -> AsyncIterator[None]:
-        """Yield for each transaction of each round. A client that is held up skips rounds, and delays no other."""
+    async def _turns(self) -> AsyncIterator[bool]:
+        """Yield for each transaction whether it opens a round. A client that is held up skips rounds."""
         while not await self.wait_for_stop(self._round_s - self.recorder.now_ns() / 1e9 % self._round_s):
-            for _ in range(TRANSACTIONS_PER_ROUND):
+            for turn in range(TRANSACTIONS_PER_ROUND):
                 if not self.stopping.is_set():
-                    yield
+                    yield turn == 0
 
     def _draw_plan(self, rng: Random) -> Plan:
         first = self._append_count // APPENDS_PER_LIST
