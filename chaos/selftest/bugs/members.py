@@ -136,12 +136,13 @@ def rebalance_never_ends(
 
 
 @plant(local_shards, "_is_gone", faults=MEMBERSHIP_FAULTS)
-def drops_while_it_votes(row: Shard, node: str, local_id: int) -> bool:
+def drops_while_it_votes(shard_map: ShardMap, shard: int, node: str, local_id: int) -> bool:
     """A node drops a leaving replica that is still a voter.
 
     Unlike `local_shards._is_gone`, this does not wait until the map stops listing the replica. `local_id` is the
     id of the node's replica. As in the original, an id that the map has not issued yet is kept.
     """
+    row = shard_map.shards[shard]
     staying_ids = (replica.id for replica in row.replicas if replica.stage != LEAVING)
     return local_id < row.next_replica_id and local_id not in staying_ids
 
