@@ -20,6 +20,7 @@ from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.addresses import split_address
+from tenfold.node.engines.blob.repair import FETCH_RETRY_S
 from tenfold.proto.gen.node_pb2 import StatusRequest
 from tenfold.proto.gen.search_pb2 import SearchQuery
 from tests.process.damage.damages import damage_file
@@ -193,7 +194,8 @@ async def wait_until_chunks_are_restored(cluster, contents):
     def are_restored():
         return all(path.exists() and path.read_bytes() == intact for path, intact in contents.items())
 
-    await poll_until(are_restored, LIMIT_S, "a chunk file was not restored", POLL_S)
+    # A fetch that failed while the only intact copy was down is repeated after a pause.
+    await poll_until(are_restored, FETCH_RETRY_S + LIMIT_S, "a chunk file was not restored", POLL_S)
 
 
 async def check_tls(cluster):
