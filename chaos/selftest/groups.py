@@ -49,12 +49,8 @@ RunExperiment = Callable[[Options, Path, Progress], Awaitable[Outcome]]
 
 def plan_groups(options: Options) -> dict[str, Options]:
     """Return the experiment of each group, by the name of its folder."""
-    heavy_first = sorted(options.workloads, key=lambda name: name not in HEAVY_WORKLOADS)
-    count = max(math.ceil(len(heavy_first) / GROUP_SIZE_MAX), len(set(heavy_first) & set(HEAVY_WORKLOADS)))
     groups = {}
-    for number in range(count):
-        # A heavy workload is opened last, because some start working at once.
-        workloads = tuple(reversed(heavy_first[number::count]))
+    for number, workloads in enumerate(_deal(options.workloads)):
         groups["-".join(workloads)] = msgspec.structs.replace(
             options,
             workloads=workloads,
@@ -64,6 +60,20 @@ def plan_groups(options: Options) -> dict[str, Options]:
             require=(),
         )
     return groups
+
+
+def _deal(workloads: Sequence[str]) -> list[tuple[str, ...]]:
+    """Start a group with each heavy workload, and add the others to whichever group is smallest."""
+    groups = [[name] for name in workloads if name in HEAVY_WORKLOADS]
+    for group in groups:
+        if (same_service := f"append_{group[0]}") in workloads:  # Elsewhere it would start those processes again.
+            group.append(same_service)
+    placed = {name for group in groups for name in group}
+    groups += [[] for _ in range(math.ceil(len(workloads) / GROUP_SIZE_MAX) - len(groups))]
+    for name in workloads:
+        if name not in placed:
+            min(groups, key=len).append(name)
+    return [tuple(reversed(group)) for group in groups]  # Some heavy workloads work as soon as they are opened.
 
 
 def _faults_for(workloads: Sequence[str], faults: Sequence[str]) -> tuple[str, ...]:

@@ -50,4 +50,4 @@ class RowLists(ListStore):
         return lists
 
 
-WORKLOAD = list_append_spec(RowLists, Isolation.SNAPSHOT, "postgres-reads-committed")
+WORKLOAD = list_append_spec(RowLists, Isolation.SNAPSHOT, "postgres-reads-committed")._replace(needs_postgres=True)
