@@ -56,10 +56,13 @@ class Blame:
 
     @property
     def reader(self) -> CallSite | None:
-        """The outermost line on the path of the read that is in another function than the write."""
+        """The outermost line on the path of the read that is in another function than the write.
+
+        A line that leads to both is left out. It is mostly that of a middleware, around a framework's generic view.
+        """
         reading, writing = self._paths
-        others = (line for line in reversed(reading) if not writing or _function_of(line) != _function_of(writing[0]))
-        return next(others, None)
+        own = (line for line in reversed(reading) if line not in writing)
+        return next((line for line in own if not writing or _function_of(line) != _function_of(writing[0])), None)
 
     @property
     def write_with_reader(self) -> Hashable:

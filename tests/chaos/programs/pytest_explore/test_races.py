@@ -74,7 +74,8 @@ def test_views_that_share_only_helpers_have_an_entry_each_which_names_the_view(t
         await db.set("score", score)
 
     async def like(db):
-        await commit(db, await load(db) + 1)
+        score = await load(db)
+        await commit(db, score + 1)
 
     async def share(db):
         score = await load(db)
@@ -87,3 +88,17 @@ def test_views_that_share_only_helpers_have_an_entry_each_which_names_the_view(t
     first, second = Suite(tests, keys={"score": 5}).explore(tmp_path, faults).findings
     assert " in like: " in first["headline"] and " in share: " in second["headline"]
     assert "POST /forward" in second["routes"]
+
+
+def test_a_middleware_around_both_steps_is_not_named_as_the_reader(tmp_path):
+    async def validate(db):
+        return await db.get("score")
+
+    async def save(db, score):
+        await db.set("score", score + 1)
+
+    async def middleware(db):
+        await save(db, await validate(db))
+
+    suite = Suite({"a": [http("POST /a", middleware)]}, keys={"score": 5}).explore(tmp_path, "double-submit")
+    assert " in validate: " in suite.findings[0]["headline"]
