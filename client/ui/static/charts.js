@@ -8,6 +8,7 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 const SERIES_TONES = 8;
 const DASH_PATTERNS = ["none", "6 4", "1 4", "9 4 1 4"]; // so that lines differ by more than their colour
 const CHARACTER_WIDTH = 6.3; // an estimate for the 11 px labels
+const BOLD_CHARACTER_WIDTH = 7.1;
 const TIME_STEPS = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600];
 const PIXELS_PER_TIME_TICK = 100;
 const PLOT_TOP = 22; // leaves space for one row of the labels of bands
@@ -243,8 +244,8 @@ class Chart {
       const x = this.x(start);
       const width = Math.max(2, this.x(end ?? Infinity) - x - BAND_GAP);
       const text = fitLabel(label, this.width - CHARACTER_WIDTH);
-      const textWidth = (text.length + 1) * CHARACTER_WIDTH;
-      const left = Math.min(x, this.width - textWidth);
+      const textWidth = (text.length + 1) * BOLD_CHARACTER_WIDTH;
+      const left = Math.max(0, Math.min(x, this.width - textWidth));
       return { x, width, text, left, right: Math.max(x + width, left + textWidth), tone: toneClass(tone ?? "warning") };
     });
     const rows = Array.from({ length: BAND_ROWS_MAX }, () => []);
