@@ -94,7 +94,7 @@ def test_the_formats_on_disk_are_listed():
         *(identity.FORMATS[kind] for kind in (identity.LOG, identity.STATE, identity.SEALED)),
         int(chunks.FORMAT.removeprefix(b"10f")),
         master_keys.FORMAT,
-        history.FORMAT,
+        *range(1, history.FORMAT + 1),
         case.FORMAT,
         redis_layout.FORMAT,
         backup_format.FORMAT,
