@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import zlib
 from pathlib import Path
+from typing import BinaryIO
 
 import msgspec
 
@@ -49,6 +50,10 @@ class IndexMeta(msgspec.Struct):
     """Grows with every commit. A merge of segments keeps it."""
 
     @property
+    def file_names(self) -> list[str]:
+        return [name for segment in self.segments for name in segment.file_names()]
+
+    @property
     def document_count(self) -> int:
         deleted = sum(segment.deletes.num_deleted_docs for segment in self.segments if segment.deletes)
         return sum(segment.max_doc for segment in self.segments) - deleted
@@ -75,27 +80,36 @@ def is_intact(directory: Path) -> bool:
         return True
     try:
         meta = read_meta(directory)
-        return all(_matches_checksum(directory / name) for segment in meta.segments for name in segment.file_names())
+        return all(_matches_checksum(directory / name) for name in meta.file_names)
     except (FileNotFoundError, msgspec.DecodeError):
         return False
 
 
-def _matches_checksum(path: Path) -> bool:
-    """Check one file, which consists of its data, a JSON footer, the footer's length and a magic number.
+def _read_footer(file: BinaryIO) -> tuple[int, Footer]:
+    """Return the size of a file's data, which a JSON footer, its length and a magic number follow, and that footer.
 
     Raises a decoding error if the footer is damaged.
     """
+    footer_end = file.seek(0, os.SEEK_END) - FOOTER_LENGTH_BYTES - MAGIC_NUMBER_BYTES
+    file.seek(max(footer_end, 0))
+    footer_bytes = int.from_bytes(file.read(FOOTER_LENGTH_BYTES), "little")
+    data_end = footer_end - footer_bytes
+    if data_end < 0:
+        raise msgspec.DecodeError("the file is shorter than its footer")
+    file.seek(data_end)
+    return data_end, msgspec.json.decode(file.read(footer_bytes), type=Footer)
+
+
+def stated_checksum(path: Path) -> int:
+    """Return the checksum in a file's footer, without verifying it. Raises OSError or a decoding error."""
     with path.open("rb") as file:
-        footer_end = file.seek(0, os.SEEK_END) - FOOTER_LENGTH_BYTES - MAGIC_NUMBER_BYTES
-        if footer_end < 0:
-            return False
-        file.seek(footer_end)
-        footer_bytes = int.from_bytes(file.read(FOOTER_LENGTH_BYTES), "little")
-        data_end = footer_end - footer_bytes
-        if data_end < 0:
-            return False
-        file.seek(data_end)
-        footer = msgspec.json.decode(file.read(footer_bytes), type=Footer)
+        return _read_footer(file)[1].crc
+
+
+def _matches_checksum(path: Path) -> bool:
+    """Check one file. Raises a decoding error if its footer is damaged."""
+    with path.open("rb") as file:
+        data_end, footer = _read_footer(file)
         file.seek(0)
         checksum = 0
         while chunk := file.read(min(CHUNK_BYTES, data_end - file.tell())):

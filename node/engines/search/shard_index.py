@@ -75,6 +75,7 @@ class ShardIndex(Layout):
         super().__init__(definition)
         self.path = path
         self.damaged = False
+        self._checksums: dict[str, int] = {}  # by file, as of the last commit
         self._commit_lock = Lock()
         self._writer: tantivy.IndexWriter | None = None
         self._merges_deprioritized = False
@@ -171,7 +172,7 @@ class ShardIndex(Layout):
             if not self._merges_deprioritized:  # only now have the writer's threads set their names
                 self._merges_deprioritized = True
                 _deprioritize_merge_threads()
-            write_position(self.path, seq)
+            self._checksums = write_position(self.path, seq, self._checksums)
         self.committed_seq = seq
 
     def stop_idle_writer(self) -> None:

@@ -39,3 +39,23 @@ def test_a_damaged_position_or_metadata_file_skips_no_change(tmp_path):
         reopened.commit(5)
         results.append(sorted(hit["_id"] for hit in reopened.search({"size": 9})["hits"]))
     assert results == [["b", "c", "d"]] * len(damages)
+
+
+@pytest.mark.long
+def test_an_older_list_of_deletions_brings_no_document_back(tmp_path):
+    world = SearchStoreWorld(tmp_path)
+    index = world.shard_index
+    rows = [DocumentRow(seq, world.number, name, seq, 1, b"{}") for seq, name in enumerate("abc", 1)]
+    rows += [DocumentRow(4, world.number, "a", 1, 2, None), DocumentRow(5, world.number, "b", 2, 2, None)]
+    index.add(rows[:4])
+    index.commit(4)
+    older = next(index.path.glob("*.del")).read_bytes()
+    index.add(rows)
+    index.commit(5)
+    index.stop_idle_writer()
+    for path in index.path.glob("*.del"):
+        path.write_bytes(older)
+    reopened = ShardIndex(index.path, world.body)
+    reopened.add(rows)
+    reopened.commit(5)
+    assert [hit["_id"] for hit in reopened.search({"size": 9})["hits"]] == ["c"]
