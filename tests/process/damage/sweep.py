@@ -139,7 +139,9 @@ class Case:
             await action()
         except TenfoldError as error:
             message = error.message.replace(str(self._cluster.directory), "")
-            if self._row not in SINGLE_COPIES or self._row not in message:
+            names_single_copy = self._row in SINGLE_COPIES and self._row in message
+            names_both_twins = self._row == "both-twins" and "incarnation.twin" in message
+            if not (names_single_copy or names_both_twins):
                 raise
             for path, content in self._originals.items():
                 path.write_bytes(content)
