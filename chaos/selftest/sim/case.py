@@ -18,6 +18,8 @@ from typing import Any
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kinds
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
@@ -45,6 +47,11 @@ class Case(msgspec.Struct, frozen=True):
     options: Options
     bug: str = ""
     expected: ExpectedOutcome | None = None
+
+    @property
+    def faults(self) -> tuple[Fault | Entry, ...]:
+        """The faults of the schedule, unless the seed draws it, and then the entries of the timeline."""
+        return (*(self.options.schedule or ()), *self.options.timeline)
 
     def run(self, simulate: Callable[[Options], SeedResult] = run_seed) -> SeedResult:
         """Run the case in this process with `simulate`, leaving no global state behind."""
@@ -129,6 +136,8 @@ def read(path: Path) -> Case:
         options = msgspec.convert({**file.options, "seed": file.seed}, type=Options)
     except (OSError, TypeError, msgspec.MsgspecError) as error:
         raise invalid("case", f"{path}: {error}") from None
+    if unknown := [entry.kind for entry in options.timeline if entry.kind not in NODE_FAULTS]:
+        raise invalid("case", f"{path}: the timeline has the unknown fault {unknown[0]!r}")
     return Case(msgspec.structs.replace(options, schedule=faults), file.bug, file.expected)
 
 
@@ -141,9 +150,12 @@ def _parse_fault(row: JsonObject) -> Fault:
     return fault
 
 
-def format_fault(fault: Fault) -> str:
+def format_fault(fault: Fault | Entry) -> str:
     """Return one line with the fault's time, kind and duration."""
     duration = f" for {fault.for_s:g} s" if fault.for_s else ""
+    if isinstance(fault, Entry):
+        interval = f" every {fault.every_s:g} s" if fault.every_s else ""
+        return f"{fault.at_s:9.3f} s  {fault.label}{duration}{interval}"
     return f"{fault.at_s:9.3f} s  {standard_fault_name(fault.kind)}{duration}"
 
 
@@ -179,9 +191,9 @@ def format_case(case: Case, path: Path) -> str:
     assert expected is not None and options.schedule is not None
     lines = [f"{expected.verdict}: {expected.reason}"]
     lines.append(
-        f"seed {options.seed}, {options.duration_s:g} s, {options.clients} clients, {len(options.schedule)} faults:"
+        f"seed {options.seed}, {options.duration_s:g} s, {options.clients} clients, {len(case.faults)} faults:"
     )
-    lines += [format_fault(fault) for fault in options.schedule]
+    lines += [format_fault(fault) for fault in sorted(case.faults, key=lambda fault: fault.at_s)]
     return "\n".join([*lines, f"reproduce with: tenfold sim run --case {path}"])
 
 

@@ -32,6 +32,7 @@ from tenfold.cluster.faults.commands import SIMULATE, describe_other_commands
 from tenfold.cluster.renamed import standard_fault_name
 
 if TYPE_CHECKING:
+    from tenfold.chaos.selftest.experiment_file import ExperimentFile
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.report import RunReport
     from tenfold.chaos.selftest.sim.run import Options
@@ -48,6 +49,10 @@ OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
 app = typer.Typer(no_args_is_help=True)
 command(app)(bugs)
 
+File = Annotated[
+    Path | None,
+    typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
+]
 Minutes = Annotated[
     float, typer.Option(parser=float, help="Inject faults for this many simulated minutes for each seed.")
 ]
@@ -120,10 +125,7 @@ def group() -> None:
 def run(
     context: typer.Context,
     output: Output,
-    file: Annotated[
-        Path | None,
-        typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
-    ] = None,
+    file: File = None,
     seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
     seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
     minutes: Minutes = 2.0,
@@ -186,16 +188,15 @@ def run(
     return run_report.exit_code()
 
 
-def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[Iterable[Case], RunReport]:
-    """Return the runs of an experiment file and their report. The options that the user `typed` replace its values."""
-    from tenfold.chaos.selftest.sim.case import Case
-    from tenfold.chaos.selftest.sim.commands.experiment import ExperimentReport, complete_options, read_file
+def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[ExperimentFile, _Settings]:
+    """Return an experiment file and its settings. The options that the user `typed` replace its values."""
+    from tenfold.chaos.selftest.sim.commands.experiment import read_file
     from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 
     file = read_file(path)
     if typed.faults:
         file.replace_faults(typed.faults.split(","))
-    settings = _Settings(
+    return file, _Settings(
         duration_s=typed.duration_s if was_passed(context, "minutes") else file.duration_s,
         faults=",".join(file.faults) or "none",
         workload=typed.workload if was_passed(context, "workload") else ",".join(file.workloads(load_workload)),
@@ -203,6 +204,14 @@ def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
         data_shards=typed.data_shards or file.cluster.shards,
         clients=typed.clients,
     )
+
+
+def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[Iterable[Case], RunReport]:
+    """Return the runs of an experiment file and their report."""
+    from tenfold.chaos.selftest.sim.case import Case
+    from tenfold.chaos.selftest.sim.commands.experiment import ExperimentReport, complete_options
+
+    file, settings = _read_experiment(context, path, typed)
     seed, seeds, budget, bug = (context.params[name] for name in ("seed", "seeds", "budget", "bug"))
     numbers = parse_seeds(file.seed if seed is None and not seeds else seed, seeds, endless=bool(budget))
     to_run = (Case(complete_options(settings.to_options(number), file), bug) for number in numbers)
@@ -236,8 +245,10 @@ def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
 
 @command(app)
 def shrink(
+    context: typer.Context,
     output: Output,
     seed: Annotated[int, typer.Argument(help="The seed that fails.", min=0)],
+    file: File = None,
     minutes: Minutes = 2.0,
     faults: Faults = "",
     workload: Workload = "kv",
@@ -253,13 +264,19 @@ def shrink(
     """Reduce a failing seed to a minimal case.
 
     The command removes faults, clients and time for as long as the run fails in the same way. It writes a case file for
-    `tenfold sim run --case`. Pass the same options as for the failing run. The exit code is 64 if the seed passes.
+    `tenfold sim run --case`. Pass the file and options of the failing run. The exit code is 64 if the seed passes.
     """
     from tenfold.chaos.selftest.sim import case as cases
+    from tenfold.chaos.selftest.sim.commands.experiment import complete_options
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
     check_minutes(minutes)
-    options = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients).to_options(seed)
+    settings = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients)
+    if file is None:
+        options = settings.to_options(seed)
+    else:
+        experiment, settings = _read_experiment(context, file, settings)
+        options = complete_options(settings.to_options(seed), experiment)
     path = out or Path("build/sim") / f"case-{seed}.json"
     cases.check_writable(path)  # before the search, whose result would be lost
     shrinker = Shrinker(cases.Case(options, bug), note, tries)

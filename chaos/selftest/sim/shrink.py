@@ -16,6 +16,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
@@ -28,7 +29,12 @@ SHORTENING_FACTOR = 0.6
 """Each attempt to shorten a run keeps this fraction of its duration."""
 CLIENT_COUNTS = (1, 2, 4)
 
-Faults = tuple[Fault, ...]
+
+def _with_faults(options: Options, faults: Sequence[Fault | Entry]) -> Options:
+    """Return the options with only these random faults and entries of the timeline."""
+    schedule = tuple(fault for fault in faults if isinstance(fault, Fault))
+    timeline = tuple(fault for fault in faults if isinstance(fault, Entry))
+    return msgspec.structs.replace(options, schedule=schedule, timeline=timeline)
 
 
 class NothingToShrink(Exception):
@@ -82,8 +88,8 @@ class Shrinker:
         return msgspec.structs.replace(self._case, expected=expected_from(self._result))
 
     @property
-    def _faults(self) -> Faults:
-        return self._case.options.schedule or ()
+    def _faults(self) -> tuple[Fault | Entry, ...]:
+        return self._case.faults
 
     def _try_options(self, description: str, options: Options) -> bool:
         """Run with these options, and adopt them if the run fails in the same way. Return whether it did.
@@ -121,14 +127,12 @@ class Shrinker:
     def _try_duration(self, duration_s: float) -> bool:
         """Try the case with this duration, dropping the faults that are due later. Return whether it was adopted."""
         faults = tuple(fault for fault in self._faults if fault.at_s < duration_s)
-        options = msgspec.structs.replace(self._case.options, duration_s=round(duration_s, 1), schedule=faults)
+        options = msgspec.structs.replace(_with_faults(self._case.options, faults), duration_s=round(duration_s, 1))
         return self._try_options(f"{duration_s:.1f} s, {len(faults)} faults", options)
 
-    def _try_faults(self, faults: Sequence[Fault]) -> bool:
+    def _try_faults(self, faults: Sequence[Fault | Entry]) -> bool:
         """Try the case with only these faults, and return whether it was adopted."""
-        return self._try_options(
-            f"{len(faults)} faults", msgspec.structs.replace(self._case.options, schedule=tuple(faults))
-        )
+        return self._try_options(f"{len(faults)} faults", _with_faults(self._case.options, faults))
 
     def _reduce_faults(self) -> None:
         """Apply the ddmin algorithm: try each chunk alone, then each complement, then smaller chunks.

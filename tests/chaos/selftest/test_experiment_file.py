@@ -115,3 +115,12 @@ def test_a_fault_without_an_effect_is_no_pass(run):
     text = "duration: 1s\ntimeline: [{fault: kill, target: n1}, {at: 0.5s, fault: partition, target: n1}]"
     code, _, error = run("sim run a.yaml --seed 1 --clients 1 --data-shards 1", text)
     assert code == 2 and "partition:n1 at 0.5 s had no effect: n1 was down" in error
+
+
+@pytest.mark.long
+def test_a_failure_of_a_file_shrinks_to_a_case_that_repeats_it(run):
+    code, output, _ = run("sim shrink 2 a.yaml --clients 2 --bug commits-without-majority --tries 1 --json", FAILOVER)
+    case = json.loads(output)
+    assert code == 0 and [entry["target"] for entry in case["options"]["timeline"]] == ["key:x"]
+    code, output, _ = run(f"sim run --case {case['case']} --json", "")
+    assert (code, json.loads(output)["trace_hash"]) == (1, case["expected"]["trace_hash"])

@@ -5,6 +5,7 @@ import json
 import msgspec
 import pytest
 
+from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome
 from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
@@ -37,7 +38,7 @@ class FakeRun:
     def __call__(self, case):
         self.runs += 1
         options = case.options
-        present = {fault.at_s for fault in options.schedule or ()}
+        present = {fault.at_s for fault in case.faults}
         failing = self.needed <= present and options.duration_s >= self.duration_s and options.clients >= self.clients
         return result_with("violation", min(self.ends_s, options.duration_s + 5)) if failing else result_with("ok")
 
@@ -54,6 +55,20 @@ def test_only_the_needed_faults_remain(needed):
     run = FakeRun(needed)
     assert {fault.at_s for fault in shrink(run).schedule or ()} == needed
     assert run.runs < 150
+
+
+def test_a_timeline_is_shrunk_with_the_random_faults(tmp_path):
+    timeline = tuple(Entry("pause", "n1", at_s, 1.0) for at_s in (0.5, 2.5, 50.5))
+    case = Case(Options(seed=1, schedule=kills(4), timeline=timeline))
+    smallest = Shrinker(case, lambda message: None, 100, FakeRun({2.5, 3.0})).run()
+    assert smallest.faults == (kills(4)[2], timeline[1])
+    assert "2 faults:\n    2.500 s  pause:n1 for 1 s\n" in cases.format_case(smallest, tmp_path)
+
+
+def test_a_case_with_an_unknown_fault_in_its_timeline_is_refused(tmp_path):
+    cases.write(Case(Options(seed=1, timeline=(Entry("flood"),))), tmp_path / "case.json")
+    with pytest.raises(TenfoldError, match="unknown fault 'flood'"):
+        cases.read(tmp_path / "case.json")
 
 
 def test_time_and_clients_are_cut_too():
