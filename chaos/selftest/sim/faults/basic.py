@@ -279,9 +279,8 @@ def stall_state(toolkit: FaultToolkit, fault: Fault) -> str:
 def fill_disk(toolkit: FaultToolkit, fault: Fault) -> str:
     """Leave a leader's disk with almost no free space."""
     name = toolkit.pick_leader(fault)
-    disk = toolkit.host(name).storage.disk
-    disk.capacity = disk.used_bytes() + int(fault.draws[2] * FULL_DISK_FREE_BYTES_MAX)
-    toolkit.undo_after(fault.for_s, lambda: setattr(disk, "capacity", None))
+    free_bytes = int(fault.draws[2] * FULL_DISK_FREE_BYTES_MAX)
+    toolkit.undo_after(fault.for_s, toolkit.target.limit_disk(toolkit.host(name), free_bytes))
     return f"disk of {name} is full for {fault.for_s}"
 
 
@@ -321,6 +320,6 @@ def jump_wall_clock(toolkit: FaultToolkit, fault: Fault) -> str:
 def change_clock_rate(toolkit: FaultToolkit, fault: Fault) -> str:
     """Make a node's clock run fast or slow, within what leases tolerate."""
     name = toolkit.pick_node(fault)
-    rate = 1.0 + CLOCK_DRIFT_MAX * (2 * fault.draws[1] - 1)
-    toolkit.host(name).clock.set_rate(rate)
-    return f"clock of {name} runs at {rate:.3f}"
+    host = toolkit.host(name)
+    toolkit.target.set_clock_rate(host, 1.0 + CLOCK_DRIFT_MAX * (2 * fault.draws[1] - 1))
+    return f"clock of {name} runs at {host.clock.rate:.3f}"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, contextmanager
 from itertools import permutations
+from math import prod
 
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
@@ -21,6 +22,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.node.storage.memory import CrashableDisk
 
 POLL_S = 0.1
 DAMAGE_LIMIT = "the simulator damages only a minority of a shard's replicas at a time"
@@ -41,7 +43,8 @@ class SimulatedTarget:
 
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
-        self._full_disks: Counter[Host] = Counter()  # with the number of rules that fill each
+        self._full_disks: Counter[CrashableDisk] = Counter()  # with the number of rules that fill each
+        self._clock_rates: defaultdict[Host, list[float]] = defaultdict(list)  # those of the rules in force
 
     @property
     def nodes(self) -> list[str]:
@@ -122,7 +125,7 @@ class SimulatedTarget:
             case Kind.DISK_FULL:
                 changes = [self._full_disk(host) for host in hosts]
             case Kind.CLOCK:
-                changes = [_wrong_clock(host, rule) for host in hosts]
+                changes = [self._wrong_clock(host, rule) for host in hosts]
             case _:
                 raise invalid("fault", f"the simulator cannot inject {rule.kind}")
         stack = AsyncExitStack()
@@ -130,14 +133,42 @@ class SimulatedTarget:
             stack.enter_context(change)
         return Handle(stack.aclose)
 
+    def limit_disk(self, host: Host, free_bytes: int) -> Callable[[], None]:
+        """Leave a disk this much space, and return what lifts the limit. Neither overrides a rule that fills it."""
+        disk = host.storage.disk
+
+        def set_capacity(capacity: int | None) -> None:
+            if not self._full_disks[disk]:
+                disk.capacity = capacity
+
+        set_capacity(disk.used_bytes() + free_bytes)
+        return lambda: set_capacity(None)
+
     @contextmanager
     def _full_disk(self, host: Host) -> Iterator[None]:
-        self._full_disks[host] += 1
-        host.storage.disk.capacity = host.storage.disk.used_bytes()
+        lift_limit = self.limit_disk(host, free_bytes=0)
+        disk = host.storage.disk  # A wipe may replace it meanwhile.
+        self._full_disks[disk] += 1
         yield
-        self._full_disks[host] -= 1
-        if not self._full_disks[host]:
-            host.storage.disk.capacity = None
+        self._full_disks[disk] -= 1
+        lift_limit()
+
+    def set_clock_rate(self, host: Host, rate: float = 1.0) -> None:
+        """Run a clock at `rate`, unless rules decide its rate. Theirs multiply, as on a real node."""
+        host.clock.set_rate(prod(self._clock_rates[host] or [rate]))
+
+    @contextmanager
+    def _wrong_clock(self, host: Host, rule: Rule) -> Iterator[None]:
+        skew_ms = round(rule.amount_s * 1000)
+        host.clock.wall_offset_ms += skew_ms
+        if rule.clock_rate != 1:
+            self._clock_rates[host].append(rule.clock_rate)
+            self.set_clock_rate(host)
+        yield
+        host.clock.wall_offset_ms -= skew_ms
+        if rule.clock_rate != 1:
+            self._clock_rates[host].remove(rule.clock_rate)
+            self.set_clock_rate(host)
 
     async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
         """Wait without a limit. The run itself reports a node that exits or never converges."""
@@ -150,15 +181,3 @@ def _listed(rule: Rule, rules: list[Rule]) -> Iterator[None]:
     rules.append(rule)
     yield
     rules.remove(rule)
-
-
-@contextmanager
-def _wrong_clock(host: Host, rule: Rule) -> Iterator[None]:
-    skew_ms = round(rule.amount_s * 1000)
-    host.clock.wall_offset_ms += skew_ms
-    if rule.clock_rate != 1:
-        host.clock.set_rate(rule.clock_rate)
-    yield
-    host.clock.wall_offset_ms -= skew_ms
-    if rule.clock_rate != 1:
-        host.clock.set_rate(1.0)

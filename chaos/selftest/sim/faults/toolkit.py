@@ -235,9 +235,9 @@ class FaultToolkit:
 
     def skew_clock(self, name: str, rate: float, for_s: float) -> None:
         """Run a node's clock at `rate` times true time."""
-        clock = self.host(name).clock
-        clock.set_rate(rate)
-        self.undo_after(for_s, lambda: clock.set_rate(1.0))
+        host = self.host(name)
+        self.target.set_clock_rate(host, rate)
+        self.undo_after(for_s, lambda: self.target.set_clock_rate(host))
 
     def block(self, links: Links, for_s: float) -> Undo:
         """Block the links that are not blocked yet, and return a function that unblocks them early."""

@@ -1,7 +1,11 @@
 """The rules of `tenfold fault` take effect in the simulator, and end without a trace."""
 
+import asyncio
+
 import pytest
 
+from tenfold.chaos.selftest.sim.faults.basic import fill_disk
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tenfold.chaos.selftest.sim.runtime.loop import run
 from tenfold.cluster.faults.kinds import Kind
@@ -32,5 +36,36 @@ def test_a_fault_lasts_until_the_last_of_its_rules_is_removed(kind):
             assert await observed_faults(simulation.cluster) == [kind]
             await handle.remove()
         assert await observed_faults(simulation.cluster) == []
+
+    run(simulation.loop, main())
+
+
+def test_the_end_of_a_random_fault_does_not_end_a_rule(monkeypatch):
+    simulation = Run(Options(1, schedule=(), shipped_limits=True))
+    nemesis, host = simulation.nemesis, simulation.cluster.hosts["n1"]
+    monkeypatch.setattr(nemesis, "pick_leader", lambda fault: "n1")
+
+    async def main():
+        await nemesis.target.add_rule(Rule(Kind.DISK_FULL, ("n1",)))
+        await nemesis.target.add_rule(Rule(Kind.CLOCK, ("n1",), clock_rate=1.04))
+        fill_disk(nemesis, Fault(0, "disk-full", 1, (0.5, 0.5, 0.5)))
+        nemesis.skew_clock("n1", 0.98, for_s=1)
+        await asyncio.sleep(2)
+        assert (host.storage.disk.capacity, host.clock.rate) == (host.storage.disk.used_bytes(), 1.04)
+
+    run(simulation.loop, main())
+
+
+def test_the_rates_of_clock_rules_multiply():
+    simulation = Run(Options(1, schedule=(), shipped_limits=True))
+    target, clock = simulation.nemesis.target, simulation.cluster.hosts["n1"].clock
+
+    async def main():
+        handles = [await target.add_rule(Rule(Kind.CLOCK, ("n1",), clock_rate=rate)) for rate in (1.25, 1.5)]
+        rates = [clock.rate]
+        for handle in handles:
+            await handle.remove()
+            rates.append(clock.rate)
+        assert rates == [1.875, 1.5, 1]
 
     run(simulation.loop, main())
