@@ -317,7 +317,7 @@ async def run(
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
     check_settings(nodes, replicas, shards, zone_names)
-    kinds = _parse_faults(faults) if faults or file is None else ()
+    kinds = () if file and faults in ("", "none") else _parse_faults(faults)
     if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
     if "replicas" in kinds and replicas == nodes:
@@ -342,6 +342,7 @@ async def run(
         sync=sync,
         rate=rate,
         file=str(file or ""),
+        has_faults_of_file=file is not None and not was_passed(context, "faults"),
         small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
@@ -391,7 +392,8 @@ def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> 
     if not options.file:
         return options
     file = ExperimentFile(Path(options.file), RUN)
-    file.replace_faults(options.faults)
+    if not options.has_faults_of_file:
+        file.replace_faults(options.faults)
     return msgspec.structs.replace(options, timeline=file.timeline(nodes, zones, options.duration_s, options.seed))
 
 

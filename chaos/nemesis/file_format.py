@@ -107,7 +107,7 @@ def _apply_ending(value: Value, timeline: Sequence[E]) -> list[E]:
     targets = set(read_targets(fields["target"])) if "target" in fields else None
 
     def is_meant(entry: E) -> bool:
-        has_target = targets is None or targets.issuperset(entry.targets)
+        has_target = targets is None or not targets.isdisjoint(entry.targets)
         return entry.at_s < at_s and has_target and action in (HEAL, step_named(entry.kind).undo_step)
 
     def cut_short(entry: E) -> E:
@@ -116,6 +116,8 @@ def _apply_ending(value: Value, timeline: Sequence[E]) -> list[E]:
             return entry
         if entry.every_s is not None:
             raise value.error(f"{action} cannot interrupt {entry.label}, which repeats; shorten its `for` instead")
+        if targets is not None and not targets.issuperset(entry.targets):
+            raise value.error(f"{action} cannot end a part of {entry.label}; write one entry for each of its targets")
         return replace(entry, for_s=round(at_s - entry.at_s, 6))
 
     if not any(map(is_meant, timeline)):

@@ -146,6 +146,8 @@ class Options(msgspec.Struct, frozen=True):
     """Replaces `RATE_PER_S`."""
     file: str = ""
     """The experiment file, if there is one."""
+    has_faults_of_file: bool = False
+    """Whether the random faults are the file's, because no `--faults` has replaced them."""
     timeline: tuple[Entry, ...] = ()
 
     @property

@@ -73,10 +73,8 @@ class ExperimentFile:
         return list(dict.fromkeys(value.text() for value in values))
 
     def replace_faults(self, names: Iterable[str]) -> None:
-        """Use the value of `--faults` instead of all random faults, unless it only repeats the file's own names."""
-        names = list(map(standard_fault_name, names))
-        if set(names) != set(self.faults):
-            self.faults, self.detailed_faults = names, []
+        """Use the value of `--faults` instead of all random faults."""
+        self.faults, self.detailed_faults = list(names), []
 
     def check_entries(self, check: Callable[[Entry], None]) -> None:
         """Call `check` for each entry, and add the line to its error."""

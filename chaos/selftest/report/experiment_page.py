@@ -292,8 +292,9 @@ def repeat_command(header: Header) -> str:
     options = header.options
     file = [options["file"]] if options.get("file") else []
     words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(workload_names(header))]
-    if options.get("faults"):
-        words += ["--faults", ",".join(map(standard_fault_name, options["faults"]))]
+    faults = ",".join(map(standard_fault_name, options.get("faults") or ()))
+    if (faults or file) and not options.get("has_faults_of_file"):
+        words += ["--faults", faults or "none"]
     for name in ("nodes", "replicas", "shards", "rounds", "rate"):
         if options.get(name):
             words += [f"--{name}", str(options[name])]

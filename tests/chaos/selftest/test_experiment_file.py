@@ -4,12 +4,17 @@ import json
 import shlex
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from tenfold import compose
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.experiment_file import ExperimentFile
+from tenfold.chaos.selftest.history import make_header
+from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.client.cli.output import run_app
+from tenfold.cluster.errors import invalid
 
 FAILOVER = """
 cluster: {nodes: 3, shards: 1}
@@ -69,6 +74,11 @@ timeline:
         ("chaos run", "timeline: [{fault: rolling}]", "list only its name, under `faults`"),
         ("chaos run", "timeline: [{fault: heal, at: 1s}]", "follows no entry"),
         ("chaos run", "timeline: [{fault: partition, from: n1, peers: n2}]", "`from` means `peers`"),
+        (
+            "chaos run",
+            "timeline: [{fault: kill, target: [n1, n2]}, {at: 1s, fault: restart, target: n1}]",
+            "cannot end a part of kill:n1+n2",
+        ),
         ("chaos run --duration 2s", "timeline: [{fault: kill, at: 3s}]", "not within the duration"),
         ("sim run", "timeline: [{fault: throttle}]", "cannot inject throttle"),
         ("sim run", "faults: [standby]", "cannot inject standby"),
@@ -124,3 +134,23 @@ def test_a_failure_of_a_file_shrinks_to_a_case_that_repeats_it(run):
     assert code == 0 and [entry["target"] for entry in case["options"]["timeline"]] == ["key:x"]
     code, output, _ = run(f"sim run --case {case['case']} --json", "")
     assert (code, json.loads(output)["trace_hash"]) == (1, case["expected"]["trace_hash"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("option", "faults"), [("", {"kill", "pause"}), ("--faults kill", {"kill"}), ("--faults none", set())]
+)
+def test_the_option_replaces_all_random_faults_also_in_the_replay(run, monkeypatch, option, faults):
+    started = []
+
+    async def refuse_to_start(options, *_):
+        started.append(options)
+        raise invalid("cluster", "not needed")
+
+    monkeypatch.setattr(experiment, "run", refuse_to_start)
+    text = "faults: [kill, pause:n1]"
+    run(f"chaos run a.yaml --seed 1 {option}", text)
+    assert set(started[0].all_faults) == faults
+    header = make_header(1, msgspec.to_builtins(started[0]), {})
+    run(repeat_command(header).removeprefix("tenfold "), text)
+    assert started[1] == started[0]
