@@ -33,6 +33,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until_converged
+from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.running_cluster import with_stable_endpoints
@@ -547,8 +548,9 @@ def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) ->
     progress("checking the history")
     history = read_history(path)
     check = check_history(history, path)
-    summary.write_report(directory / REPORT, history, check, progress)
-    write_experiment_report(directory / HTML_REPORT, history, check, timeline)
+    with counting_from(check.zero_s):
+        summary.write_report(directory / REPORT, history, check, progress)
+        write_experiment_report(directory / HTML_REPORT, history, check, timeline)
     return replace(check, figures=[*check.figures, ("replay", repeat_command(history.header))])
 
 

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
@@ -36,7 +37,12 @@ from tenfold.chaos.selftest.checkers.result import (
     summary_figures,
     verdict_for,
 )
-from tenfold.chaos.selftest.checkers.timeline import describe_ineffective, entries_of, find_timed_faults
+from tenfold.chaos.selftest.checkers.timeline import (
+    describe_ineffective,
+    entries_of,
+    find_timed_faults,
+    timeline_start_ns,
+)
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
@@ -81,6 +87,12 @@ def check_history(history: History, path: Path) -> CheckResult:
 
     `path` is the file of the history, which the result names.
     """
+    zero_s = timeline_start_ns(history) / 1e9
+    with counting_from(zero_s):
+        return replace(_check_whole_run(history, path), zero_s=zero_s)
+
+
+def _check_whole_run(history: History, path: Path) -> CheckResult:
     check = add_cluster_findings(_check_workloads(history, path), history)
     violations, undecided = _rolling_restart_problems(history, check.result)
     undecided += recovery_problems(history)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from html import escape
 from typing import TypeAlias
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.cluster.formats.counts import format_count as format_count  # Reports import all their formats from here.
 
 TERMINAL_CODES = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]")
@@ -115,5 +116,5 @@ def format_duration(seconds: float) -> str:
 
 
 def format_time(seconds: float) -> str:
-    """Format seconds since the start of a run."""
-    return f"{seconds:.2f} s"
+    """Format seconds since the start of a run, on the clock of its report."""
+    return f"{shown_s(seconds * 1e9):.2f} s"

@@ -18,6 +18,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import Content, Html, element, render
 
 HTML_REPORT = "report.html"
@@ -163,6 +164,7 @@ class Page:
         # `sections` may be lazy and call `chart` only now, so the body is rendered before the charts are read.
         body = render(element("main", _render_heading(heading), sections))
         data = {
+            "shift": shown_s(0),
             "start": self._start_s,
             "duration": self.duration_s,
             "bands": self._bands,

@@ -16,6 +16,7 @@ from dataclasses import replace
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
@@ -92,7 +93,7 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
 
 
 def _witness(guarantee: Guarantee, event: Event) -> Witness:
-    return Witness(f"{event.note} (seen at {event.time / 1e9:.2f} s)", guarantee=guarantee.name)
+    return Witness(f"{event.note} (seen at {shown_s(event.time):.2f} s)", guarantee=guarantee.name)
 
 
 def _failed_recoveries(history: History) -> Iterator[Witness]:

@@ -16,6 +16,7 @@ from itertools import accumulate
 from operator import attrgetter
 from typing import NamedTuple
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
@@ -60,7 +61,7 @@ class UnexplainedOutage(NamedTuple):
     seconds: float
 
     def describe(self) -> str:
-        return f"{format_duration(self.seconds)} of {self.part}, from {self.start_ns / 1e9:.1f} s"
+        return f"{format_duration(self.seconds)} of {self.part}, from {shown_s(self.start_ns):.1f} s"
 
 
 class _Wait(NamedTuple):

@@ -129,6 +129,8 @@ class CheckResult:
     """Returns the violations with their operations. Only a report calls it, because it may be slow."""
     guarantees: Sequence[Assessment] = ()
     """The result of each guarantee of the workload."""
+    zero_s: float = 0.0
+    """The time of the run from which the findings count. Reports must use `counting_from` with it."""
     timeline: Sequence[TimedFault] = ()
     ended_early: bool = False
     """Whether the run was interrupted, or its cluster did not recover."""

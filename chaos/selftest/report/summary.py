@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import counting_from, shown_s
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.verdicts import Verdict
@@ -67,8 +68,9 @@ def _explain_verdict(check: CheckResult) -> str:
 
 def _story_lines(check: CheckResult) -> list[str]:
     """Return the headline and the numbered steps of the first violation that has a story, if one has."""
-    witnesses = check.witnesses() if check.violations else ()
-    witness = next((witness for witness in witnesses if witness.story), None)
+    with counting_from(check.zero_s):
+        witnesses = check.witnesses() if check.violations else ()
+        witness = next((witness for witness in witnesses if witness.story), None)
     if witness is None:
         return []
     return [f"{witness.headline}:", *(f"  {number}. {step}" for number, step in enumerate(witness.story, 1))]
@@ -122,7 +124,7 @@ def _outage_lines(history: History) -> Iterator[str]:
     """Yield a section with the outage around each fault, if there was a fault."""
     rows = []
     for outage in find_outages(history):
-        start = f"{outage.fault.start_ns / 1e9:.2f}"
+        start = f"{shown_s(outage.fault.start_ns):.2f}"
         rows.append(
             [start, outage.fault.label, format_duration(outage.longest_s), ", ".join(outage.long_parts) or "none"]
         )
@@ -135,4 +137,4 @@ def _outage_lines(history: History) -> Iterator[str]:
 def _fault_row(event: Event) -> list[str]:
     """Return the cells for one event of a fault. Its `f` is the fault's name, and its `type` is the phase."""
     note = event.error or event.note or ""
-    return [f"{event.time / 1e9:.3f}", standard_fault_name(event.f), event.type, event.node or "", note]
+    return [f"{shown_s(event.time):.3f}", standard_fault_name(event.f), event.type, event.node or "", note]

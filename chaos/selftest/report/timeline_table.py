@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from tenfold.chaos.base.report.markup import Html, format_time, section, table
+from tenfold.chaos.base.report.markup import Html, section, table
 from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.selftest.checkers.result import markdown_table, one_line
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, timeline_start_ns
 from tenfold.chaos.selftest.history import History
 
-COLUMNS = ("at", "for", "fault", "note", "time of the run")
+COLUMNS = ("at", "for", "fault", "note")
 TERMINAL_FAULTS_MAX = 20
 
 
@@ -29,31 +29,22 @@ def timeline_lines(faults: Sequence[TimedFault], heading: str = "timeline") -> I
 
 def timeline_markdown(history: History, faults: Sequence[TimedFault]) -> Iterator[str]:
     if faults:
-        yield from [
-            "",
-            "## Timeline",
-            "",
-            _explain_clocks(history),
-            "",
-            *markdown_table(COLUMNS, _rows(history, faults)),
-        ]
+        yield from ["", "## Timeline", "", _explain_clocks(history), "", *markdown_table(COLUMNS, _rows(faults))]
 
 
 def timeline_section(history: History, faults: Sequence[TimedFault]) -> Html | None:
-    return section("Timeline", _explain_clocks(history), table(COLUMNS, _rows(history, faults))) if faults else None
+    return section("Timeline", _explain_clocks(history), table(COLUMNS, _rows(faults))) if faults else None
 
 
 def _explain_clocks(history: History) -> str:
-    start = format_time(timeline_start_ns(history) / 1e9)
-    return f"The timeline began when the clients were ready, {start} into the run. Other sections show the run's time."
+    return (
+        "Times in this report count from the start of the timeline, when the clients were ready. That was "
+        f"{timeline_start_ns(history) / 1e9:.2f} s into the run, from whose start the history counts."
+    )
 
 
-def _rows(history: History, faults: Sequence[TimedFault]) -> list[list[str]]:
-    start_s = timeline_start_ns(history) / 1e9
-    return [
-        [f"{fault.start_s:.1f} s", _length(fault), _label(fault), _remark(fault), format_time(start_s + fault.start_s)]
-        for fault in faults
-    ]
+def _rows(faults: Sequence[TimedFault]) -> list[list[str]]:
+    return [[f"{fault.start_s:.1f} s", _length(fault), _label(fault), _remark(fault)] for fault in faults]
 
 
 def _label(fault: TimedFault) -> str:

@@ -15,6 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, omission, shorten, table
 from tenfold.chaos.base.report.page import FIRST_TONE, Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.checkers.delivery import ACKNOWLEDGE, RECEIVE, RECEIVE_DEAD_LETTERS
@@ -171,8 +172,8 @@ def _table_row(number: int, operation: Operation, is_culprit: bool, senders: Map
         element("code", shorten(operation.key, VALUE_CHARACTERS_MAX)),
         element("code", shorten(operation.value, VALUE_CHARACTERS_MAX)) if operation.value else "",
         _describe_response(operation),
-        f"{operation.invoked_ns / 1e9:.4f} s",
-        "never" if operation.completed_ns is None else f"{operation.completed_ns / 1e9:.4f} s",
+        f"{shown_s(operation.invoked_ns):.4f} s",
+        "never" if operation.completed_ns is None else f"{shown_s(operation.completed_ns):.4f} s",
     ]
 
 

@@ -1,5 +1,6 @@
 """Experiment files with built-in workloads: their spellings, their mistakes, and whole runs in the simulator."""
 
+import itertools
 import json
 import shlex
 from pathlib import Path
@@ -8,10 +9,12 @@ import msgspec
 import pytest
 
 from tenfold import compose
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.schedules.timeline import TIMELINE_START
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.experiment_file import ExperimentFile
-from tenfold.chaos.selftest.history import make_header
+from tenfold.chaos.selftest.history import Recorder, make_header
 from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import invalid
@@ -154,3 +157,19 @@ def test_the_option_replaces_all_random_faults_also_in_the_replay(run, monkeypat
     header = make_header(1, msgspec.to_builtins(started[0]), {})
     run(repeat_command(header).removeprefix("tenfold "), text)
     assert started[1] == started[0]
+
+
+def test_the_reports_count_from_the_start_of_the_timeline(tmp_path):
+    one_event_a_second = itertools.count(step=10**9).__next__
+    with Recorder(tmp_path / experiment.HISTORY, make_header(1, {}, {}), one_event_a_second) as recorder:
+        recorder.record(1, "invoke", "put", key="k", value="v", shard=1)
+        recorder.record(1, "ok", "put", key="k", version=1, shard=1)
+        recorder.record_fault("info", TIMELINE_START)
+        recorder.record_fault("invoke", "kill", node="n1")
+        recorder.record_fault("ok", "kill", node="n1")
+        recorder.record(2, "invoke", "get", key="k", shard=1, final=True)
+        recorder.record(2, "ok", "get", key="k", version=0, shard=1, final=True)
+    experiment.check_run(tmp_path, lambda line: None, ClusterTimeline())
+    assert "| 1.000 | kill | invoke |" in (tmp_path / experiment.REPORT).read_text(encoding="utf-8")
+    page = (tmp_path / experiment.HTML_REPORT).read_text(encoding="utf-8")
+    assert ">1.00 s<" in page and ">-2.0000 s<" in page

@@ -7,10 +7,22 @@ const CURVE_MARGIN_SHARE = 0.08;
 const report = JSON.parse(document.getElementById("data").textContent);
 const wholeRun = { start: report.start, end: report.duration, bands: report.bands };
 
+/** Return a chart's data with its times on the report's clock; see clock.py. */
+function onReportClock(data) {
+  const shown = (time) => time + report.shift;
+  const shownSpan = (span) => ({ ...span, start: shown(span.start), end: shown(span.end) });
+  const shownPoint = ([time, value]) => [shown(time), value];
+  const shifted = { ...shownSpan(data), bands: data.bands.map(shownSpan) };
+  shifted.series &&= data.series.map((series) => ({ ...series, points: series.points.map(shownPoint) }));
+  shifted.lanes &&= data.lanes.map((lane) => ({ ...lane, spans: lane.spans.map(shownSpan) }));
+  shifted.marks &&= data.marks.map((mark) => ({ ...mark, time: shown(mark.time) }));
+  return shifted;
+}
+
 function drawLines(container, chart) {
   const scale = chart.isLatency ? { formatValue: formatDuration, logarithmic: true } : {};
   const options = { label: chart.label, height: 190, empty: "No request was answered", ...scale };
-  new TimeChart(container, options).update({ ...wholeRun, series: chart.series });
+  new TimeChart(container, options).update(onReportClock({ ...wholeRun, series: chart.series }));
 }
 
 /** Lines over the values of a setting, with a dot for each measurement. Further data: `ticks: [[position, label]]`. */
@@ -59,11 +71,11 @@ function drawLanes(container, chart) {
   const data = { ...wholeRun, ...chart };
   if (chart.stepTimes) {
     options.laneHeight = 34;
-    options.formatTime = (step) => (step in chart.stepTimes ? formatElapsed(chart.stepTimes[step]) : "");
+    options.formatTime = (step) => (step in chart.stepTimes ? formatElapsed(chart.stepTimes[step] + report.shift) : "");
     data.start = -0.25;
     data.end = chart.stepTimes.length - 0.75;
   }
-  new LaneChart(container, options).update(data);
+  new LaneChart(container, options).update(chart.stepTimes ? data : onReportClock(data));
 }
 
 for (const container of document.querySelectorAll("[data-chart]")) {

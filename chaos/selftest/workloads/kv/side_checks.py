@@ -207,9 +207,9 @@ class SideChecks:
             if value is None:
                 was_missing = True
                 if self._is_permanent[key] or self._now() < earliest_expiry:
-                    self._report(EXPIRES, f"{key}, written at {written_at:.3f}, expired too early at {self._now():.3f}")
+                    self._report(EXPIRES, f"{key} expired too early, {self._now() - written_at:.3f} s after its write")
             elif was_missing:
-                self._report(EXPIRES, f"{key} reappeared at {self._now():.3f}")
+                self._report(EXPIRES, f"{key} reappeared {self._now() - written_at:.3f} s after its write")
 
     async def _write_pairs(self, kv: Kv, shard: int) -> None:
         """Write or delete both keys of a pair, and check that a scan then shows exactly that.

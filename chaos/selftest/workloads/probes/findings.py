@@ -15,6 +15,7 @@ from dataclasses import replace
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
@@ -54,7 +55,7 @@ def add_probe_findings(check: CheckResult, history: History, probes: Sequence[Pr
 
 
 def _describe(failure: Event) -> str:
-    return f"{failure.note} (seen at {failure.time / 1e9:.2f} s)"
+    return f"{failure.note} (seen at {shown_s(failure.time):.2f} s)"
 
 
 def _assess(

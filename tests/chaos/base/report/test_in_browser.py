@@ -5,6 +5,7 @@ from itertools import combinations
 import pytest
 from playwright.sync_api import expect
 
+from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.programs.chaos_test.page_data import InjectedFault
 from tests.browser import browser, page
 from tests.chaos.base.report.reports import (
@@ -77,3 +78,13 @@ def test_crowded_faults_have_whole_labels_that_do_not_overlap(page, tmp_path):
     boxes = labels.evaluate_all("all => all.map(label => label.getBoundingClientRect().toJSON())")
     for a, b in combinations(boxes, 2):
         assert a["right"] <= b["left"] or b["right"] <= a["left"] or a["bottom"] <= b["top"] or b["bottom"] <= a["top"]
+
+
+def test_the_charts_count_from_the_start_of_a_timeline(page, tmp_path):
+    with counting_from(5.5):  # the time of the kill
+        page.goto(write_violation(tmp_path).path.as_uri())
+    for heading in ("Throughput and latency", "Leaders"):
+        chart = page.locator("section", has=page.get_by_role("heading", name=heading)).locator(".chart-plot").first
+        zero = chart.get_by_text("0 s", exact=True).bounding_box()
+        kill = chart.locator(".chart-band").bounding_box()
+        assert kill["x"] == pytest.approx(zero["x"] + zero["width"] / 2, abs=2)

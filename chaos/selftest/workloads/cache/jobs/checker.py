@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, breaking, build_result
@@ -233,4 +234,4 @@ def _low_confidence_reasons(jobs_per_queue: Counter[str], hold_count: int) -> It
 
 
 def _format_seconds(time_ns: int) -> str:
-    return f"{time_ns / 1e9:.3f} s"
+    return f"{shown_s(time_ns):.3f} s"

@@ -28,6 +28,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, pairwise
 
+from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.history import NEVER_NS, Event, History, Operation
 from tenfold.chaos.selftest.workloads.lock.clients.census import Census, Claim, read_censuses
@@ -334,7 +335,7 @@ class Evidence:
         renewals = self.renewals[hold.request.lease, hold.shard]
         until_ns = min(hold.given_up_ns, max(renewal.trusted_until_ns for renewal in renewals))
         renewal = next(renewal for renewal in renewals if renewal.trusted_until_ns >= until_ns)
-        text = f"its holder relied on it until {until_ns / 1e6:.1f} ms"
+        text = f"its holder relied on it until {_format_moment(until_ns)}"
         hold.lower_bounds.append(Observation(None, UNKNOWN_LOWER_BOUND, until_ns, text, [renewal.call]))
 
     def _observe_writes(self, hold: Hold, first_reply_ns: int) -> None:
@@ -348,7 +349,7 @@ class Evidence:
                 index = write.version or UNKNOWN_LOWER_BOUND
                 hold.lower_bounds.append(Observation(Invariant.FENCE, index, UNKNOWN_LOWER_BOUND, text, [write]))
             elif write.error == "STALE_TOKEN" and first_reply_ns < write.invoked_ns:
-                text = f"{write.key} refused {write.value!r} under it at {write.done_ns / 1e6:.1f} ms"
+                text = f"{write.key} refused {write.value!r} under it at {_format_moment(write.done_ns)}"
                 hold.upper_bounds.append(Observation(Invariant.FENCE, NEVER_NS, write.done_ns, text, [write]))
 
     def _observe_feed(self, hold: Hold) -> None:
@@ -370,7 +371,7 @@ class Evidence:
         if end is None:
             return
         holder = f"lease {end.lease:x}" if end.lease else "nobody"
-        text = f"{holder} held it from index {end.log_index}, as the change feed reported at {end.ns / 1e6:.1f} ms"
+        text = f"{holder} held it from index {end.log_index}, as the change feed reported at {_format_moment(end.ns)}"
         hold.upper_bounds.append(
             Observation(Invariant.EARLY, end.log_index, end.ns, text, [end.as_operation(hold.name)])
         )
@@ -393,7 +394,7 @@ class Evidence:
         If the hold has a lock-delay and had not been given up by then, its lease must have expired. It was then over at
         least that delay before the grant.
         """
-        text = f"{successor} had been granted by {successor.granted_by_ns / 1e6:.1f} ms"
+        text = f"{successor} had been granted by {_format_moment(successor.granted_by_ns)}"
         hold.upper_bounds.append(
             Observation(Invariant.OVERLAP, successor.grant_index, successor.granted_by_ns, text, [successor.call])
         )
@@ -452,3 +453,7 @@ def _release_index(give_up: Operation) -> int:
     if give_up.f == "put":
         return give_up.version or 0
     return give_up.lock_reply.index if give_up.held else 0
+
+
+def _format_moment(time_ns: float) -> str:
+    return f"{shown_s(time_ns) * 1000:.1f} ms"
