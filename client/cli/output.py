@@ -95,7 +95,12 @@ class Output:
         self._has_printed = True
         content = json.dumps(document, ensure_ascii=False) if self.json_wanted else text
         if content:
-            sys.stdout.write(content + "\n")
+            try:
+                sys.stdout.write(content + "\n")
+            except UnicodeEncodeError:  # The locale lacks a character, so it is escaped. Nothing has been written yet.
+                encoding = sys.stdout.encoding
+                escaped_text = text.encode(encoding, "backslashreplace").decode(encoding)
+                sys.stdout.write((json.dumps(document) if self.json_wanted else escaped_text) + "\n")
             sys.stdout.flush()
 
     def table(self, document: Json, columns: Sequence[str], rows: Sequence[Sequence[object]], below: str = "") -> None:
