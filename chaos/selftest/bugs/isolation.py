@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from functools import partial
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
-from tenfold.chaos.selftest.workloads.sql.append_postgres.workload import RowLists
 from tenfold.client.transaction import BufferedOp, ItemAddress, Transaction
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.cache.durable.execution import Executor
@@ -25,6 +24,7 @@ from tenfold.proto.gen.kv_pb2 import KvCompare
 from tenfold.proto.gen.mongodb_pb2 import MongoView
 from tenfold.proto.gen.zookeeper_pb2 import ZkRequest
 
+ROW_LISTS = "tenfold.chaos.selftest.workloads.sql.append_postgres.workload:RowLists"
 ORIGINAL_READ_AND_WRITE = Store._read_and_write
 ORIGINAL_COMPARISON_HOLDS = kv._comparison_holds
 ORIGINAL_IS_UNCHANGED = Executor.is_unchanged
@@ -100,8 +100,8 @@ async def graph_replays_are_not_compared(transaction: graph.Transaction, worker:
         await transaction._execute(worker, query)
 
 
-@plant_in_processes(RowLists, "begin_statement", workload="append_postgres")
-def postgres_reads_committed(lists: RowLists) -> str:
+@plant_in_processes(ROW_LISTS, "begin_statement", workload="append_postgres")
+def postgres_reads_committed(lists: object) -> str:
     """The client asks for READ COMMITTED, because no bug can be planted in Postgres itself."""
     return "begin isolation level read committed"
 

@@ -12,6 +12,7 @@ Bug names appear on the command line and in saved cases, so they do not change. 
 from __future__ import annotations
 
 import inspect
+import pkgutil
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import NamedTuple
@@ -25,6 +26,10 @@ class Patch(NamedTuple):
     owner: object
     name: str
     value: object
+
+    def load_owner(self) -> object:
+        """Return the owner. A workload's class is given as `module:Class`, so that only its own bug imports it."""
+        return pkgutil.resolve_name(self.owner) if isinstance(self.owner, str) else self.owner
 
 
 class Bug(NamedTuple):
@@ -81,7 +86,7 @@ def _patch_for(owner: object, name: str, function: Callable[..., object]) -> Pat
     if owner is core.HANDLERS:
         kind = next(kind for kind, handler in core.HANDLERS.items() if handler.__name__ == name)
         return Patch(core, "HANDLERS", {**core.HANDLERS, kind: function})
-    if isinstance(getattr(owner, name), property):
+    if not isinstance(owner, str) and isinstance(getattr(owner, name), property):
         return Patch(owner, name, property(function))
     return Patch(owner, name, function)
 
@@ -96,13 +101,14 @@ def patched(patches: Iterable[Patch]) -> Iterator[None]:
     """Apply the patches for the duration of the context."""
     with ExitStack() as stack:
         for patch in patches:
+            owner = patch.load_owner()
             # Unlike `getattr`, this keeps the `staticmethod` or `classmethod` around a function.
-            original = inspect.getattr_static(patch.owner, patch.name)
-            if patch.name in vars(patch.owner):
-                stack.callback(setattr, patch.owner, patch.name, original)
+            original = inspect.getattr_static(owner, patch.name)
+            if patch.name in vars(owner):
+                stack.callback(setattr, owner, patch.name, original)
             else:  # The attribute is inherited, and is visible again once the patch is deleted.
-                stack.callback(delattr, patch.owner, patch.name)
-            setattr(patch.owner, patch.name, patch.value)
+                stack.callback(delattr, owner, patch.name)
+            setattr(owner, patch.name, patch.value)
         yield
 
 

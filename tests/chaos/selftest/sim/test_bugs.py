@@ -77,7 +77,7 @@ def test_every_planted_function_takes_the_arguments_of_the_one_that_it_replaces(
     unfit = []
     for bug in ALL_BUGS.values():
         for patch in bug.patches:
-            original = inspect.getattr_static(patch.owner, patch.name)
+            original = inspect.getattr_static(patch.load_owner(), patch.name)
             if inspect.isfunction(original):
                 parameters = inspect.getfullargspec(original)
                 try:
@@ -85,6 +85,12 @@ def test_every_planted_function_takes_the_arguments_of_the_one_that_it_replaces(
                 except TypeError as error:
                     unfit.append(f"{bug.name}: {error}")
     assert unfit == []
+
+
+def test_an_owner_can_be_given_by_name():
+    with patched([Patch(f"{RaftCore.__module__}:RaftCore", "step", None)]):
+        assert RaftCore.step is None
+    assert RaftCore.step is not None
 
 
 def test_static_and_inherited_methods_are_restored_as_they_were():
