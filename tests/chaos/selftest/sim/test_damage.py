@@ -5,6 +5,8 @@ import re
 
 import pytest
 
+from tenfold.chaos.selftest.bugs.catalogue import CATALOGUE
+from tenfold.chaos.selftest.bugs.patch import inject_bug
 from tenfold.chaos.selftest.sim.faults.damage_budget import damaged_nodes, unmark_repaired_nodes
 from tenfold.chaos.selftest.sim.faults.schedule import GROUPS
 from tenfold.chaos.selftest.sim.faults.stopped_files import Damage
@@ -96,6 +98,23 @@ def test_damage_to_a_stopped_node_is_repaired(damage, laggard_draw):
 )
 def test_an_unnoticed_loss_is_found(bug, because):
     find_bug(bug, 5.0, range(1, 12), because=because)
+
+
+OLDER_FOLDER = Fault(1.5, "older-folder", 1.0, (0.5, 0.9, 0.0))
+
+
+@pytest.mark.long
+def test_the_oracles_excuse_an_older_folder_that_is_refused_and_watch_its_node_again():
+    run, _ = run_passing_seed(7, 4.0, OLDER_FOLDER, nodes=3)
+    assert b"the folder of n2 is replaced" in run.workload.file.getvalue()
+    assert not run.cluster.oracles.outdated_hosts
+
+
+@pytest.mark.long
+def test_the_oracles_report_the_same_older_folder_if_it_is_accepted():
+    with inject_bug(CATALOGUE["older-folder-accepted"]):
+        result = Run(Options(7, duration_s=4.0, schedule=(OLDER_FOLDER,), nodes=3)).execute()
+    assert result.verdict == "violation" and "n2 takes part in Raft with an older folder" in describe(result)
 
 
 # -- the storage -------------------------------------------------------------------------------------------------------
