@@ -120,18 +120,22 @@ class Log:
         boot_id: str,
         limits: Limits,
         discard_at_or_below: Mapping[int, ReplicaPosition] | None = None,
+        first_round: int = 1,
     ) -> tuple[Log, dict[int, RecoveredShard]]:
         """Recover the log on `disk`, and return it together with the contents of each shard.
 
         `discard_at_or_below` maps a shard to a replica id and an index. That replica's entries up to the index are not
         returned, and its base moves up accordingly. The log continues in a new segment, so nothing is appended to a
-        file that may be damaged. If a replica is newly quarantined, the old segments are first copied aside.
+        file that may be damaged. If a replica is newly quarantined, the old segments are first copied aside. If there
+        is no segment, the new log begins with `first_round` or a later one.
 
         Raises ForeignFile for a log of another cluster, node or format, and StorageFailed.
         """
         identity = Identity(cluster_id, node, boot_id)
         disk.make_directory(DIRECTORY)
         recovered = Recovery(disk, identity, discard_at_or_below or {}).run()
+        if not recovered.segments:
+            recovered.next_round = max(recovered.next_round, first_round)
         failpoint("recovery.read")
         log = cls(disk, identity, limits, recovered)
         quarantined = [

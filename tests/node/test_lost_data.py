@@ -16,6 +16,12 @@ class DamageWorld(ClusterWorld):
     def __init__(self):
         super().__init__(limits=replace(FAST, driver_ms=100))
 
+    def process(self, name):
+        """Let the wall clock go on across restarts."""
+        process = super().process(name)
+        process.clock.wall_offset_ms = int(self.loop.now * 1000)
+        return process
+
     async def kill(self, *names):
         """End the processes and keep the page cache."""
         for name in names:
@@ -75,6 +81,29 @@ async def test_a_shortened_log_elects_no_replica_that_is_behind(world):
     await world.start_all("n1")
     await world.wait_until_healthy()
     await world.check(5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("wipes", [1, 2])
+async def test_a_longer_log_from_before_a_rebuild_elects_no_replica_that_is_behind(world, wipes):
+    path = "log/0000000000000001.log"
+    for _ in range(wipes):
+        await world.fill(100)
+        await world.kill("n2")
+        older = world.disks["n2"].names[path]
+        world.wipe("n2")
+        await world.start_all("n2")
+        await world.wait_until_healthy()
+    await world.kill("n3")
+    await world.put(b"last", b"value")
+    await world.kill("n1", "n2")
+    world.disks["n2"].names[path] = older
+    await world.start_all("n2", "n3")
+    await world.advance_time(2)
+    assert world.leader(1) is None
+    await world.start_all("n1")
+    await world.wait_until_healthy()
+    assert (await world.get(b"last")).value == b"value"
 
 
 @pytest.mark.long
