@@ -7,6 +7,7 @@ under a TTL. The rules never give up a copy for a worse one, nor the whole servi
 - A damaged server that still has its whole WAL votes, but takes a term only if no other does. It may be the only one
   with the latest commits, and can pass them on.
 - A damaged standby copies the primary's data. No server replaces its data with that of a damaged primary.
+- An older copy of a folder looks intact. So a majority that needs a restarted voter first waits for the other servers.
 
 A server that has lost WAL, or does not start, makes no promise at all: `read_wal_end` fails.
 """
@@ -16,13 +17,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 
 import structlog
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.postgres import election, timing
-from tenfold.node.engines.postgres.election import State
+from tenfold.node.engines.postgres.election import Promise, State
 from tenfold.node.engines.postgres.lease import DAMAGE_KEY_PREFIX
 from tenfold.node.engines.postgres.ports import Ports
 
@@ -88,6 +89,20 @@ class DamagePolicy:
         """Return whether this node, which could take the term after `state`, should still leave it to another."""
         if not self._server.damage or len(state.voters) == 1:
             return False
+        return self._may_still_wait(state)
+
+    async def should_wait_for_witness(self, state: State, promises: Mapping[str, Promise]) -> bool:
+        """Return whether a running server may have commits that this node's majority has lost without noticing."""
+        supporters = election.supporters(state, self._server.node, promises)
+        if sum(not promises[voter].restarted for voter in supporters) >= election.majority(state.voters):
+            return False
+        for voter in state.voters:
+            if voter not in supporters and await self._server.probe_listening(voter):
+                return self._may_still_wait(state)
+        return False
+
+    def _may_still_wait(self, state: State) -> bool:
+        """Return whether the others have yet to use up their time to take the term after `state`."""
         if self._deferred_term != state.term:
             self._deferred_term = state.term
             self._deferred_since = self._now()

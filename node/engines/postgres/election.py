@@ -39,6 +39,8 @@ class Promise(msgspec.Struct, frozen=True):
 
     term: int
     wal_end: Position = msgspec.field(name="last")
+    restarted: bool = False
+    """Whether the voter has neither streamed nor led since its node started, so that it may have an older folder."""
 
 
 class State(msgspec.Struct, frozen=True):
@@ -80,6 +82,11 @@ def majority(voters: Collection[str]) -> int:
 
 def wins(state: State, candidate: str, promises: Mapping[str, Promise]) -> bool:
     """Return whether `candidate` may take the next term, given the promises by node."""
+    return len(supporters(state, candidate, promises)) >= majority(state.voters)
+
+
+def supporters(state: State, candidate: str, promises: Mapping[str, Promise]) -> list[str]:
+    """Return the voters that have promised, for the next term, a WAL no longer than that of `candidate`."""
     next_term = state.term + 1
     wal_ends = {
         voter: promises[voter].wal_end
@@ -87,9 +94,8 @@ def wins(state: State, candidate: str, promises: Mapping[str, Promise]) -> bool:
         if voter in promises and promises[voter].term == next_term
     }
     if candidate not in wal_ends:
-        return False
-    supporters = [voter for voter, wal_end in wal_ends.items() if wal_end <= wal_ends[candidate]]
-    return len(supporters) >= majority(state.voters)
+        return []
+    return [voter for voter, wal_end in wal_ends.items() if wal_end <= wal_ends[candidate]]
 
 
 def incumbent_promise(state: State) -> Promise:

@@ -107,6 +107,7 @@ class Member:
         self._seen_lease_at = NEVER  # when the last read that saw the lease of another primary began
         self._election_reason = ""
         self._damaged_nodes: set[str] = set()  # only to explain an election
+        self._has_streamed_or_led = False
 
         # Meaningful only after winning a term.
         self._term = 0
@@ -273,6 +274,7 @@ class Member:
             await self._standby.repair(state)
         if self._standby.check_streaming(state):
             self._ready = True
+            self._has_streamed_or_led = True
             self._damage_policy.note_caught_up()
             return timing.TICK_S
         if await self.server.probe_listening(state.primary):
@@ -303,13 +305,15 @@ class Member:
         promises[self.node] = promise
         if not election.wins(state, self.node, promises) or self._damage_policy.should_defer(state):
             return timing.RETRY_S
+        if not self._is_primary and await self._damage_policy.should_wait_for_witness(state, promises):
+            return timing.RETRY_S
         await self._take_term(state, state_version, promise)
         return 0
 
     async def _publish_promise(self, term: int) -> Promise:
         """Fence off the old primary, and only then publish where the WAL ends."""
         self._standby.fence()
-        promise = Promise(term, await self._standby.read_wal_end())
+        promise = Promise(term, await self._standby.read_wal_end(), restarted=not self._has_streamed_or_led)
         await self.client.kv.put(PROMISE_KEY_PREFIX + self.node, msgspec.json.encode(promise))
         return promise
 
@@ -400,6 +404,7 @@ class Member:
         self._trust_lease(self._lease.written_at)
         self.proxy.set_primary(self.server.socket_path if state.open else None)
         self._ready = state.open
+        self._has_streamed_or_led = True
         self._damage_policy.note_caught_up()
         return timing.TICK_S if state.open else timing.TICK_S / 10  # check often while clients wait
 

@@ -6,6 +6,7 @@ test_postgres_files.py shows that a server notices damage. These cases cover eac
 import asyncio
 import contextlib
 import json
+import shutil
 
 import psycopg
 import pytest
@@ -141,6 +142,22 @@ async def test_damage_to_a_stopped_node_loses_nothing(scene, situation, role, ki
         await scene.cluster.restart(intact)
     await scene.wait_until_all_have(expected)
     assert await scene.execute(READ) == expected
+
+
+@pytest.mark.extended
+async def test_an_older_folder_loses_nothing_while_its_witness_runs(scene, tmp_path):
+    folder = scene.folder(scene.standby)
+    await scene.kill(scene.standby)
+    shutil.copytree(folder, tmp_path / "older", symlinks=True, ignore=shutil.ignore_patterns(".s.*"))
+    await scene.cluster.restart(scene.standby)
+    await scene.wait_until_all_have(await scene.execute(READ))
+    await scene.kill(scene.third)
+    expected = await scene.execute(*LAST_WRITES, READ)
+    await scene.kill(scene.standby)
+    shutil.rmtree(folder)
+    (tmp_path / "older").rename(folder)
+    await scene.cluster.restart(scene.standby, scene.third)
+    await scene.wait_until_all_have(expected)
 
 
 async def answers_rightly(scene, expected):

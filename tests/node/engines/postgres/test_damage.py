@@ -4,13 +4,15 @@ import signal
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
+import msgspec
 import pytest
 
 from tenfold.node.engines.postgres import timing
 from tenfold.node.engines.postgres.damage import REPAIRS_MAX, DamagePolicy
-from tenfold.node.engines.postgres.election import State
+from tenfold.node.engines.postgres.election import Position, Promise, State
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.lease import DAMAGE_KEY_PREFIX
+from tenfold.node.engines.postgres.member import Member
 from tenfold.node.engines.postgres.ports import Ports
 from tenfold.node.engines.postgres.programs import DATA
 from tenfold.node.engines.postgres.relay import Relay
@@ -60,6 +62,39 @@ def test_a_damaged_voter_takes_a_term_only_after_the_others_had_time_to():
     assert policy.should_defer(create_state("n2"))
     ports.clock.now_s += timing.UNRESPONSIVE_AFTER_S
     assert not policy.should_defer(create_state("n2"))
+
+
+@pytest.mark.parametrize(
+    ("restarted", "running", "lsn_of_n3", "waits"),
+    [
+        ("n1", ["n3"], 90, True),
+        ("n2", ["n3"], 90, True),
+        ("n2", ["n3"], None, True),
+        ("n2", ["n3"], 50, False),
+        ("n2", [], None, False),
+        (None, ["n3"], None, False),
+    ],
+)
+async def test_a_majority_that_may_include_an_older_folder_waits_for_a_running_witness(
+    restarted, running, lsn_of_n3, waits
+):
+    ports = create_ports([], running)
+    ports.server.is_running = True
+    ports.server.read_wal_end = AsyncMock(return_value=Position(3, 50))
+    promises = [None, Promise(4, Position(3, 50), restarted == "n2"), lsn_of_n3 and Promise(4, Position(3, lsn_of_n3))]
+    stored = [promise and SimpleNamespace(value=msgspec.json.encode(promise)) for promise in promises]
+    ports.client.kv = SimpleNamespace(put=AsyncMock(), get_many=AsyncMock(return_value=stored))
+    member = Member(ports, "secret")
+    member._take_term = AsyncMock()
+    if restarted != "n1":
+        member._standby.check_streaming = lambda _: True
+        await member._follow(create_state("n3"), 1)
+
+    await member._campaign(create_state("n3"), 1)
+    assert member._take_term.called != waits
+    ports.clock.now_s += timing.UNRESPONSIVE_AFTER_S
+    await member._campaign(create_state("n3"), 1)
+    assert member._take_term.called
 
 
 @pytest.mark.parametrize("damaged", [["n2"], ["n1", "n2"]])
