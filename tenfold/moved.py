@@ -44,14 +44,18 @@ MOVED_MODULES = {
     # Released in 0.5.0, and imported by users' own workloads.
     "tenfold.chaos.checkers.verdict": "tenfold.chaos.selftest.verdict",
     "tenfold.chaos.faults.convergence": "tenfold.chaos.base.convergence",
+    "tenfold.chaos.selftest.faults.rounds": "tenfold.chaos.nemesis.schedules.rounds",
+    "tenfold.chaos.faults.rounds": "tenfold.chaos.nemesis.schedules.rounds",
 }
 
 MOVED_TREES = {
     "tenfold.chaos.sim.bugs": "tenfold.chaos.selftest.bugs",
     "tenfold.chaos.selftest.sim.bugs": "tenfold.chaos.selftest.bugs",
+    "tenfold.chaos.faults": "tenfold.chaos.nemesis",
+    "tenfold.chaos.selftest.faults": "tenfold.chaos.nemesis",
     **{
         f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
-        for name in ("checkers", "experiment", "faults", "history", "sim", "workloads")
+        for name in ("checkers", "experiment", "history", "sim", "workloads")
     },
 }
 """Modules that have moved together with everything below them, except what `MOVED_MODULES` lists.
