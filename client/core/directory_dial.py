@@ -6,7 +6,7 @@ A copy of the cluster may start on the same ports while the client is open (see 
 from __future__ import annotations
 
 import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Coroutine
 from typing import Any
 
 from tenfold.cluster.errors import TenfoldError
@@ -45,9 +45,10 @@ class _GuardedChannel:
         self._channel = channel
         self._check = dial.check
 
-    async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
+    def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Coroutine[Any, Any, Any]:
+        """Return the channel's own coroutine, so that a request has no further frame to resume."""
         self._check()
-        return await self._channel.call(service, method, request, timeout_s=timeout_s)
+        return self._channel.call(service, method, request, timeout_s=timeout_s)
 
     def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
         self._check()
