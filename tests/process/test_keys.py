@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 import psutil
 import pytest
 
+from tenfold import LocalCluster
 from tenfold.client.client import Client
 from tenfold.client.kv.results import Put
 from tenfold.client.sync import SyncClient
@@ -33,8 +34,9 @@ from tests.process.command import (
 )
 
 
-async def test_a_put_makes_few_calls_in_few_files(cluster_dir):
-    """This keeps the hot path short and easy to follow.
+@pytest.mark.parametrize(("is_guarded", "files_max"), [(False, 8), (True, 9)])
+async def test_a_put_makes_few_calls_in_few_files(cluster_dir, is_guarded, files_max):
+    """This keeps the hot path short and easy to follow. A directory's client also passes the guard against copies.
 
     A coroutine counts once each time it resumes. The shortest of many puts is used, because timers can fire during one.
     """
@@ -44,7 +46,8 @@ async def test_a_put_makes_few_calls_in_few_files(cluster_dir):
         if event == "call" and frame.f_code.co_filename.startswith(str(REPOSITORY / "tenfold")):
             traces[-1].append(frame.f_code.co_filename)
 
-    async with Client.from_directory(cluster_dir) as client:
+    addresses = list(LocalCluster.at(cluster_dir).addresses.values())
+    async with Client.from_directory(cluster_dir) if is_guarded else Client(addresses) as client:
         for _ in range(20):
             await asyncio.sleep(0)  # Let the previous put finish its background work.
             traces.append([])
@@ -54,7 +57,7 @@ async def test_a_put_makes_few_calls_in_few_files(cluster_dir):
             finally:
                 sys.setprofile(None)
     shortest = min(traces, key=len)
-    assert 20 < len(shortest) <= 45 and len(set(shortest)) <= 8
+    assert 20 < len(shortest) <= 45 and len(set(shortest)) <= files_max
 
 
 def test_the_blocking_client_works_from_many_threads(cluster_dir):
