@@ -59,9 +59,13 @@ async def test_every_caller_has_one_request_in_flight_and_the_warm_up_does_not_c
     assert phase.per_second == pytest.approx(phase.operations / phase.seconds)
 
 
-async def test_a_window_in_which_no_request_ends_is_extended():
-    phase = await load.measure_window(partial(asyncio.sleep, 0.05, 1), 1, ProcessUsage([os.getpid()]), 0.01)
-    assert phase.operations and phase.seconds > 0.02
+async def test_a_window_in_which_no_request_ends_is_extended(monkeypatch):
+    async def measure_slow_requests(*_, seconds, warmup_s):
+        return load.Phase(seconds=seconds, operations=int(seconds / 0.05))
+
+    monkeypatch.setattr(load, "measure", measure_slow_requests)
+    phase = await load.measure_window(None, 1, ProcessUsage([os.getpid()]), 0.01)
+    assert (phase.operations, phase.seconds) == (1, 0.08)
 
 
 async def test_failures_are_counted_by_code_and_do_not_spin():

@@ -25,6 +25,7 @@ from tenfold.proto.gen.mongodb_pb2 import MongoAnswer, MongoOp, MongoQuery, Mong
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp
 from tests.node.engines.database.store_world import StoreWorld
 from tests.node.protocols.mongodb.mongo_world import TIMEOUT_S
+from tests.node.protocols.mongodb.stored_rows import maintain
 
 
 @pytest.fixture
@@ -203,7 +204,7 @@ def test_expiry_spares_a_document_that_a_transaction_has_written(world, pair, se
     first.create_index("at", expireAfterSeconds=1)
     first.insert_many({"_id": n, "n": n, "at": datetime.datetime(2020, 1, 1)} for n in (2, 3))
     first.update_one({"_id": 2}, {"$unset": {"at": 1}}, session=session)
-    world.call(world.router.run("", MongoOp(kind=MongoOp.MAINTAIN), shard=1))
+    maintain(world)
     assert numbers([first]) == [0, 2]
 
 
