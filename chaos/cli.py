@@ -223,6 +223,17 @@ def _parse_faults(text: str) -> tuple[str, ...]:
     return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
 
 
+def _check_cluster(nodes: int, replicas: int, shards: int, zone_names: list[str], kinds: tuple[str, ...]) -> None:
+    """Raise InvalidArgument unless such a cluster is valid and suits these kinds of faults."""
+    from tenfold.cluster.local.cluster_file import check_settings
+
+    check_settings(nodes, replicas, shards, zone_names)
+    if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
+        raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
+    if "replicas" in kinds and replicas == nodes:
+        raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
+
+
 def _parse_workloads(text: str) -> tuple[str, ...]:
     """Parse `--workload`. Raises InvalidArgument for an unknown name, or if libraries are missing."""
     from tenfold.chaos.selftest.workloads.requirements import require_libraries
@@ -312,16 +323,11 @@ async def run(
     """
     from tenfold.chaos.selftest import experiment
     from tenfold.chaos.selftest.workloads.requirements import require_postgres
-    from tenfold.cluster.local.cluster_file import check_settings
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
-    check_settings(nodes, replicas, shards, zone_names)
     kinds = () if file and faults in ("", "none") else _parse_faults(faults)
-    if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
-        raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
-    if "replicas" in kinds and replicas == nodes:
-        raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
+    _check_cluster(nodes, replicas, shards, zone_names, kinds)
     workloads = _parse_workloads(load)
     if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
         raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")

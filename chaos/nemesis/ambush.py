@@ -110,7 +110,7 @@ class Ambush:
         try:
             try:
                 while not moving.done() and not any(trap.has_sprung for trap in traps.values()):
-                    await asyncio.wait([moving], timeout=POLL_S)
+                    await asyncio.sleep(POLL_S)
             finally:
                 frozen = _withdraw(traps)
             running = {node: address for node, address in cluster.addresses.items() if node not in frozen}

@@ -48,6 +48,13 @@ VIOLATIONS = [
         "import tenfold.chaos.programs.explore.races",
         "tenfold.chaos.programs.explore.races",
     ),
+    ("core", "chaos/cli.py", "import tenfold.chaos.programs", "tenfold.chaos.programs"),
+    (
+        "workloads",
+        "chaos/selftest/workloads/kv/workload.py",
+        "import tenfold.chaos.selftest.workloads.sql",
+        "tenfold.chaos.selftest.workloads.sql",
+    ),
     ("pure-explorer", "chaos/programs/gating/scheduler.py", "import time", "time"),
     (
         "programs",

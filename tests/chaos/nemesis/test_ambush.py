@@ -33,7 +33,8 @@ def test_a_trap_springs_once_and_only_at_its_failpoint(failpoint, is_interrupted
         cluster = SimpleNamespace(layout=SimpleNamespace(node_directory=lambda node: tmp_path), kill=kill)
         ambush = Ambush(None, cluster, 1, lambda *hit: events.append("counted"), may_partition=False)
         aiming = asyncio.create_task(ambush.freeze(["n1"], Situation.CRASH_BEFORE_SYNC))
-        await asyncio.sleep(0.11)
+        while not any(tmp_path.iterdir()):  # until the trap is set
+            await asyncio.sleep(0.01)
         freeze_if_trapped(failpoint)
         freeze_if_trapped(failpoint)
         if is_interrupted:

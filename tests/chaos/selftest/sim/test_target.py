@@ -50,7 +50,8 @@ def test_the_end_of_a_random_fault_does_not_end_a_rule(monkeypatch):
         await nemesis.target.add_rule(Rule(Kind.CLOCK, ("n1",), clock_rate=1.04))
         fill_disk(nemesis, Fault(0, "disk-full", 1, (0.5, 0.5, 0.5)))
         nemesis.skew_clock("n1", 0.98, for_s=1)
-        await asyncio.sleep(2)
+        while nemesis._pending_undos:
+            await asyncio.sleep(0.01)
         assert (host.storage.disk.capacity, host.clock.rate) == (host.storage.disk.used_bytes(), 1.04)
 
     run(simulation.loop, main())
