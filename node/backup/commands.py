@@ -35,6 +35,7 @@ SURVEY_COLUMNS = ("shard", "surviving copies", "recovered from", "last log index
 LOSSES = {
     "nothing": "nothing",
     "recent": "the writes that had not reached the surviving copies",
+    "unknown": "unknown while the damaged node runs; `tenfold down` stops it",
     "everything": "all of its data",
 }
 """The text for each value of a shard's `loss` in the JSON output."""
@@ -198,12 +199,14 @@ def _shard_document(shard: ShardSurvey) -> JsonObject:
     newest = shard.newest
     if newest is None:
         return {"shard": shard.shard, "copies": [], "source": None, "last_index": None, "loss": "everything"}
+    is_unread = not newest.intact and not newest.last_index  # It is quarantined on a running node.
+    loss = "nothing" if shard.has_majority else "recent"
     return {
         "shard": shard.shard,
         "copies": [replica.node for replica in shard.replicas],
         "source": newest.node,
-        "last_index": newest.last_index,
-        "loss": "nothing" if shard.has_majority else "recent",
+        "last_index": None if is_unread else newest.last_index,
+        "loss": "unknown" if is_unread else loss,
     }
 
 

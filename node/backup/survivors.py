@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.lost_shards import LOG_MISSING
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, Entry
 from tenfold.cluster.types import EntryKind
@@ -82,7 +83,9 @@ def survey_shards(shard_count: int, replicas: Iterable[SurvivingReplica]) -> lis
 
 
 def replicas_of_running_node(status: node_pb2.StatusReply) -> list[SurvivingReplica]:
-    """Return the replicas that a node reports, except those that are quarantined or know of no voters yet.
+    """Return the replicas that a node reports, except those that have no log or know of no voters yet.
+
+    A quarantined one has the index 0, because only its files show how much is left.
 
     The status lacks the term of a replica's last entry, so the current term stands in for it. That can make a stale
     log look newest, so the result serves only as a preview. A recovery chooses its copies after stopping the nodes.
@@ -95,10 +98,10 @@ def replicas_of_running_node(status: node_pb2.StatusReply) -> list[SurvivingRepl
             last_term=replica.term,
             last_index=replica.last_index,
             configuration=Configuration(tuple(replica.voters), outgoing=tuple(replica.outgoing)),
-            intact=True,
+            intact=not replica.quarantine,
         )
         for replica in status.replicas
-        if replica.voters and not replica.quarantine
+        if replica.voters or replica.quarantine not in ("", LOG_MISSING)
     ]
 
 

@@ -1,6 +1,7 @@
 """Power cuts and wiped disks on real processes: what is lost, and how the commands report it."""
 
 import json
+import os
 import shutil
 import sys
 
@@ -17,6 +18,19 @@ def test_heal_names_the_shards_whose_only_replica_was_wiped_instead_of_waiting(t
         shutil.rmtree(directory / "n2")
         message = run_failing(directory, "heal")
         assert "cannot heal, because every replica of shard" in message and "`tenfold recover`" in message
+
+
+def test_recover_keeps_the_start_of_a_shortened_log_while_its_only_node_runs(tmp_path):
+    with running_cluster(1, tmp_path / "c", "--shards", 1, "--protocols", "none") as directory:
+        run_text(directory, "kv", "put", "first", "kept")
+        run_text(directory, "kv", "put", "last", "x" * 5000)
+        run_text(directory, "kill", "n1")
+        segment = max((directory / "n1" / "log").iterdir())
+        os.truncate(segment, segment.stat().st_size - 2500)
+        assert "`tenfold recover`" in run_failing(directory, "up")
+        assert b"unknown while the damaged node runs" in tenfold("recover", "--dir", directory).stdout
+        run_text(directory, "recover", "--yes")
+        assert run_text(directory, "kv", "get", "first") == "kept"
 
 
 def run_chaos(folder, options):
