@@ -12,8 +12,8 @@ import pytest
 import yaml
 
 from tenfold.bench.explore.command import PROGRAMS
+from tests.process.explorations import TENFOLD, assert_ok, chaos
 
-TENFOLD = [sys.executable, "-m", "tenfold", "chaos"]
 PRELUDE = """\
 import os, sys, time, threading, uuid, redis
 store = redis.Redis.from_url(os.environ["REDIS_URL"], decode_responses=True)
@@ -38,24 +38,10 @@ def write(tmp_path):
     return write
 
 
-def chaos(directory, command, *words):
-    run = subprocess.run([*TENFOLD, command, "--json", *words], cwd=directory, capture_output=True, text=True)
-    assert run.stdout, run.stderr
-    result = json.loads(run.stdout)
-    assert run.returncode == {"ok": 0, "unknown": 2}.get(result["verdict"], 1)
-    return result
-
-
 def only_finding(directory, *options):
     result = chaos(directory, "explore", "app.yaml", *options, "--", "--naive")
     assert len(result["findings"]) == 1, result
     return result["findings"][0]
-
-
-def assert_ok(directory, *options):
-    result = chaos(directory, "explore", "app.yaml", *options)
-    assert (result["verdict"], result["complete"]) == ("ok", True), result
-    return result
 
 
 def test_a_crash_between_two_requests_is_one_finding_that_replays_from_another_directory(write, tmp_path):

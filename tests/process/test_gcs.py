@@ -11,7 +11,7 @@ import yaml
 from tenfold import SyncLocalCluster
 from tests.node.protocols.gcs.gcs_client import storage_client
 from tests.process.command import REPOSITORY
-from tests.process.test_explore import assert_ok, chaos
+from tests.process.explorations import assert_ok, chaos
 
 pytestmark = pytest.mark.long
 

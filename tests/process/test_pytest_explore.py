@@ -12,6 +12,7 @@ from tenfold.chaos.programs.pytest_explore.replay_file import read_replay
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.protocols import STANDARD_PORTS
 from tests.process.pytest_project.project import Project
+from tests.process.pytest_results import results
 
 SOURCES = Path(__file__).with_name("pytest_project")
 APP = (SOURCES / "explored_app.py").read_text()
@@ -25,13 +26,6 @@ def project(tmp_path):
     (tmp_path / "app.py").write_text(APP)
     (tmp_path / "conftest.py").write_text("import app\n")
     return project
-
-
-def results(output):
-    """Return the result of each test by its name."""
-    assert "Tenfold exploration" in output, output
-    report = json.loads(Path(output.partition("Tenfold exploration")[2].split("report:")[1].split()[0]).read_text())
-    return {test["test"].rpartition("::test_")[2]: test for test in report["tests"]}
 
 
 def line_of(code):

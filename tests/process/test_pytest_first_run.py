@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.process.pytest_project.project import Project
-from tests.process.test_pytest_explore import results
+from tests.process.pytest_results import results
 
 APP = """import os, psycopg, redis
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.test_explore import chaos
+from tests.process.explorations import chaos
 
 SERVER = """\
 import os, redis, time

@@ -16,7 +16,7 @@ from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.programs import DATA
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
 from tenfold.node.engines.postgres.superuser import query
-from tests.process.test_chaos import run_experiment
+from tests.process.experiments import run_experiment
 
 KILLS = int(os.environ.get("KILLS", "2"))
 """How often the primary is killed. `KILLS=20 pytest tests/process/test_sql.py` takes five minutes."""

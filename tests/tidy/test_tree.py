@@ -49,6 +49,12 @@ def test_no_file_contains(pattern, examples):
     assert all(map(pattern.search, examples)) and not matching_lines(pattern, tree.text_files())
 
 
+def test_tests_share_code_only_through_helper_modules():
+    imports_a_test = re.compile(r"(?:from|import) tests[\w.]*(?:\.| import )test_")
+    assert imports_a_test.search("from tests.process." + "test_keys import run")
+    assert not matching_lines(imports_a_test, tree.python_files())
+
+
 def test_make_targets_named_in_documents_exist():
     targets = set(re.findall(r"^([a-z][a-z-]*):", tree.read("Makefile"), re.MULTILINE))
     named = [

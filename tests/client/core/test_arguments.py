@@ -19,7 +19,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tests.client.fake_cluster import decode_ops
 from tests.client.lock.cluster import LockCluster
 from tests.client.virtual_time import VirtualLoop, run
-from tests.cluster.wire.test_engine import error_in_forked_child
+from tests.cluster.wire.forked_child import error_in_forked_child
 from tests.refused import refused
 
 

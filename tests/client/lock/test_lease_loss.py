@@ -13,7 +13,7 @@ from tests.client.core.outcomes import outcome_code
 from tests.client.fake_cluster import RTT_S, Fault
 from tests.client.lock.cluster import now, with_cluster
 from tests.client.virtual_time import advance_time, block_loop
-from tests.cluster.wire.test_engine import error_in_forked_child
+from tests.cluster.wire.forked_child import error_in_forked_child
 
 
 def expire_all_leases(cluster, shard):

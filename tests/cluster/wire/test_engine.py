@@ -1,14 +1,13 @@
 """grpc.aio's engine outlives every channel, since its end may hang the process."""
 
 import gc
-import os
-import signal
 import threading
 
 from tenfold.client.client import Client
 from tenfold.client.sync import SyncClient
 from tenfold.cluster.errors import Code
 from tenfold.cluster.wire.channel import dial
+from tests.cluster.wire.forked_child import error_in_forked_child
 from tests.refused import refused
 
 POLLER = "_poll_wrapper"
@@ -21,24 +20,6 @@ async def test_the_engine_outlives_its_last_channel():
     del channel
     gc.collect()
     assert [thread for thread in threading.enumerate() if POLLER in thread.name]
-
-
-def error_in_forked_child(use):
-    """Run `use` in a forked process and return its error. An alarm kills a child that hangs."""
-    read_fd, write_fd = os.pipe()
-    child = os.fork()
-    if child == 0:
-        signal.alarm(10)
-        try:
-            use()
-        except BaseException as error:
-            os.write(write_fd, str(error).encode())
-        finally:
-            os._exit(0)
-    os.close(write_fd)
-    os.waitpid(child, 0)
-    with os.fdopen(read_fd) as end:
-        return end.read()
 
 
 async def test_client_in_a_forked_process_fails_at_once():

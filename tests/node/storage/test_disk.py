@@ -12,7 +12,7 @@ import pytest
 
 from tenfold.cluster.ports import DiskFull, StorageFailed
 from tenfold.node.storage.disk import JOIN_BYTES_MAX, PIECES_MAX, DirectoryInUse, RealDisk, Syncer
-from tests.cluster.wire.test_engine import error_in_forked_child
+from tests.cluster.wire.forked_child import error_in_forked_child
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from tenfold.client.queue import put_op
 from tenfold.client.txn import resolver
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, VersionMismatch
 from tenfold.proto.gen.txn_pb2 import Txn, TxnOp, TxnQuery
-from tests.cluster.wire.test_engine import error_in_forked_child
+from tests.cluster.wire.forked_child import error_in_forked_child
 from tests.node.cluster_world import ClusterWorld
 
 pytestmark = pytest.mark.virtual_time

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUNTER, only
+from tests.chaos.programs.explore.races.racing_routes import CHECK, COUNTER, only
 from tests.chaos.programs.explore.races.web_world import explore_web
 
 CODE = [("codes", "c1", {"user": "ann"})]

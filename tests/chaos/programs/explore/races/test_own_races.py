@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.chaos.programs.explore.races.test_verdicts import COUPON
+from tests.chaos.programs.explore.races.racing_routes import COUPON
 from tests.chaos.programs.explore.races.web_world import Session, explore_web
 
 BEFORE_UPDATE_S = 0.0

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 import pytest
 
 from tenfold.chaos.programs.explore.races import remedies
-from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUNTER, assert_passes, only
+from tests.chaos.programs.explore.races.racing_routes import CHECK, COUNTER, assert_passes, only
 from tests.chaos.programs.explore.races.web_world import SqlError, explore_web
 
 pytestmark = pytest.mark.long

@@ -12,7 +12,7 @@ from tenfold.chaos.programs.gating.plan import Action, HttpPoint, Lane, Pairing,
 from tenfold.chaos.programs.runtime.experiment import Experiment, Process
 from tenfold.chaos.programs.runtime.experiment_file import Overrides, format_experiment, read_experiment
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
-from tests.chaos.programs.explore.races.test_verdicts import CHECK, COUPON, redeem, registration
+from tests.chaos.programs.explore.races.racing_routes import CHECK, COUPON, redeem, registration
 from tests.chaos.programs.explore.races.web_world import explore_web
 
 PLAN = "command: x\nplan:\n  - {process: command, protocol: redis, op: SET, %s}\n"

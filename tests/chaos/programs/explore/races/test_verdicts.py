@@ -10,32 +10,18 @@ from tenfold.chaos.programs.explore.planning.agenda import Scope, Shard
 from tenfold.chaos.programs.explore.races.pair_judge import SLOW_IN_ANY_ORDER
 from tenfold.chaos.programs.explore.runs import Result
 from tenfold.chaos.programs.gating.trace import OVERDUE_S
+from tests.chaos.programs.explore.races.racing_routes import (
+    CHECK,
+    COUNTER,
+    COUPON,
+    assert_passes,
+    only,
+    redeem,
+    registration,
+)
 from tests.chaos.programs.explore.races.web_world import SqlError, explore_web
 
-COUPON = [("coupons", "C1", {"used": False})]
-COUNTER = [("counters", "visits", {"n": 5})]
-CHECK = [("checks", "c1", {"name": "old", "status": "new"})]
 STOCK = [("stock", "apple", {"n": 9}), ("stock", "pear", {"n": 9})]
-
-
-def assert_passes(exploration):
-    assert (exploration.verdict, exploration.entries, exploration.unjudged) == ("ok", [], {})
-    assert exploration.coverage.totals[Result.PASSED]
-
-
-def only(entries):
-    (entry,) = entries
-    return entry
-
-
-async def redeem(db, code):
-    db.begin()
-    if (await db.read("coupons", code))["used"]:
-        return 409
-    await db.change("coupons", code, used=True)
-    await db.add("credits", {"code": code, "id": db.new_id()})
-    await db.commit()
-    return 200
 
 
 # -- serial outcomes, and data that no serial order gives --------------------------------------------------------------
@@ -341,25 +327,6 @@ def test_a_form_that_is_shown_again_must_leave_no_write():
         return 302
 
     assert "B is refused with 200" in only(explore_web([order], ["POST /order"]).findings).headline
-
-
-def registration(*, handles_error=False, before=None, after=None):
-    async def register(db):
-        if await db.read("users", "ann"):
-            status = 409
-        else:
-            if before:
-                await db.add(before, {"user": "ann"})
-            try:
-                await db.add("users", {"name": "ann"}, key="ann")
-                status = 201
-            except SqlError:
-                status = 409 if handles_error else 500
-        if after:
-            await db.add(after, {"status": status})
-        return status
-
-    return register
 
 
 def test_a_loser_that_fails_without_a_trace_is_a_warning_and_fails_only_a_strict_search():
