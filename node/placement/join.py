@@ -29,7 +29,7 @@ JOIN_TIMEOUT_S = 2.0
 RETRY_PAUSES_S = (0.05, 0.1, 0.2, 0.5, 1.0)
 """The pauses between attempts. The last one repeats."""
 
-log = structlog.get_logger("arrival")
+log = structlog.get_logger("join")
 
 
 class LossRecord:
@@ -163,7 +163,7 @@ class Joiner:
         """
         if reply.map.cluster_id != self._config.cluster or not reply.map.epoch or not reply.epoch:
             raise TenfoldError(Code.WRONG_CLUSTER, f"the shard map belongs to cluster {reply.map.cluster_id.hex()!r}")
-        log.info("let in", epoch=reply.map.epoch, lost=self._loss.epoch is None)
+        log.info("joined the cluster", epoch=reply.map.epoch, lost=self._loss.epoch is None)
         await self._map.update(reply.map)
         if self._loss.epoch is None:
             await self._reset_incarnation(reply.epoch)

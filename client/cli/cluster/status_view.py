@@ -56,6 +56,7 @@ UNKNOWN_REPLICA_ID = 0
 HASH_DIGITS_SHOWN = 8
 REDUNDANT_REPLICAS_MIN = 3  # The fewest replicas that still have a majority after one fails.
 DISK_FULL = "its disk is full; it resumes when space is freed"
+LOG_LOST = "its log is missing or outdated; it gets new replicas once the metadata shard has a leader"
 STAGE_MARKS = {"voter": "", "learner": "+", "leaving": "-"}
 """The prefix of a replica in the `ring` table, by its stage: the part that the shard map gives it in the Raft group."""
 CATCH_UP_TEXTS: Mapping[str, str] = {
@@ -121,6 +122,8 @@ def node_document(
     }
     if status.reply is not None and status.reply.counters.get("disk_full"):
         document["trouble"] = DISK_FULL
+    elif status.reply is not None and status.reply.lost:
+        document["trouble"] = LOG_LOST
     elif status.reply is not None and status.reply.postgres_trouble:
         document["trouble"] = status.reply.postgres_trouble
     elif status.trouble:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from tenfold import TenfoldError
+from tenfold.client.cli.cluster.status_view import LOG_LOST, node_document
 from tenfold.cluster.local.launcher import poll_until
 from tests.process.damage import used_cluster as used
 from tests.process.damage.damages import DAMAGES, damage_file, files_by_kind
@@ -161,6 +162,8 @@ class Case:
             replies = [status.reply for status in statuses if status.reply is not None]
             replicas = [replica for reply in replies for replica in reply.replicas if replica.shard == 1]
             quarantine = "".join(replica.quarantine for replica in replicas)
+            if node_document(statuses[0]).get("trouble") == LOG_LOST:  # Without a log, n2 cannot list its replicas.
+                quarantine = LOG_LOST
             return bool(quarantine) or any(replica.role == "leader" for replica in replicas)
 
         await poll_until(is_decided, used.LIMIT_S, "there is neither a leader nor a cause", used.POLL_S)
