@@ -131,7 +131,7 @@ async def retry(server, operation):
             await server.look_for_damage()
             if server.damage or not server.is_running:
                 raise
-            await asyncio.sleep(timing.RETRY_S)
+            await asyncio.sleep(0.05)
 
 
 async def play_both_situations(servers, server, relay):

@@ -43,10 +43,10 @@ async def watch_a_leader_lose_its_followers():
         await client.kv.get("a")
         silences = []
         watching = asyncio.create_task(watch_shard(client.kv, 1, 1, silences))
-        await asyncio.sleep(0.5)
+        await world.advance_time(0.5)
         leader = await world.wait_for_leader()
         await world.crash(*(name for name, node in world.nodes.items() if node is not leader))
-        await asyncio.sleep(12)  # This is longer than the client's deadline.
+        await world.advance_time(12)  # This is longer than the client's deadline.
         await cancel_and_wait([watching])
     return silences
 
