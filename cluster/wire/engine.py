@@ -6,7 +6,7 @@ thread waits for a loop that no longer exists, and the process hangs (gRPC issue
 
 The thread wakes a loop by writing one byte per operation to a socket. The loop handles all waiting operations but reads
 only one byte, so on a busy loop the socket fills up. The thread then blocks until about 210 further turns of the loop
-have read enough, and meanwhile no call of the process completes or even times out. We discard the surplus bytes.
+have read enough, and meanwhile no call of the process completes or even times out. We let the loop catch up.
 
 A fork does not copy the thread and gRPC does not start another, so calls in a forked child would never complete.
 """
@@ -61,18 +61,19 @@ def _draining_new_readers(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
 
 
 def _draining(wake_ups: socket.socket, handle: Callable[[], object]) -> Callable[[], None]:
-    """Return a reader that now and then discards all bytes but the one that `handle` reads.
+    """Return a reader that now and then calls `handle` once for every waiting byte.
 
-    No wake-up is lost, because `handle` runs afterwards and takes every operation that those bytes announced.
+    Only `handle` may consume the bytes. It stops early at an operation of a closed loop, or if another thread has taken
+    its byte, and the remaining operations then depend on their own bytes.
     """
     turns = count(1)
 
     def read() -> None:
-        if next(turns) % DRAIN_EVERY == 0:
-            with suppress(BlockingIOError):  # The loop of another thread shares the socket.
-                surplus = len(wake_ups.recv(DRAIN_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT)) - 1
-                wake_ups.recv(max(0, surplus), socket.MSG_DONTWAIT)
         handle()
+        if next(turns) % DRAIN_EVERY == 0:
+            with suppress(BlockingIOError):  # No byte is left.
+                for _ in wake_ups.recv(DRAIN_BYTES_MAX, socket.MSG_PEEK | socket.MSG_DONTWAIT):
+                    handle()
 
     return read
 

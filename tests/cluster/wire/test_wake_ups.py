@@ -1,8 +1,12 @@
 """grpc.aio's completion thread does not block, however many calls complete in each turn of the event loop."""
 
 import asyncio
+import select
+import socket
 import threading
+from collections import deque
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import grpc
 import pytest
@@ -44,3 +48,24 @@ def test_calls_keep_completing_on_a_busy_loop(run):
             assert run(most_turns_for_a_batch(f"127.0.0.1:{port}")) < TURNS_MAX
         finally:
             server.stop(None).wait()
+
+
+def test_an_operation_behind_one_of_a_closed_loop_keeps_its_wake_up(monkeypatch):
+    monkeypatch.setattr(engine, "DRAIN_EVERY", 1)
+    completed = deque(["of a closed loop", "awaited"])
+    reader, writer = socket.socketpair()
+
+    def handle_like_grpc():
+        reader.recv(1)
+        while completed:
+            if completed.popleft() == "of a closed loop":
+                raise RuntimeError("Event loop is closed")
+
+    with reader, writer:
+        reader.setblocking(False)
+        writer.send(b"1" * len(completed))
+        read = engine._draining(reader, handle_like_grpc)
+        while select.select([reader], [], [], 0)[0]:
+            with suppress(RuntimeError):  # An event loop logs it and goes on.
+                read()
+    assert not completed
