@@ -28,7 +28,7 @@ VALID = f"{TWO_HOLDS} write 5 20; write 9 21; read 9.21 21"
 @pytest.mark.parametrize(
     ("story", "code", "verdict", "expected_text"),
     [
-        (VALID, 0, "ok", "mutual exclusion held for every lock"),
+        (VALID, 0, "ok", "with 1 of 11 workload guarantees exercised"),
         (
             f"{TWO_HOLDS} write 9 20; write 5 21; read 5.21 21",
             1,
