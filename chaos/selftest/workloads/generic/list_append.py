@@ -148,10 +148,12 @@ class ListAppendWorkload(BaseWorkload):
 
     async def _turns(self) -> AsyncIterator[bool]:
         """Yield for each transaction whether it opens a round. A client that is held up skips rounds."""
-        while not await self.wait_for_stop(self._round_s - self.recorder.now_ns() / 1e9 % self._round_s):
+        while not self.stopping.is_set():
             for turn in range(TRANSACTIONS_PER_ROUND):
                 if not self.stopping.is_set():
                     yield turn == 0
+            # The rest comes last, because at a low rate it can be longer than a short run.
+            await self.wait_for_stop(self._round_s - self.recorder.now_ns() / 1e9 % self._round_s)
 
     def _draw_plan(self, rng: Random) -> Plan:
         first = self._append_count // APPENDS_PER_LIST
