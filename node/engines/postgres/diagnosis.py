@@ -29,7 +29,7 @@ class Diagnosis:
 
     def __init__(self, socket_path: str) -> None:
         self.finding = ""
-        """A loss of commits, or else the first damage that was found, or ""."""
+        """The first damage that was found, or ""."""
         self.start_failure = ""
         """Why the last start failed, or "" if it succeeded. The cause may lie outside the data."""
         self.commit_marks = commit_marks.CommitMarks()
@@ -61,10 +61,7 @@ class Diagnosis:
             commit_marks.delete_marks_without_files()
 
     def _refuse_to_vote(self, cause: str) -> None:
-        finding = f"{cause}, so it does not vote"
-        if self.finding != finding:
-            self.finding = ""  # An error that a query got meanwhile is likely a mere symptom of this loss.
-        self._find(finding)
+        self._find(f"{cause}, so it does not vote")
         raise ServerError(DATA_CORRUPTED, cause)
 
     @contextlib.contextmanager

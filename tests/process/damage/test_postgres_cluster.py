@@ -75,10 +75,10 @@ class Scene:
         documents = [node_document(status) for status in await self.cluster.status() if status.reply]
         return {document["node"]: document["trouble"] for document in documents if "trouble" in document}
 
-    async def wait_for_trouble(self, node, cause=""):
-        """Return the trouble that names `cause`. Meanwhile, read from the server, since only that finds a bad page."""
+    async def wait_for_trouble(self, node):
+        """Return the trouble of `node`. Meanwhile, read from its server, since only a read finds a bad page."""
         async with asyncio.timeout(WITHIN_S):
-            while not (troubles := await self.read_troubles()) or cause not in troubles.get(node, cause):
+            while not (troubles := await self.read_troubles()):
                 with contextlib.suppress(ServerError):
                     await run_sql(self.socket(node), READ)
                 await asyncio.sleep(0.2)
@@ -131,10 +131,8 @@ async def test_damage_to_a_stopped_node_loses_nothing(scene, situation, role, ki
     scene.damage(damaged, kind, damage)
 
     restarted = [damaged, scene.third] if situation == "behind" else [damaged]
-    # Beside a majority, the new copy may follow the first symptom, before the check of pg_xact has run.
-    if (situation, cause) == ("majority", "pg_xact"):
-        cause = "damaged"
-    await asyncio.gather(scene.cluster.restart(*restarted), scene.wait_for_trouble(damaged, cause))
+    _, trouble = await asyncio.gather(scene.cluster.restart(*restarted), scene.wait_for_trouble(damaged))
+    assert cause in trouble
     if situation == "behind":
         if kind in ("table", "index"):  # Its WAL is whole, so two nodes are enough.
             await poll_until(lambda: answers_rightly(scene, expected), WITHIN_S, "no failover", poll_s=0.3)
