@@ -15,6 +15,7 @@ from tenfold.client.cli.cluster.status_view import node_document
 from tenfold.client.client import Client
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.node.engines.postgres.commit_marks import COMMIT_MARKS, STATUS_FILES
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.lease import STATE_KEY
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
@@ -43,6 +44,11 @@ class Scene:
         await self.execute("insert into latest values ('after the checkpoint')")
         await self.wait_until_all_have(await self.execute(READ))
         await run_sql(self.socket(self.standby), "checkpoint")
+
+    async def wait_for_commit_mark(self, node):
+        """A kill before this, within a second of a checkpoint, is a documented case that cannot be noticed."""
+        mark, file = (self.folder(node).parent / folder / "0000" for folder in (COMMIT_MARKS, STATUS_FILES))
+        await poll_until(lambda: mark.stat().st_mtime_ns >= file.stat().st_mtime_ns, WITHIN_S, "the mark lags")
 
     def folder(self, node):
         return self.cluster.layout.node_directory(node) / "postgres"
@@ -127,6 +133,8 @@ async def test_damage_to_a_stopped_node_loses_nothing(scene, situation, role, ki
     if situation == "behind":
         await scene.kill(scene.third)
     expected = await scene.execute(*LAST_WRITES, READ)
+    if kind == "transaction status":
+        await scene.wait_for_commit_mark(damaged)
     await scene.kill(*([damaged, intact] if situation == "behind" else [damaged]))
     scene.damage(damaged, kind, damage)
 
