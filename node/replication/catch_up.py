@@ -21,7 +21,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from tenfold.cluster.limits import Limits
+from tenfold.cluster.limits import KIB, Limits
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.progress import Progress, ProgressState
 from tenfold.cluster.types import CatchUpPhase
@@ -30,7 +30,9 @@ ACKNOWLEDGED_SHARE = 0.5
 """The credit for each byte of log that a follower acknowledges."""
 
 MINIMUM_RATE_DIVISOR = 64
-"""Writers always get `snapshot_bytes_per_s` divided by this number."""
+"""Writers always get `snapshot_bytes_per_s` divided by this number, or `MINIMUM_BYTES_PER_S` if that is less."""
+MINIMUM_BYTES_PER_S = 512 * KIB
+"""This is far below the rate of a snapshot that rests as long as it may, so the follower still gains on the writers."""
 
 STUCK_TIMEOUTS = 2
 """After this many election timeouts without progress, a follower no longer slows the writers."""
@@ -156,7 +158,8 @@ class CatchUpThrottle:
             bucket.credit += ACKNOWLEDGED_SHARE * acknowledged
             bucket.progress_at = max(bucket.progress_at, now)
         if bucket.credit <= 0:
-            bucket.credit += elapsed_s * self._limits.snapshot_bytes_per_s / MINIMUM_RATE_DIVISOR
+            bytes_per_s = min(self._limits.snapshot_bytes_per_s / MINIMUM_RATE_DIVISOR, MINIMUM_BYTES_PER_S)
+            bucket.credit += elapsed_s * bytes_per_s
 
     def note_snapshot_ended(self, follower: int) -> None:
         """Record the end of a transfer. It counts as progress, however long the installation took."""

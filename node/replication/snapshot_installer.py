@@ -32,6 +32,7 @@ from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.replication.ready_loop import Job, ReadyLoop
 from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.snapshot_pace import SnapshotPace
 from tenfold.node.storage.snapshot import STALL_RETRY_S
 from tenfold.node.storage.view import NodeState, SnapshotSink
 from tenfold.node.transport.codec import from_wire
@@ -106,12 +107,18 @@ class SnapshotInstaller:
     """Receives a node's snapshots, one per shard at a time. `start_task` runs a job as a named background task."""
 
     def __init__(
-        self, ready_loop: ReadyLoop, state: NodeState, start_task: Callable[[Job, str], None], limits: Limits
+        self,
+        ready_loop: ReadyLoop,
+        state: NodeState,
+        start_task: Callable[[Job, str], None],
+        pace: SnapshotPace,
+        limits: Limits,
     ) -> None:
         self.installed = 0  # How many snapshots have been installed.
         self._ready_loop = ready_loop
         self._state = state
         self._start_task = start_task
+        self._pace = pace
         self._limits = limits
         self._incoming: dict[int, IncomingSnapshot] = {}  # By shard.
         self._closing = False
@@ -215,6 +222,7 @@ class SnapshotInstaller:
             snapshot = None
         if snapshot is None:
             snapshot = IncomingSnapshot(replica, sender, header, message)
+            snapshot.sink.pace = self._pace.rest
             self._incoming[replica.shard] = snapshot
         snapshot.idle.clear()
         if snapshot.expiry is not None:

@@ -12,7 +12,7 @@ from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.layout import data_prefix, prefix_end
 from tenfold.node.storage.memory import CrashableState, MemoryState
 from tenfold.node.storage.rocks_state import RocksState
-from tenfold.node.storage.snapshot import PAIR, REST, REST_S_MAX, SLICE_PAIRS, read_pairs
+from tenfold.node.storage.snapshot import PAIR, REST, SLICE_PAIRS, SLICE_S_MAX, read_pairs
 from tenfold.node.storage.view import NodeState, ShardState, SnapshotSource, StateBatch
 from tests.client import virtual_time
 from tests.node.storage.storage_world import VOTERS, drive
@@ -135,7 +135,7 @@ async def test_interrupted_chunk_is_read_again_in_full():
     assert frozen.digest == state.digest()
 
 
-@pytest.mark.parametrize(("pair_s", "rest_s"), [(1e-6, REST * SLICE_PAIRS * 1e-6), (1e-3, REST_S_MAX)])
+@pytest.mark.parametrize(("pair_s", "rest_s"), [(1e-6, REST * SLICE_PAIRS * 1e-6), (1e-3, REST * SLICE_S_MAX)])
 def test_source_pauses_in_proportion_to_each_slice(pair_s, rest_s):
     slices = 20
     frozen = with_pairs(slices * SLICE_PAIRS).snapshot()
