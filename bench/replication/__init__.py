@@ -10,9 +10,10 @@ of the grid, which is the table of key operations by replication factor and numb
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from importlib.util import find_spec
 from pathlib import Path
+from types import MappingProxyType
 from typing import Annotated, TypeVar
 
 import typer
@@ -25,6 +26,7 @@ from tenfold.bench.replication.plan import GRID_CALLERS, SELECTABLE_TOPICS, SWEP
 from tenfold.bench.replication.plots import plot_by_callers, plot_latency_by_throughput
 from tenfold.bench.replication.results import Results
 from tenfold.bench.replication.runner import run_plan
+from tenfold.bench.replication.selection import topics_of, with_topics_for
 from tenfold.bench.replication.testbed import describe_missing_postgres
 from tenfold.bench.report import DEFAULT_OUT, Column, Document, OutOption, QuickOption, publish, render_rows
 from tenfold.chaos.base.report.plots import NO_PLOT
@@ -51,6 +53,19 @@ SECONDS = 0.15
 SAMPLING_S = 150
 QUICK_ROUNDS = 2
 QUICK_SECONDS = 0.03
+DEFAULTS = MappingProxyType(
+    {
+        "--replicas": "1,3,5",
+        "--rtt": "0,2,40ms",
+        "--fsync": "0,2,10ms",
+        "--consistency": "linearizable,lease,stale",
+        "--mix": "a,b,c",
+        "--batch": "1,10,100,1000",
+        "--value-size": "100,16KiB,256KiB",
+        "--rate": "200,2000,8000",
+    }
+)
+COMBINATIONS_NOTE = "Each result varies one setting. To apply several settings together, use `tenfold bench load`."
 GRID_COLUMNS = (
     Column("replicas", "factor"),
     Column("operation", "work"),
@@ -110,14 +125,14 @@ async def replication(
     out: OutOption = DEFAULT_OUT,
     quick: QuickOption = False,
     service: Services = None,
-    replicas: Replicas = "1,3,5",
-    rtt: Rtts = "0,2,40ms",
-    fsync: Fsyncs = "0,2,10ms",
-    consistency: Consistencies = "linearizable,lease,stale",
-    mix: Mixes = "a,b,c",
-    batch: Batches = "1,10,100,1000",
-    value_size: ValueSizes = "100,16KiB,256KiB",
-    rate: Rates = "200,2000,8000",
+    replicas: Replicas = DEFAULTS["--replicas"],
+    rtt: Rtts = DEFAULTS["--rtt"],
+    fsync: Fsyncs = DEFAULTS["--fsync"],
+    consistency: Consistencies = DEFAULTS["--consistency"],
+    mix: Mixes = DEFAULTS["--mix"],
+    batch: Batches = DEFAULTS["--batch"],
+    value_size: ValueSizes = DEFAULTS["--value-size"],
+    rate: Rates = DEFAULTS["--rate"],
     rounds: Rounds = None,
     seconds: Seconds = None,
     sampling_seconds: SamplingSeconds = None,
@@ -154,6 +169,22 @@ async def replication(
         only=tuple(parse_names("--only", only, SELECTABLE_TOPICS)) if only else (),
         is_quick=quick,
     )
+    arguments = {
+        "--service": service,
+        "--replicas": replicas,
+        "--rtt": rtt,
+        "--fsync": fsync,
+        "--consistency": consistency,
+        "--mix": mix,
+        "--batch": batch,
+        "--value-size": value_size,
+        "--rate": rate,
+    }
+    changed_options = [option for option, value in arguments.items() if value != DEFAULTS.get(option)]
+    selected = plan.only
+    plan = with_topics_for(plan, changed_options)
+    if added := plan.only[len(selected) :]:
+        note(f"bench: --only also includes {', '.join(added)}, because some values would otherwise have no effect")
     for topic in plan.only:
         if topic in SWEPT_TOPICS and topic not in plan.sweeps():
             raise invalid("--only", f"{topic} has nothing to compare; give its setting at least two values")
@@ -162,7 +193,9 @@ async def replication(
     if find_spec("matplotlib") is None:  # Importing it before the run would affect the figures.
         note(f"bench: {NO_PLOT}")
     out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
-    _write_report(output, out, await run_plan(plan))
+    # Every headline names the first kind of write, so a single one needs no table.
+    tabulated_options = [option for option in changed_options if option != "--service" or len(plan.writes) > 1]
+    _write_report(output, out, await run_plan(plan), topics_of(tabulated_options))
 
 
 def _with_baseline(baseline: Number, values: Iterable[Number]) -> tuple[Number, ...]:
@@ -199,8 +232,8 @@ def _list_ratios(results: Results, topic: str) -> list[Document]:
     ]
 
 
-def _write_report(output: Output, out: Path, results: Results) -> None:
-    """Write the page, the plots, and the figures as JSON and text. Print a summary."""
+def _write_report(output: Output, out: Path, results: Results, detailed_topics: Collection[str]) -> None:
+    """Write the page, the plots, and the figures as JSON and text. Print a summary with these topics' tables."""
     sections = build_sections(results)
     write_page(out / PAGE, results, sections)
     cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
@@ -213,7 +246,8 @@ def _write_report(output: Output, out: Path, results: Results) -> None:
         grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
         text = f"{grid}\n\n{GRID_NOTE}\n\n{text}"
     caution = f"{QUICK_CAUTION}\n" if results.plan.is_quick else ""
-    summary = f"{render_summary(results, sections)}\n\n{caution}Open {out / PAGE} for the charts."
+    answers = render_summary(results, sections, detailed_topics)
+    summary = f"{answers}\n\n{COMBINATIONS_NOTE}\n{caution}Open {out / PAGE} for the charts."
     document = {
         "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
         "only": results.plan.only,

@@ -297,10 +297,8 @@ def _findings_on_followers(results: Results) -> list[str]:
 def _findings_on_reads(results: Results) -> list[str]:
     """Return what the longest round trip costs a read at each consistency level."""
     far = Setup(rtt_ms=results.plan.rtts_ms[-1])
-    return [
-        f"With a round trip of {far.rtt_ms:g} ms, “{work}” takes {_compare_setups(results, work, far, Setup())}."
-        for work in results.plan.reads
-    ]
+    costs = [f"“{work}” takes {_compare_setups(results, work, far, Setup())}" for work in results.plan.reads]
+    return [f"With a round trip of {far.rtt_ms:g} ms, {'; '.join(costs)}."]
 
 
 def _findings_on_batches(results: Results) -> list[str]:
@@ -358,12 +356,14 @@ def _findings_on_recovery(results: Results) -> list[str]:
     """Return how the larger rebuild compares with a copy and with the smaller one, and what clients noticed."""
     small, large = results.recovery
     rebuild_ms, copy_ms, small_ms = large.rebuild_ms.median, large.copy_ms.median, small.rebuild_ms.median
+    idle_ms = large.idle_rebuild_ms.median
     return [
         f"Rebuilding {large.data_mib} MiB takes {format_ms(rebuild_ms)}. That is {divide_ms(rebuild_ms, copy_ms):.1f} "
         f"times the {format_ms(copy_ms)} of a plain copy, and {divide_ms(rebuild_ms, small_ms):.1f} times the "
         f"{format_ms(small_ms)} for {small.data_mib} MiB. Meanwhile, the p99 of puts is "
         f"{format_ms(large.rebuilding.latency_ms(0.99))} against {format_ms(large.healthy.latency_ms(0.99))} before, "
-        f"and {large.failures:,} of them failed."
+        f"and {large.failures:,} of them failed. Without clients, the rebuild takes {format_ms(idle_ms)}, "
+        f"or {divide_ms(idle_ms, copy_ms):.1f} times the copy."
     ]
 
 

@@ -7,7 +7,7 @@ under an injected delay with the theoretical minimum plus the latency without th
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -99,11 +99,19 @@ def _format_check(check: Check) -> list[str]:
     return [check.case.work_name, delay, *latencies, check.verdict]
 
 
-def render_summary(results: Results, sections: Sequence[Section]) -> str:
-    """Return the answers that head the page, or those that `--only` selects, as plain text."""
+def render_summary(results: Results, sections: Sequence[Section], detailed_topics: Collection[str] = ()) -> str:
+    """Return the answers that head the page, or those that `--only` selects, as plain text.
+
+    The answers of `detailed_topics` are included too, each with its tables.
+    """
     answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
-    headlines = [part for part in sections if part.topic in (results.plan.only or HEADLINE_TOPICS)]
-    blocks = [f"{part.question}\n{answer.fill(part.findings[0])}" for part in headlines]
+    blocks = []
+    for part in sections:
+        is_detailed = part.topic in detailed_topics
+        if is_detailed or part.topic in (results.plan.only or HEADLINE_TOPICS):
+            blocks.append(f"{part.question}\n{answer.fill(part.findings[0])}")
+        if is_detailed:
+            blocks += map(_render_table, part.tables)
     if results.checks():
         blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
     if failures := results.count_failures():
@@ -111,13 +119,16 @@ def render_summary(results: Results, sections: Sequence[Section]) -> str:
     return "\n\n".join(blocks)
 
 
+def _render_table(figures: Table) -> str:
+    return f"{figures.title}\n{render_table(figures.columns, figures.rows)}"
+
+
 def render_text(results: Results, sections: Sequence[Section]) -> str:
     """Return the report as plain text: each section's findings and tables, and then the checks."""
     blocks = []
     for part in sections:
         blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
-        for sweep_table in part.tables:
-            blocks.append(f"{sweep_table.title}\n{render_table(sweep_table.columns, sweep_table.rows)}")
+        blocks += map(_render_table, part.tables)
     if checks := results.checks():
         blocks.append(render_table(CHECK_COLUMNS, [_format_check(check) for check in checks]))
     return "\n\n".join([*blocks, summarize_checks(results)])
@@ -160,25 +171,23 @@ def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
 
 
 def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
-    """Return a topic's card: its answer, and folded below that its explanation, further findings and charts."""
+    """Return a topic's card: its answer and first figure, and folded below them its explanation and the rest."""
     answer, *further_findings = part.findings
     figures = _render_figures(page, results, part, sweeps)
-    shown_count = 1 if part.topic in HEADLINE_TOPICS else 0  # The main questions show their first figure.
     folded = details(
         "Explanation, charts and figures",
         element("p.muted", TOPICS[part.topic].explanation),
         element("ul", (element("li", finding) for finding in further_findings)) if further_findings else None,
-        figures[shown_count:],
+        figures[1:],
     )
-    return section(part.question, None, element("p", answer), figures[:shown_count], folded)
+    return section(part.question, None, element("p", answer), figures[:1], folded)
 
 
 def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> list[Content]:
     """Return the tables that belong to no sweep, and a chart with a folded table for each sweep."""
     tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables[len(sweeps) :]]
     if not sweeps:
-        chart = page.chart(_build_freshness_chart(results)) if part.topic == "freshness" else None
-        return [chart, tables]
+        return [page.chart(_build_freshness_chart(results)), *tables] if part.topic == "freshness" else [*tables]
     charts = [
         element(
             "article",

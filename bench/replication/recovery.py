@@ -3,6 +3,9 @@
 A follower of a three-node cluster is killed, loses its disk, and is started again. The *rebuild* lasts from then until
 its new replica votes and has caught up. The *copy* sends as many bytes as the keys and values have from one file over
 a TCP connection to another file, and syncs that. The values are random, so compression helps neither.
+
+Each round rebuilds the replica twice: once in an idle cluster, and once while clients send puts. Every measurement
+starts from a *settled* cluster, whose nodes have finished the flushes and compactions that earlier writes caused.
 """
 
 from __future__ import annotations
@@ -33,7 +36,12 @@ QUICK_SIZES_MIB = (2, 20)
 PAIR_BYTES = KIB
 CALLERS = 4
 PUTS_PER_S = 100
-HEALTHY_S = 1.0
+HEALTHY_S = 3.0
+"""At this rate, a shorter baseline would have too few puts for a 99th percentile."""
+SETTLED_CORES = 0.1
+"""Three idle nodes use a fraction of this, and one compaction a multiple."""
+SETTLED_S = 0.5
+SETTLE_TIMEOUT_S = 60.0
 REBUILD_TIMEOUT_S = 300.0
 POLL_S = 0.05
 
@@ -46,6 +54,8 @@ class Rebuild(NamedTuple):
     rebuilding: Phase
     failures: int
     """All failed puts, including those while the node was down."""
+    idle_s: float
+    """The time of the rebuild without clients."""
 
 
 class Recovery(NamedTuple):
@@ -57,6 +67,10 @@ class Recovery(NamedTuple):
     @property
     def rebuild_ms(self) -> Figure:
         return Figure.of([rebuild.rebuilding.seconds * 1000 for rebuild in self.rounds])
+
+    @property
+    def idle_rebuild_ms(self) -> Figure:
+        return Figure.of([rebuild.idle_s * 1000 for rebuild in self.rounds])
 
     @property
     def copy_ms(self) -> Figure:
@@ -79,6 +93,7 @@ class Recovery(NamedTuple):
             "data_mib": self.data_mib,
             "rebuild_ms": round(self.rebuild_ms.median, 3),
             "rounds_rebuild_ms": self.rebuild_ms.to_document(),
+            "idle_rebuild_ms": round(self.idle_rebuild_ms.median, 3),
             "copy_ms": round(self.copy_ms.median, 3),
             "rounds_copy_ms": self.copy_ms.to_document(),
             "healthy": _latencies(self.healthy),
@@ -109,23 +124,51 @@ async def measure_recovery(sizes_mib: Sequence[int], rounds: int) -> list[Recove
 
 
 async def _measure_round(cluster: BenchCluster, size_mib: int) -> Rebuild:
-    local = cluster.local
-    await cluster.wait_until_caught_up()
+    await _wait_until_settled(cluster)
     copy_s = await asyncio.to_thread(time_copy, size_mib)
-    leaders = await local.wait_ready()
-    follower = next(node for node in local.nodes if node not in leaders.values())
+    follower = await _wipe_a_follower(cluster)
+    started = time.perf_counter()
+    await _wait_until_rebuilt(cluster, follower)
+    idle_s = time.perf_counter() - started
+
+    await _wait_until_settled(cluster)
     put = RandomData(seed=1).put_operation(cluster.client.kv.put)
+    await put()  # The first put opens the client's session.
     generator = LoadGenerator(put, CALLERS, ProcessUsage([]), PUTS_PER_S)
     try:
         healthy = await generator.start_phase("healthy", HEALTHY_S)
         await generator.start_phase("down")
-        async with injected(local, "wipe", follower):
-            pass  # The follower starts again at once.
+        follower = await _wipe_a_follower(cluster)
         rebuilding = await generator.start_phase("rebuilding")
-        await poll_until(lambda: _votes(cluster, follower), REBUILD_TIMEOUT_S, f"{follower} was not rebuilt", POLL_S)
+        await _wait_until_rebuilt(cluster, follower)
     finally:
         await generator.stop()
-    return Rebuild(copy_s, healthy, rebuilding, Phase.total(generator.phases).failures.total())
+    return Rebuild(copy_s, healthy, rebuilding, Phase.total(generator.phases).failures.total(), idle_s)
+
+
+async def _wait_until_settled(cluster: BenchCluster) -> None:
+    """Wait until every replica has caught up, and the nodes use hardly any CPU time."""
+    await cluster.wait_until_caught_up()
+    usage = ProcessUsage([status.pid for status in await cluster.local.status() if status.pid is not None])
+
+    async def is_settled() -> bool:
+        before_s = usage.cpu_seconds()
+        await asyncio.sleep(SETTLED_S)
+        return usage.cpu_seconds() - before_s < SETTLED_CORES * SETTLED_S
+
+    await poll_until(is_settled, SETTLE_TIMEOUT_S, "the nodes did not become idle")
+
+
+async def _wipe_a_follower(cluster: BenchCluster) -> str:
+    """Delete the disk of a node that leads no shard, start the node again, and return its name."""
+    leaders = await cluster.local.wait_ready()
+    follower = next(node for node in cluster.local.nodes if node not in leaders.values())
+    async with injected(cluster.local, "wipe", follower):
+        return follower
+
+
+async def _wait_until_rebuilt(cluster: BenchCluster, node: str) -> None:
+    await poll_until(lambda: _votes(cluster, node), REBUILD_TIMEOUT_S, f"{node} was not rebuilt", POLL_S)
 
 
 async def _votes(cluster: BenchCluster, node: str) -> bool:

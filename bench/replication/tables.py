@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from tenfold.bench.replication.findings import describe_anomalies, divide_ms, format_ms
+from tenfold.bench.replication.findings import describe_anomalies, format_ms
 from tenfold.bench.replication.freshness import DELAYS_MS
 from tenfold.bench.replication.modes import LeaderFault
 from tenfold.bench.replication.plan import format_callers, format_replicas
@@ -61,14 +61,14 @@ def tabulate_recovery(results: Results) -> Table:
     rows = [
         [
             f"{size.data_mib} MiB",
-            format_ms(size.rebuild_ms.median),
             format_ms(size.copy_ms.median),
-            f"{divide_ms(size.rebuild_ms.median, size.copy_ms.median):.1f}",
+            format_ms(size.idle_rebuild_ms.median),
+            format_ms(size.rebuild_ms.median),
             format_ms(size.healthy.latency_ms(0.99)),
             *(format_ms(size.rebuilding.latency_ms(quantile)) for quantile in (0.99, 1.0)),
             f"{size.failures:,}",
         ]
         for size in results.recovery
     ]
-    columns = ["", "rebuild", "copy", "rebuild ÷ copy", "p99 before", "p99 meanwhile", "longest put", "failed puts"]
+    columns = ["", "copy", "idle rebuild", "with clients", "p99 before", "p99 meanwhile", "longest put", "failed puts"]
     return Table("Data of the lost replica", columns, rows)

@@ -33,7 +33,7 @@ def model_results(plan, model, lossy_mode=""):
     modes = [ModeResult(mode, 1.0, dict.fromkeys(LeaderFault, Tally(int(mode == lossy_mode), 9))) for mode in MODES]
     trials = {fault: [[model(Case(Work.PUT))] * 200] for fault in FollowerFault}
     recovery = [
-        Recovery(mib, [Rebuild(mib / 500, Phase(latencies=[0.004]), Phase("", 1 + mib / 50, latencies=[0.009]), 0)])
+        Recovery(mib, [Rebuild(mib / 500, Phase(latencies=[0.004]), Phase("", 1 + mib / 50, latencies=[0.009]), 0, 1)])
         for mib in (10, 100)
     ]
     return Results(

@@ -70,6 +70,22 @@ def test_the_terminal_gets_a_short_summary_and_the_text_file_every_table(tmp_pat
     assert "Puts per second" not in summary and "Puts per second" in (tmp_path / "replication.txt").read_text()
 
 
+def test_the_terminal_shows_every_value_that_was_given(tmp_path, monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    monkeypatch.setattr(replication, "run_plan", AsyncMock(side_effect=lambda plan: model_results(plan, ideal_ms)))
+    options = ["--service=keys", "--mix=b", "--value-size=4KiB", "--rtt=11,73,141", "--only=zones"]
+    arguments = ["bench", "replication", "--quick", *options, "--out", str(tmp_path)]
+    assert run_app(compose(arguments), arguments) == 0
+    summary, notes = capsys.readouterr()
+    for text in ("YCSB B", "4 KiB", "11 ms", "73 ms", "141 ms", "tenfold bench load"):
+        assert text in summary
+    assert "--only also includes rtt, mixes, values," in notes
+
+
+def test_only_gains_no_topic_for_values_that_it_uses(run):
+    assert run("--only=zones", "--service=keys,locks", "--rtt=0,40")["only"] == ["zones"]
+
+
 def test_the_sentences_answer_the_three_questions(run):
     report = run()
     assert "of 3, a put takes 5.0 ms against 3.0 ms, or 1.67 times as long (95%" in findings(report, "replicas")
