@@ -101,7 +101,7 @@ class Sampler:
             time_s=time_s,
             epoch=self.shard_map.epoch,
             nodes=tuple(self._node_sample(node) for node in nodes),
-            shards=sample_shards(self.shard_map, statuses),
+            shards=sample_shards(self.shard_map, statuses, traffic.by_shard),
             protocols=traffic.by_protocol(),
             operations=traffic.by_operation(),
             events=tuple(sorted([*new_events, *failover_events], key=lambda event: event.time_s)),
@@ -227,6 +227,7 @@ def _accept_reply(node: _PolledNode, reply: TelemetryReply, traffic: TrafficTota
             new_events.append(_node_event(node, events.NODE_BACK))
         elapsed_s = now_s - node.replied_at_s
         traffic.add_node(previous.operations, reply.operations, elapsed_s)
+        traffic.by_shard.add_node(previous.status, reply.status, elapsed_s)
         node.cpu_cores = max(0.0, reply.status.cpu_seconds - previous.status.cpu_seconds) / elapsed_s
     if reply.events:
         node.last_event = reply.events[-1].number

@@ -59,6 +59,8 @@ class ShardSample(msgspec.Struct, frozen=True):
     term: int
     commit_index: int
     replicas: tuple[ReplicaSample, ...]
+    requests_per_s: float = 0.0
+    """The reads and writes that its replicas received per second since the previous sample."""
 
 
 class Traffic(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from tenfold.cluster.telemetry.histogram import Histogram
 from tenfold.cluster.telemetry.samples import Traffic
+from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.proto.gen.telemetry_pb2 import OperationCounts
 
 ALL_OPERATIONS = ""
@@ -28,6 +29,7 @@ class TrafficTotals:
     """Adds up the requests of one sample over all nodes."""
 
     def __init__(self) -> None:
+        self.by_shard = ShardRates()
         self._totals: defaultdict[tuple[str, str], _Total] = defaultdict(_Total)
 
     def add_node(self, before: Iterable[OperationCounts], after: Iterable[OperationCounts], elapsed_s: float) -> None:

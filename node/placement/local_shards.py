@@ -358,6 +358,7 @@ def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
         last_index=core.log.last_index,
         base_index=core.log.base_index,
         idle=core.quiescent,
+        requests=replica.requests,
         digest=replica.state.digest() if digests else 0,
         voters=configuration.voters,
         learners=configuration.learners,

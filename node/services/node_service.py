@@ -216,6 +216,7 @@ class NodeService:
             message = f"{node} runs an older release; upgrade it with `tenfold restart --rolling`"
             raise TenfoldError(Code.UNKNOWN_CAPABILITY, message)
         replica = self._shards.lookup(sub.shard, sub.shard_version)
+        replica.requests += 1
         if sub.fences and sub.mode != node_pb2.COMMAND:
             raise invalid("fences", "are allowed only in commands")
 

@@ -393,6 +393,7 @@ class ReplicaStatus(_message.Message):
     CONFIGURATION_APPLIED_FIELD_NUMBER: _builtins.int
     PROGRESS_FIELD_NUMBER: _builtins.int
     UNUSABLE_FIELD_NUMBER: _builtins.int
+    REQUESTS_FIELD_NUMBER: _builtins.int
     shard: _builtins.int
     replica: _builtins.int
     role: _builtins.str
@@ -414,6 +415,8 @@ class ReplicaStatus(_message.Message):
     """committed, and applied here"""
     unusable: _builtins.str
     """which part of its state is unusable, and why"""
+    requests: _builtins.int
+    """the reads and writes that it has received since its node started"""
     @_builtins.property
     def voters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """this replica's current configuration"""
@@ -450,10 +453,11 @@ class ReplicaStatus(_message.Message):
         configuration_applied: _builtins.bool = ...,
         progress: _abc.Iterable[Global___PeerProgress] | None = ...,
         unusable: _builtins.str = ...,
+        requests: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "idle", b"idle", "last_index", b"last_index", "leader", b"leader", "learners", b"learners", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "role", b"role", "shard", b"shard", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["applied_index", b"applied_index", "base_index", b"base_index", "commit_index", b"commit_index", "configuration_applied", b"configuration_applied", "configuration_version", b"configuration_version", "digest", b"digest", "idle", b"idle", "last_index", b"last_index", "leader", b"leader", "learners", b"learners", "outgoing", b"outgoing", "progress", b"progress", "quarantine", b"quarantine", "replica", b"replica", "requests", b"requests", "role", b"role", "shard", b"shard", "term", b"term", "unusable", b"unusable", "voters", b"voters"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

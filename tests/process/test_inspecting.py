@@ -1,5 +1,7 @@
 """The commands that show where data is stored and how it is indexed, against real nodes."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 from tenfold import InvalidArgument, SyncClient
@@ -20,6 +22,16 @@ def test_a_key_is_located_where_it_is_read(cluster_dir):
     read = run_json(cluster_dir, "explain", "get", "located", "--consistency", "eventual")
     assert tagged["hash"] == plain["hash"] == read["hash"] and plain["shard"] == read["shard"]
     assert sorted(plain["replicas"]) == sorted(read["replicas"])
+
+
+def test_the_ring_shows_which_shard_is_hot(cluster_dir, client):
+    hot_shard = run_json(cluster_dir, "kv", "locate", "hot")[0]["shard"]
+    with ThreadPoolExecutor(1) as pool:
+        ring = pool.submit(run_json, cluster_dir, "ring")
+        while not ring.done():
+            client.kv.get("hot")
+    busiest = max(ring.result()["shards"], key=lambda shard: shard["requests_per_s"])
+    assert busiest["shard"] == hot_shard and busiest["requests_per_s"] > 0
 
 
 def test_the_positions_of_nodes_are_in_clockwise_order(cluster_dir):

@@ -493,11 +493,13 @@ async def ring(
         typer.Option("--positions", help="Show instead the nodes that follow each shard's start on the ring."),
     ] = False,
 ) -> None:
-    """Show each shard's hash range, leader, replicas and replication lag.
+    """Show each shard's hash range, leader, replicas, lag and requests a second.
 
-    Lag is counted in log entries. In the list of replicas, +n4 is a learner that is catching up, -n4 is being removed,
-    n4! is quarantined, and (n4) does not respond.
+    Lag is counted in log entries, and requests for half a second. Redis and Memcached commands are not counted. In the
+    list of replicas, +n4 is a learner that is catching up, -n4 is being removed, n4! is quarantined, and (n4) does not
+    respond.
     """
+    from tenfold.client.cli.cluster.shard_rates import measure_shard_rates
     from tenfold.client.cli.cluster.status_view import RING_COLUMNS, ring_documents, ring_row
 
     shard_map = await cluster.fetch_shard_map()  # The newest map that any node reports. It needs no quorum.
@@ -506,5 +508,6 @@ async def ring(
 
         print_positions(shard_map, output)
         return
-    shards = ring_documents(shard_map, await cluster.status())
+    statuses, rates = await measure_shard_rates(cluster)
+    shards = ring_documents(shard_map, statuses, rates)
     output.table({"epoch": shard_map.epoch, "shards": shards}, RING_COLUMNS, [ring_row(shard) for shard in shards])

@@ -30,6 +30,7 @@ from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, shards_on
 from tenfold.cluster.ring.zones import critical_zones, zones_of
+from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.cluster.types import META_SHARD, CatchUpPhase
 from tenfold.proto.gen import meta_pb2, node_pb2
 
@@ -48,7 +49,7 @@ STATUS_COLUMNS = (
     "cpu s",
     "trouble",
 )
-RING_COLUMNS = ("shard", "hash range", "leader", "replicas", "applied", "lag")
+RING_COLUMNS = ("shard", "hash range", "leader", "replicas", "applied", "lag", "requests/s")
 MOVE_COLUMNS = ("shard", "from", "to", "why")
 NO_VALUE = "-"
 UNKNOWN_REPLICA_ID = 0
@@ -322,7 +323,7 @@ def shard_name(shard: int) -> str:
     return "meta" if shard == META_SHARD else str(shard)
 
 
-def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus]) -> list[JsonObject]:
+def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus], rates: ShardRates) -> list[JsonObject]:
     """Return one document per shard for `ring --json`, starting with the metadata shard.
 
     A replica's `lag` is the number of entries between its applied index and the highest commit index that any replica
@@ -333,6 +334,7 @@ def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus])
     leader_by_shard = current_leaders(replies.values())
     return [
         _shard_document(shard, data_shards(shard_map), leader_by_shard.get(shard.id), replies)
+        | {"requests_per_s": round(rates[shard.id], 1)}
         for shard in shard_map.shards
     ]
 
@@ -431,4 +433,5 @@ def ring_row(document: JsonObject) -> list[object]:
         " ".join(names),
         NO_VALUE if document["applied_index"] is None else document["applied_index"],
         NO_VALUE if document["lag"] is None else document["lag"],
+        round(document["requests_per_s"]),
     ]

@@ -9,6 +9,7 @@ from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import NodeStatus
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
+from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 MEMBERS = [(f"n{i}", f"127.0.0.1:{7000 + i}", "") for i in (1, 2, 3)]
@@ -65,11 +66,11 @@ QUARANTINED = responding("n3", replica_status("quarantined", 0, 0, quarantine="c
     ],
 )
 def test_lag_is_measured_from_the_highest_commit_index_and_ignores_unresponsive_nodes(statuses, leader, lags, row):
-    meta, shard = view.ring_documents(MAP, statuses)
+    meta, shard = view.ring_documents(MAP, statuses, ShardRates())
     assert meta["leader"] is None and meta["applied_index"] is None and meta["lag"] is None
     assert (shard["leader"], shard["term"], shard["applied_index"], shard["lag"]) == leader
     assert {replica["node"]: replica["lag"] for replica in shard["replicas"]} == lags
-    _, _, leader_cell, replicas, *rest = view.ring_row(shard)
+    _, _, leader_cell, replicas, *rest, _ = view.ring_row(shard)
     assert [leader_cell, " ".join(sorted(str(replicas).split())), *rest] == row
 
 
@@ -120,7 +121,7 @@ def test_learners_and_leaving_replicas_are_marked_and_matched_by_id():
         replica_status("leader", 8, 9, replica=first.id),
         replica_status("quarantined", 0, 0, replica=9, quarantine="torn"),
     )
-    shard = view.ring_documents(shard_map, [responding("n1", *both)])[1]
+    shard = view.ring_documents(shard_map, [responding("n1", *both)], ShardRates())[1]
     stages_and_roles = [(replica["stage"], replica["role"]) for replica in shard["replicas"] if replica["node"] == "n1"]
     assert stages_and_roles == [("leaving", "leader"), ("learner", "quarantined")] and shard["preferred_leader"] != "n1"
     assert {"-n1", "+n1!"} <= set(str(view.ring_row(shard)[3]).split())

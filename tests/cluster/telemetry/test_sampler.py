@@ -8,6 +8,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.telemetry.sampler import Sampler
 from tenfold.cluster.telemetry.samples import NodeState
+from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.metrics.service import TelemetryService
@@ -94,6 +95,26 @@ async def test_traffic_is_the_growth_of_all_nodes_counters(nodes, sampler):
     assert (total.protocol, total.requests, total.p50_s) == ("sqs", 9, pytest.approx(0.0075))
     assert 0 < total.errors_per_s < total.requests_per_s
     assert (await sampler.sample()).protocols == ()
+
+
+async def test_a_shard_has_the_requests_of_all_its_replicas_since_the_last_sample(nodes, sampler):
+    for number, node in enumerate(nodes.values(), 1):
+        node.status.replicas.add(shard=0, replica=number, requests=1000)
+    assert (await sampler.sample()).shards[0].requests_per_s == 0
+    nodes["n2"].status.replicas[0].requests += 5
+    assert (await sampler.sample()).shards[0].requests_per_s > 0
+    assert (await sampler.sample()).shards[0].requests_per_s == 0
+
+
+def test_shard_rates_add_up_nodes_and_survive_a_restart():
+    def status(incarnation, *requests):
+        replicas = [ReplicaStatus(shard=shard, requests=count) for shard, count in enumerate(requests)]
+        return StatusReply(incarnation=incarnation, replicas=replicas)
+
+    rates = ShardRates()
+    rates.add_node(status(1, 100, 7), status(1, 190, 17), 0.5)
+    rates.add_node(status(1, 500, 500), status(2, 10, 0), 2)
+    assert rates == {0: 185, 1: 20}
 
 
 async def test_a_restart_starts_the_counters_and_the_events_again(nodes, sampler):

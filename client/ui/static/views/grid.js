@@ -52,7 +52,14 @@ function shardState(shard) {
   return h("span", { class: "muted" }, `term ${shard.term}`);
 }
 
-function shardRow(shard, isSelected) {
+/** Draw a shard's requests a second, over a bar that shows its share of the busiest shard's. */
+function requestRate(shard, highestRate) {
+  const share = highestRate ? shard.requests_per_s / highestRate : 0;
+  const text = formatNumber(Math.round(shard.requests_per_s));
+  return h("td", { class: "shard-rate", css: { "--share": `${Math.round(100 * share)}%` } }, text);
+}
+
+function shardRow(shard, isSelected, highestRate) {
   const cells = store.cluster.nodes.map(({ name }) => {
     const replica = shard.replicas.find((candidate) => candidate.node === name);
     return h("td", { key: name, "data-node": name }, replica && replicaChip(shard, replica));
@@ -62,6 +69,7 @@ function shardRow(shard, isSelected) {
     { key: shard.shard, class: isSelected ? "selected" : null },
     h("th", { scope: "row" }, shardLink(shard.shard)),
     cells,
+    requestRate(shard, highestRate),
     h("td", { class: "shard-state" }, shardState(shard)),
   );
 }
@@ -70,14 +78,16 @@ function shardRow(shard, isSelected) {
 export function replicaGrid(selectedShard) {
   const { nodes, shards } = store.cluster;
   const headings = nodes.map((node) => h("th", { key: node.name, scope: "col" }, nodeName(node.name)));
+  const rateHeading = h("th", { scope: "col", title: "Without Redis and Memcached commands" }, "requests/s");
+  const highestRate = Math.max(...shards.map((shard) => shard.requests_per_s));
   const grid = h(
     "table",
     { class: "grid", css: { "--nodes": nodes.length } },
-    h("thead", {}, h("tr", {}, h("td", {}), headings, h("td", {}))),
+    h("thead", {}, h("tr", {}, h("td", {}), headings, rateHeading, h("td", {}))),
     h(
       "tbody",
       {},
-      shards.map((shard) => shardRow(shard, shard.shard === selectedShard)),
+      shards.map((shard) => shardRow(shard, shard.shard === selectedShard, highestRate)),
     ),
   );
   return card(
