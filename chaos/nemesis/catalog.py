@@ -55,6 +55,11 @@ def has_effect(name: str, effects: Effect) -> bool:
     return bool(step_named(name).effects & effects)
 
 
+def cuts_clients(name: str) -> bool:
+    """Return whether a fault cuts the native clients off if its target controls them, be it only for a moment."""
+    return has_effect(name, Effect.CUTS_CLIENTS) or step_named(name).needs_idle_shards
+
+
 def explain_fault(name: str, *, on_process: bool = False) -> str:
     """Return what a report says about a step or an endpoint fault, or "". With `on_process`, it hit a client."""
     if on_process:

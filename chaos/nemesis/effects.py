@@ -22,6 +22,12 @@ class Effect(Flag):
     """The node can complete an exchange with no other node."""
     CUTS_LINKS = auto()
     """The node loses some of its links."""
+    SPLITS = auto()
+    """So many links are cut that some shards may have no fully connected majority."""
+    CUTS_CLIENTS = auto()
+    """The experiment's native clients cannot reach the node."""
+    RECURS = auto()
+    """The fault ends and begins again while its step lasts."""
     BLOCKS_WRITES = auto()
     DELAYS = auto()
     LOSES_UNSYNCED_DATA = auto()
@@ -33,10 +39,10 @@ class Effect(Flag):
     STOPS = KILLS | FREEZES
     PARTITIONS = ISOLATES | CUTS_LINKS
     LOSES_DATA = LOSES_UNSYNCED_DATA | DAMAGES_FILES
-    HALTS_COMMITS = STOPS | ISOLATES | BLOCKS_WRITES
+    HALTS_COMMITS = STOPS | ISOLATES | SPLITS | BLOCKS_WRITES
     TAKES_DOWN = HALTS_COMMITS | CUTS_LINKS
     """A majority cannot count on the node."""
-    DISRUPTS = TAKES_DOWN | STOPS_CLEANLY | DELAYS | MOVES_REPLICAS
+    DISRUPTS = TAKES_DOWN | STOPS_CLEANLY | DELAYS | MOVES_REPLICAS | CUTS_CLIENTS
     """Requests may fail."""
 
 
@@ -53,3 +59,5 @@ class Step(NamedTuple):
     is_staged: bool = False
     aims_at_leader: bool = False
     """Whether a random schedule always chooses a leader for it."""
+    needs_idle_shards: bool = False
+    """Whether the step first holds the clients back, and a random schedule prefers the leader of an idle shard."""

@@ -43,6 +43,8 @@ class Entry:
     clock_rate: float = 1.0
     further_targets: tuple[str, ...] = ()
     """The nodes, zones, roles or choices that the fault hits together with `target`."""
+    inline: bool = False
+    """Whether a sync that hangs blocks the node's event loop."""
 
     @property
     def targets(self) -> tuple[str, ...]:

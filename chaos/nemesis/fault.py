@@ -27,6 +27,10 @@ DELAY_S = (0.02, 0.3)
 """The range from which a random schedule draws a delay."""
 JITTER_SHARE = 0.5
 """The jitter of such a delay, as a share of it."""
+PROMISED_TIMEOUTS = 8
+"""The election timeouts within which a shard with a healthy majority answers; see `cluster-available`."""
+LONG_FAULT_TIMEOUTS = PROMISED_TIMEOUTS + 6
+"""The length of a fault that outlasts that promise. The margin is for the time in which the host starves the nodes."""
 
 
 class Fault:
@@ -37,6 +41,8 @@ class Fault:
     """If set, `chaos run --faults` repeats this sequence of steps, instead of injecting the fault at random times."""
     advice: ClassVar[str] = "raise --duration, and use at least three nodes and replicas so that one node can fail"
     """What to change if a run never injected it."""
+    is_long: ClassVar[bool] = False
+    """Whether a random schedule keeps it up for `LONG_FAULT_TIMEOUTS`, and starts it only in a whole cluster."""
 
     @classmethod
     def forms(cls) -> Sequence[Step]:
@@ -117,6 +123,16 @@ class NodeFault(Fault):
     def note(self) -> str:
         """The details for the history. Without any, it gets the shards that the nodes lead."""
         return ""
+
+    @property
+    def cut_links(self) -> Sequence[tuple[str, str]]:
+        """The sources and destinations whose messages it blocks, if it has the effect `CUTS_LINKS`."""
+        return ()
+
+    @property
+    def long_length_s(self) -> float:
+        """How long it has to last to outlast the promised time."""
+        return LONG_FAULT_TIMEOUTS * self.target.failover_unit_s
 
     @property
     def longest_delay_ms(self) -> float | None:

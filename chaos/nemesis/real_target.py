@@ -7,12 +7,14 @@ import shutil
 import tempfile
 from collections.abc import Callable, Container, Iterable, Sequence
 from pathlib import Path
-from typing import Protocol, runtime_checkable
+from random import Random
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.nemesis.target import KEYED_ROLES, NotCaughtUp, leader_of_key
+from tenfold.chaos.nemesis.file_damage import damage_directory
+from tenfold.chaos.nemesis.target import KEYED_ROLES, NotCaughtUp, failover_unit_s, leader_of_key
 from tenfold.client.node_roles import find_node
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.handles import Handle
@@ -26,6 +28,9 @@ from tenfold.cluster.local.power import cut_power
 from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
 from tenfold.proto.gen import node_pb2
+
+if TYPE_CHECKING:
+    from tenfold.chaos.nemesis.client_links import ClientLinks
 
 POLL_S = 0.1
 """How often a recovering node is asked whether it has caught up."""
@@ -54,10 +59,23 @@ def require_injectable(cluster: ClusterHandle, faults: Iterable[str]) -> None:
 
 
 class RealTarget:
-    """Implements `Target`. `worker_pools` are the workloads whose processes can be paused."""
+    """Implements `Target`. `worker_pools` are the workloads whose processes can be paused.
 
-    def __init__(self, cluster: ClusterHandle, worker_pools: Sequence[PausableWorkers] = ()) -> None:
+    `clients` are the clients that faults can cut off. Long faults are scaled by `election_timeout_s`, if it is given.
+    """
+
+    def __init__(
+        self,
+        cluster: ClusterHandle,
+        worker_pools: Sequence[PausableWorkers] = (),
+        *,
+        clients: ClientLinks | None = None,
+        election_timeout_s: float = 0.0,
+    ) -> None:
         self.cluster = cluster
+        self.failover_unit_s = failover_unit_s(election_timeout_s)
+        self.controls_clients = clients is not None
+        self._clients = clients
         self.killed: set[str] = set()
         self.paused: set[str] = set()
         self._worker_pools = worker_pools
@@ -104,6 +122,9 @@ class RealTarget:
                 (wiped / layout.log_path(node).name).rename(layout.log_path(node))
         await asyncio.to_thread(shutil.rmtree, trash, ignore_errors=True)
 
+    async def corrupt(self, node: str, rng: Random) -> str:
+        return await asyncio.to_thread(damage_directory, self._local_cluster.layout.node_directory(node), rng)
+
     def check_damage(self, nodes: Sequence[str]) -> None:
         """Allow any damage. The run reports the shards that it destroys."""
 
@@ -137,6 +158,11 @@ class RealTarget:
 
     async def add_rule(self, rule: Rule) -> Handle:
         return await self.cluster.faults.add(rule)
+
+    def cut_clients(self, nodes: Sequence[str]) -> Handle:
+        if self._clients is None:
+            raise invalid("faults", "this command has no clients of its own to cut off; use `tenfold chaos run`")
+        return self._clients.cut(nodes)
 
     async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
         voters = voters_by_shard(await self.cluster.shard_map())

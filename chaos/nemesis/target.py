@@ -6,12 +6,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Container, Iterable, Mapping, Sequence
+from random import Random
 from typing import Protocol
 
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.ring import shard_of
 
 KEYED_ROLES = ("key:", "lock:")
@@ -24,6 +26,14 @@ def leader_of_key(role: str, leaders: Mapping[int, str], shards: int) -> str:
     if leader := leaders.get(shard_of(key.encode(), shards)):
         return leader
     raise TenfoldError(Code.UNAVAILABLE, f"no node led the shard of {role}")
+
+
+def failover_unit_s(election_timeout_s: float) -> float:
+    """Return the time in which promises about failovers are counted: the election timeout, but at least the default.
+
+    A shorter election timeout does not shorten the timeouts of connections and clients.
+    """
+    return max(election_timeout_s, DEFAULT.tick_ms * DEFAULT.election_ticks_min / 1000)
 
 
 class NotCaughtUp(RecoveryError):
@@ -45,6 +55,14 @@ class Target(Protocol):
     def paused(self) -> Collection[str]:
         """The nodes whose processes a fault has frozen."""
 
+    @property
+    def failover_unit_s(self) -> float:
+        """The result of `failover_unit_s` for this cluster."""
+
+    @property
+    def controls_clients(self) -> bool:
+        """Whether `cut_clients` is possible."""
+
     def expand(self, names: Iterable[str]) -> list[str]:
         """Return the nodes that are named, directly or by zone."""
 
@@ -63,6 +81,9 @@ class Target(Protocol):
     async def wipe(self, nodes: Sequence[str]) -> None:
         """Kill the nodes, and delete their data."""
 
+    async def corrupt(self, node: str, rng: Random) -> str:
+        """Damage one file of a killed node's log or state, and return what was done."""
+
     def check_damage(self, nodes: Sequence[str]) -> None:
         """Raise a TenfoldError if the files of these nodes must not be damaged now."""
 
@@ -80,6 +101,9 @@ class Target(Protocol):
 
     async def add_rule(self, rule: Rule) -> Handle:
         """Enforce a partition, latency, a slow or full disk or a wrong clock, until the handle is removed."""
+
+    def cut_clients(self, nodes: Sequence[str]) -> Handle:
+        """Keep the native clients from reaching the nodes, until the handle is removed."""
 
     async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
         """Wait until the node's shards have leaders, and it has applied what they committed.

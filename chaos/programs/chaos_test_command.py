@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.programs.isolation.options import AllowHostServers, Isolate, Ports, parse_isolation
 from tenfold.chaos.programs.runtime.shared_options import (
     Against,
@@ -29,12 +30,13 @@ from tenfold.cluster.faults.kinds import Kind
 INTERRUPTED_MESSAGE = "interrupted; stopping the commands and undoing the faults"
 """What the command line prints when the user interrupts this command."""
 SEED_MAX = 2**63 - 1
+FAULTS_OF_NODES = [name for name, fault in NODE_FAULTS.items() if not fault.effects & Effect.CUTS_CLIENTS]
 
 Faults = Annotated[
     str | None,
     typer.Option(
         metavar="NAMES",
-        help=f"Inject these comma-separated faults, or none: {', '.join(dict.fromkeys([*NODE_FAULTS, *Kind]))}. "
+        help=f"Inject these comma-separated faults, or none: {', '.join(dict.fromkeys([*FAULTS_OF_NODES, *Kind]))}. "
         "Add a target as in lose-reply:sqs or kill:worker. Default: kill,partition,lose-reply.",
     ),
 ]

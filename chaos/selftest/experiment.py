@@ -40,7 +40,8 @@ from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
-from tenfold.chaos.nemesis.catalog import fault_named, has_effect
+from tenfold.chaos.nemesis.catalog import cuts_clients, fault_named, has_effect
+from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
@@ -259,6 +260,7 @@ class _Experiment:
     def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
         self._cluster = cluster
         self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
+        self._links = ClientLinks(cluster) if any(map(cuts_clients, options.all_faults)) else None
         self._options = options
         self._progress = progress
         self._history_path = directory / HISTORY
@@ -289,7 +291,7 @@ class _Experiment:
                 self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
                 watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
                 await stack.enter_async_context(watching)
-                slots = await open_client_slots(stack, self._cluster)
+                slots = await open_client_slots(stack, self._cluster, self._links)
                 await stack.enter_async_context(self._open_workloads)
                 workloads = [await self._open_workload(name, recorder, slots) for name in self._options.workloads]
                 self._probes = self._open_probes(stack, recorder)
@@ -358,7 +360,7 @@ class _Experiment:
         `client` lists the stored objects. Raises RecoveryError, after recording in the history that healing failed.
         """
         worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
-        nemesis = Nemesis(RealTarget(self._cluster, worker_pools), recorder)
+        nemesis = Nemesis(RealTarget(self._cluster, worker_pools, clients=self._links), recorder)
         faults = self._inject_faults(nemesis, recorder, workloads)
         try:
             # A comparison blocks its nodes for a moment, and for long if their feeds have the shipped size.
@@ -437,12 +439,16 @@ class _Experiment:
         await schedule.repeat_missed_failovers()
 
 
-async def open_client_slots(stack: AsyncExitStack, cluster: ClusterHandle) -> list[ClientSlot]:
+async def open_client_slots(
+    stack: AsyncExitStack, cluster: ClusterHandle, links: ClientLinks | None = None
+) -> list[ClientSlot]:
     """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them.
 
     A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
+    Faults can cut the clients off through `links`.
     """
-    return [ClientSlot(await stack.enter_async_context(create_client(cluster)), start_task) for _ in range(CLIENTS)]
+    clients = [links.attach(create_client(cluster)) if links else create_client(cluster) for _ in range(CLIENTS)]
+    return [ClientSlot(await stack.enter_async_context(client), start_task) for client in clients]
 
 
 async def run_under_load(

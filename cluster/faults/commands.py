@@ -22,7 +22,8 @@ TOP_LEVEL_FAULTS = ("kill", "pause")
 """These are injected by hand with a command of their own, such as `tenfold kill`."""
 
 _OF_NODES = ("kill", "pause", "partition", "latency", "slow-disk", "disk-full", "clock")
-_IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power")
+_LONG = ("stalled-disk", "flapping", "chain", "star")
+_IN_ROUNDS = ("damage", "members", "rolling", "wipe", "zone", "replicas", "standby", "kill-all", "power", "corrupt")
 _OF_HTTP_REQUESTS = ("double-submit", "overlap", "resend")
 _ONLY_SIMULATED = """
     kill-leader power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
@@ -34,9 +35,9 @@ FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {
         BY_HAND: tuple(Kind),
         EXPLORE: (*sorted(ENDPOINT_KINDS), "lose-request", "all-retries", "crash", "race", "stall", *_OF_HTTP_REQUESTS),
-        TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", *Kind),
-        RUN: (*_OF_NODES, "holder", *_IN_ROUNDS),
-        SIMULATE: (*_OF_NODES, "damage", "members", "wipe", "replicas", "power", *_ONLY_SIMULATED.split()),
+        TEST: (*TOP_LEVEL_FAULTS, "power", "wipe", "corrupt", *_LONG, *Kind),
+        RUN: (*_OF_NODES, *_LONG, "client-partition", "holder", *_IN_ROUNDS),
+        SIMULATE: (*_OF_NODES, *_LONG, "damage", "members", "wipe", "replicas", "power", *_ONLY_SIMULATED.split()),
     }
 )
 """The standard names that each command accepts."""

@@ -23,6 +23,7 @@ from tenfold.proto.gen import fault_pb2
 DEFAULT_DURATION_S = 300.0
 DURATION_MAX_S = 86_400.0
 DELAY_MAX_S = 3600.0
+BLOCKING_S_MAX = 120.0
 SKEW_MAX_S = 3650 * 86_400.0
 CLOCK_RATE_MIN = 0.1
 CLOCK_RATE_MAX = 10.0
@@ -82,6 +83,8 @@ class Rule:
     """Which form of the fault to inject, if it has several. Empty means the first that the operation has."""
     is_illegal: bool = False
     """Marks a fault that a gate offers only for stored plans, because the real service could not do it there."""
+    blocking_s: float = 0.0
+    """For this long after a slow-disk rule is added, a sync blocks the event loop. Removal cannot shorten that."""
 
     @classmethod
     def from_arguments(cls, kind: Kind, target: Nodes, arguments: Mapping[str, object]) -> Rule:
@@ -117,6 +120,8 @@ class Rule:
         used = ["kind", "id", "nodes", *(parameter.field for parameter in self.kind.spec.all_parameters)]
         if self.kind in ENDPOINT_KINDS:
             used += ["protocol", "positions", "is_illegal"]
+        if self.kind is Kind.SLOW_DISK:
+            used.append("blocking_s")
         for field in fields(self):
             if field.name not in used and getattr(self, field.name) != field.default:
                 raise invalid(field.name, f"does not apply to a {self.kind} fault")
@@ -128,6 +133,8 @@ class Rule:
         """
         if not 0 < self.duration_s <= DURATION_MAX_S:
             raise invalid("duration", f"{self.duration_s:g} s, must be above 0 and at most 24 hours")
+        if not 0 <= self.blocking_s <= BLOCKING_S_MAX:
+            raise invalid("blocking_s", f"{self.blocking_s:g} s, must be 0 to {BLOCKING_S_MAX:g} s")
         if self.kind is Kind.CLOCK:
             if not abs(self.amount_s) <= SKEW_MAX_S:  # Unlike `>`, this rejects NaN.
                 raise invalid("skew", f"{self.amount_s:g} s, must be at most 3650 days in either direction")
@@ -245,6 +252,7 @@ class Rule:
             f"mode {self.mode}": bool(self.mode),
             f"{amount_name} {format_seconds(self.amount_s)}": self.amount_s != 0,
             f"jitter {format_seconds(self.jitter_s)}": self.jitter_s != 0,
+            f"blocking for {format_seconds(self.blocking_s)}": self.blocking_s != 0,
             f"clock rate {self.clock_rate:g}": self.clock_rate != 1,
             f"rate {self.rate:g}": self.rate != 1,
             f"skip {self.skip}": self.skip != 0,

@@ -9,12 +9,16 @@ it would end the process.
 from __future__ import annotations
 
 import asyncio
+import time
 from contextlib import suppress
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ports import DiskFull
 from tenfold.node.faults.table import FaultTable
+
+BLOCKING_DELAY_S = 0.2
+"""A sync blocks the event loop only after this time, so that the reply to the call that added the rule can leave."""
 
 
 class DiskFaults:
@@ -57,8 +61,17 @@ class DiskFaults:
         started_at = loop.time()
         for rule in self.slow:
             self._table.count_hit(rule)
+        if self._remaining_blocking_s():
+            await asyncio.sleep(BLOCKING_DELAY_S)
+            time.sleep(self._remaining_blocking_s())  # noqa: ASYNC251 - Blocking the event loop is the fault.
         with suppress(TimeoutError):
             async with asyncio.timeout(sum(rule.delay_s() for rule in self.slow)):
                 while self.slow:
                     await self._changed.wait()
         return loop.time() - started_at
+
+    def _remaining_blocking_s(self) -> float:
+        """Return for how much longer the rules make a sync block the event loop."""
+        entries = (self._table.entries[rule.id] for rule in self.slow if rule.blocking_s)
+        ends_at = (entry.expires_at - entry.rule.duration_s + entry.rule.blocking_s for entry in entries)
+        return max(0.0, max(ends_at, default=0.0) - time.monotonic())

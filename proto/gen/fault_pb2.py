@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/fault.proto\x12\ntenfold.v1\"\x91\x03\n\tFaultRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\r\n\x05peers\x18\x04 \x03(\t\x12\x11\n\tdirection\x18\x05 \x01(\t\x12\x10\n\x08protocol\x18\x06 \x01(\t\x12\n\n\x02op\x18\x07 \x01(\t\x12\x10\n\x08resource\x18\x08 \x01(\t\x12\x10\n\x08\x61mount_s\x18\t \x01(\x01\x12\x10\n\x08jitter_s\x18\n \x01(\x01\x12\x12\n\nclock_rate\x18\x0b \x01(\x01\x12\x0c\n\x04rate\x18\x0c \x01(\x01\x12\x12\n\x05\x66irst\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x0c\n\x04skip\x18\x0e \x01(\x04\x12\x11\n\x04seed\x18\x0f \x01(\x12H\x01\x88\x01\x01\x12\x13\n\x0bwrites_only\x18\x10 \x01(\x08\x12\x12\n\nduration_s\x18\x11 \x01(\x01\x12\x11\n\tpositions\x18\x12 \x03(\x04\x12\x0c\n\x04\x63ode\x18\x13 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x14 \x01(\x08\x12\x0c\n\x04mode\x18\x15 \x01(\t\x12\x12\n\nis_illegal\x18\x16 \x01(\x08\x42\x08\n\x06_firstB\x07\n\x05_seed\"\xcf\x02\n\nFaultEntry\x12#\n\x04rule\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x14\n\x0c\x65xpires_in_s\x18\x02 \x01(\x01\x12\x0f\n\x07matched\x18\x03 \x01(\x04\x12\x0f\n\x07granted\x18\x04 \x01(\x04\x12.\n\x04hits\x18\x05 \x03(\x0b\x32 .tenfold.v1.FaultEntry.HitsEntry\x12L\n\x14matched_by_operation\x18\x06 \x03(\x0b\x32..tenfold.v1.FaultEntry.MatchedByOperationEntry\x1a+\n\tHitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x39\n\x17MatchedByOperationEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xce\x01\n\nFaultState\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\'\n\x07\x65ntries\x18\x03 \x03(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x34\n\x07removed\x18\x04 \x03(\x0b\x32#.tenfold.v1.FaultState.RemovedEntry\x12\x0f\n\x07members\x18\x05 \x03(\t\x1a.\n\x0cRemovedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"\x9c\x01\n\x08\x46\x61ultHit\x12\x0c\n\x04time\x18\x01 \x01(\x01\x12\x0c\n\x04rule\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\t\x12\x10\n\x08resource\x18\x07 \x01(\t\x12\x0f\n\x07request\x18\x08 \x01(\t\x12\x10\n\x08position\x18\t \x01(\x04\"\x13\n\x11ListFaultsRequest\"\"\n\x13RemoveFaultsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x12\n\x10\x46\x61ultHitsRequest\"4\n\x0e\x46\x61ultHitsReply\x12\"\n\x04hits\x18\x01 \x03(\x0b\x32\x14.tenfold.v1.FaultHit\"a\n\x11\x46\x61ultClaimRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x11\n\toperation\x18\x03 \x01(\t\"J\n\x0f\x46\x61ultClaimReply\x12\x10\n\x08position\x18\x01 \x01(\x04\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry2\x82\x03\n\x05\x46\x61ult\x12\x34\n\x03\x41\x64\x64\x12\x15.tenfold.v1.FaultRule\x1a\x16.tenfold.v1.FaultState\x12\x41\n\x06Remove\x12\x1f.tenfold.v1.RemoveFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12=\n\x04List\x12\x1d.tenfold.v1.ListFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12@\n\x04Hits\x12\x1c.tenfold.v1.FaultHitsRequest\x1a\x1a.tenfold.v1.FaultHitsReply\x12:\n\x08\x45xchange\x12\x16.tenfold.v1.FaultState\x1a\x16.tenfold.v1.FaultState\x12\x43\n\x05\x43laim\x12\x1d.tenfold.v1.FaultClaimRequest\x1a\x1b.tenfold.v1.FaultClaimReplyb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dtenfold/proto/gen/fault.proto\x12\ntenfold.v1\"\xa5\x03\n\tFaultRule\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05nodes\x18\x03 \x03(\t\x12\r\n\x05peers\x18\x04 \x03(\t\x12\x11\n\tdirection\x18\x05 \x01(\t\x12\x10\n\x08protocol\x18\x06 \x01(\t\x12\n\n\x02op\x18\x07 \x01(\t\x12\x10\n\x08resource\x18\x08 \x01(\t\x12\x10\n\x08\x61mount_s\x18\t \x01(\x01\x12\x10\n\x08jitter_s\x18\n \x01(\x01\x12\x12\n\nclock_rate\x18\x0b \x01(\x01\x12\x0c\n\x04rate\x18\x0c \x01(\x01\x12\x12\n\x05\x66irst\x18\r \x01(\x04H\x00\x88\x01\x01\x12\x0c\n\x04skip\x18\x0e \x01(\x04\x12\x11\n\x04seed\x18\x0f \x01(\x12H\x01\x88\x01\x01\x12\x13\n\x0bwrites_only\x18\x10 \x01(\x08\x12\x12\n\nduration_s\x18\x11 \x01(\x01\x12\x11\n\tpositions\x18\x12 \x03(\x04\x12\x0c\n\x04\x63ode\x18\x13 \x01(\t\x12\x0f\n\x07\x61pplied\x18\x14 \x01(\x08\x12\x0c\n\x04mode\x18\x15 \x01(\t\x12\x12\n\nis_illegal\x18\x16 \x01(\x08\x12\x12\n\nblocking_s\x18\x17 \x01(\x01\x42\x08\n\x06_firstB\x07\n\x05_seed\"\xcf\x02\n\nFaultEntry\x12#\n\x04rule\x18\x01 \x01(\x0b\x32\x15.tenfold.v1.FaultRule\x12\x14\n\x0c\x65xpires_in_s\x18\x02 \x01(\x01\x12\x0f\n\x07matched\x18\x03 \x01(\x04\x12\x0f\n\x07granted\x18\x04 \x01(\x04\x12.\n\x04hits\x18\x05 \x03(\x0b\x32 .tenfold.v1.FaultEntry.HitsEntry\x12L\n\x14matched_by_operation\x18\x06 \x03(\x0b\x32..tenfold.v1.FaultEntry.MatchedByOperationEntry\x1a+\n\tHitsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\x1a\x39\n\x17MatchedByOperationEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x04:\x02\x38\x01\"\xce\x01\n\nFaultState\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12\x0c\n\x04node\x18\x02 \x01(\t\x12\'\n\x07\x65ntries\x18\x03 \x03(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x34\n\x07removed\x18\x04 \x03(\x0b\x32#.tenfold.v1.FaultState.RemovedEntry\x12\x0f\n\x07members\x18\x05 \x03(\t\x1a.\n\x0cRemovedEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\"\x9c\x01\n\x08\x46\x61ultHit\x12\x0c\n\x04time\x18\x01 \x01(\x01\x12\x0c\n\x04rule\x18\x02 \x01(\t\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0c\n\x04node\x18\x04 \x01(\t\x12\x10\n\x08protocol\x18\x05 \x01(\t\x12\x11\n\toperation\x18\x06 \x01(\t\x12\x10\n\x08resource\x18\x07 \x01(\t\x12\x0f\n\x07request\x18\x08 \x01(\t\x12\x10\n\x08position\x18\t \x01(\x04\"\x13\n\x11ListFaultsRequest\"\"\n\x13RemoveFaultsRequest\x12\x0b\n\x03ids\x18\x01 \x03(\t\"\x12\n\x10\x46\x61ultHitsRequest\"4\n\x0e\x46\x61ultHitsReply\x12\"\n\x04hits\x18\x01 \x03(\x0b\x32\x14.tenfold.v1.FaultHit\"a\n\x11\x46\x61ultClaimRequest\x12\x12\n\ncluster_id\x18\x01 \x01(\x0c\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry\x12\x11\n\toperation\x18\x03 \x01(\t\"J\n\x0f\x46\x61ultClaimReply\x12\x10\n\x08position\x18\x01 \x01(\x04\x12%\n\x05\x65ntry\x18\x02 \x01(\x0b\x32\x16.tenfold.v1.FaultEntry2\x82\x03\n\x05\x46\x61ult\x12\x34\n\x03\x41\x64\x64\x12\x15.tenfold.v1.FaultRule\x1a\x16.tenfold.v1.FaultState\x12\x41\n\x06Remove\x12\x1f.tenfold.v1.RemoveFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12=\n\x04List\x12\x1d.tenfold.v1.ListFaultsRequest\x1a\x16.tenfold.v1.FaultState\x12@\n\x04Hits\x12\x1c.tenfold.v1.FaultHitsRequest\x1a\x1a.tenfold.v1.FaultHitsReply\x12:\n\x08\x45xchange\x12\x16.tenfold.v1.FaultState\x1a\x16.tenfold.v1.FaultState\x12\x43\n\x05\x43laim\x12\x1d.tenfold.v1.FaultClaimRequest\x1a\x1b.tenfold.v1.FaultClaimReplyb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,31 +38,31 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FAULTSTATE_REMOVEDENTRY']._loaded_options = None
   _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_options = b'8\001'
   _globals['_FAULTRULE']._serialized_start=46
-  _globals['_FAULTRULE']._serialized_end=447
-  _globals['_FAULTENTRY']._serialized_start=450
-  _globals['_FAULTENTRY']._serialized_end=785
-  _globals['_FAULTENTRY_HITSENTRY']._serialized_start=683
-  _globals['_FAULTENTRY_HITSENTRY']._serialized_end=726
-  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_start=728
-  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_end=785
-  _globals['_FAULTSTATE']._serialized_start=788
-  _globals['_FAULTSTATE']._serialized_end=994
-  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_start=948
-  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_end=994
-  _globals['_FAULTHIT']._serialized_start=997
-  _globals['_FAULTHIT']._serialized_end=1153
-  _globals['_LISTFAULTSREQUEST']._serialized_start=1155
-  _globals['_LISTFAULTSREQUEST']._serialized_end=1174
-  _globals['_REMOVEFAULTSREQUEST']._serialized_start=1176
-  _globals['_REMOVEFAULTSREQUEST']._serialized_end=1210
-  _globals['_FAULTHITSREQUEST']._serialized_start=1212
-  _globals['_FAULTHITSREQUEST']._serialized_end=1230
-  _globals['_FAULTHITSREPLY']._serialized_start=1232
-  _globals['_FAULTHITSREPLY']._serialized_end=1284
-  _globals['_FAULTCLAIMREQUEST']._serialized_start=1286
-  _globals['_FAULTCLAIMREQUEST']._serialized_end=1383
-  _globals['_FAULTCLAIMREPLY']._serialized_start=1385
-  _globals['_FAULTCLAIMREPLY']._serialized_end=1459
-  _globals['_FAULT']._serialized_start=1462
-  _globals['_FAULT']._serialized_end=1848
+  _globals['_FAULTRULE']._serialized_end=467
+  _globals['_FAULTENTRY']._serialized_start=470
+  _globals['_FAULTENTRY']._serialized_end=805
+  _globals['_FAULTENTRY_HITSENTRY']._serialized_start=703
+  _globals['_FAULTENTRY_HITSENTRY']._serialized_end=746
+  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_start=748
+  _globals['_FAULTENTRY_MATCHEDBYOPERATIONENTRY']._serialized_end=805
+  _globals['_FAULTSTATE']._serialized_start=808
+  _globals['_FAULTSTATE']._serialized_end=1014
+  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_start=968
+  _globals['_FAULTSTATE_REMOVEDENTRY']._serialized_end=1014
+  _globals['_FAULTHIT']._serialized_start=1017
+  _globals['_FAULTHIT']._serialized_end=1173
+  _globals['_LISTFAULTSREQUEST']._serialized_start=1175
+  _globals['_LISTFAULTSREQUEST']._serialized_end=1194
+  _globals['_REMOVEFAULTSREQUEST']._serialized_start=1196
+  _globals['_REMOVEFAULTSREQUEST']._serialized_end=1230
+  _globals['_FAULTHITSREQUEST']._serialized_start=1232
+  _globals['_FAULTHITSREQUEST']._serialized_end=1250
+  _globals['_FAULTHITSREPLY']._serialized_start=1252
+  _globals['_FAULTHITSREPLY']._serialized_end=1304
+  _globals['_FAULTCLAIMREQUEST']._serialized_start=1306
+  _globals['_FAULTCLAIMREQUEST']._serialized_end=1403
+  _globals['_FAULTCLAIMREPLY']._serialized_start=1405
+  _globals['_FAULTCLAIMREPLY']._serialized_end=1479
+  _globals['_FAULT']._serialized_start=1482
+  _globals['_FAULT']._serialized_end=1868
 # @@protoc_insertion_point(module_scope)

@@ -1,15 +1,24 @@
-"""The faults of the network between nodes. Clients still reach every node."""
+"""The faults of the network. Clients still reach every node, except under `client-partition`."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import permutations
 
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.fault import DelayFault, NodeFault, RuleFault
 from tenfold.chaos.nemesis.target import Target
+from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.cluster.faults.kinds import Direction, Kind
+from tenfold.cluster.faults.rule import Rule
+
+FLAP_DOWN_TIMEOUTS = 2.5
+"""How long the links of a flapping node fail each time: until it has lost its leaders, and has campaigned."""
+FLAP_UP_TIMEOUTS = 1.0
+TOPOLOGY_NODES_MIN = 3
 
 
 class Latency(DelayFault):
@@ -44,8 +53,11 @@ class Partition(RuleFault):
     @property
     def note(self) -> str:
         """The traffic that is blocked, as in `n1 > n2, n1 > n3`."""
-        links = permutations(sorted(self.target.nodes), 2)
-        return ", ".join(" > ".join(link) for link in links if self.rule.affects_link(*link))
+        return ", ".join(" > ".join(link) for link in self.cut_links)
+
+    @property
+    def cut_links(self) -> Sequence[tuple[str, str]]:
+        return [link for link in permutations(sorted(self.target.nodes), 2) if self.rule.affects_link(*link)]
 
 
 def _isolation(name: str, meaning: str) -> Step:
@@ -64,3 +76,121 @@ ISOLATIONS = {
 ONE_LINK = Partition.plain_step()._replace(
     name="partition-pair", meaning="The node's messages to one other node were lost."
 )
+
+
+class Flapping(NodeFault):
+    """Cut nodes off from the others and reconnect them, again and again."""
+
+    name = "flapping"
+    meaning = "The node's links to the other nodes failed and returned repeatedly."
+    effects = Effect.ISOLATES | Effect.RECURS
+    noun = "flapping node"
+    undo_step = "join"
+    is_long = True
+    _flapping: asyncio.Task[None] | None = None
+
+    async def inject(self) -> None:
+        await self._cut_off()
+        self._flapping = asyncio.get_running_loop().create_task(self._flap(), name="flapping")
+
+    async def _cut_off(self) -> None:
+        await self.add_rule(Rule(Kind.PARTITION, self.nodes))
+
+    async def _flap(self) -> None:
+        while True:
+            await asyncio.sleep(FLAP_DOWN_TIMEOUTS * self.target.failover_unit_s)
+            await self.remove_rules()
+            await asyncio.sleep(FLAP_UP_TIMEOUTS * self.target.failover_unit_s)
+            with suppress(TenfoldError):  # A timeline may have stopped every node for the moment.
+                await self._cut_off()
+
+    async def undo(self) -> None:
+        if self._flapping is not None:
+            self._flapping.cancel()
+            await asyncio.gather(self._flapping, return_exceptions=True)
+        await super().undo()
+
+    @classmethod
+    def check(cls, entry: Entry, nodes: Sequence[str]) -> None:
+        if len(entry.targets) >= len(nodes):
+            raise invalid("fault", f"{cls.name} needs a node on each side, and the cluster has too few")
+
+
+class _PartialPartition(NodeFault):
+    """Keeps only some links of the whole cluster, arranged around one target. Its `nodes` are those that lose any."""
+
+    effects = Effect.CUTS_LINKS | Effect.SPLITS
+    noun = "partial partition"
+    undo_step = "join"
+    is_long = True
+
+    def __init__(self, target: Target, nodes: Sequence[str], entry: Entry | None = None) -> None:
+        self._order = [nodes[0], *(node for node in target.nodes if node != nodes[0])]
+        super().__init__(target, list(dict.fromkeys(source for source, _ in self.cut_links)), entry)
+
+    def keeps_link(self, position: int, other_position: int) -> bool:
+        """Return whether the nodes at these positions still reach each other. The target is at position 0."""
+        raise NotImplementedError
+
+    @property
+    def cut_links(self) -> Sequence[tuple[str, str]]:
+        pairs = permutations(enumerate(self._order), 2)
+        return [(node, peer) for (position, node), (other, peer) in pairs if not self.keeps_link(position, other)]
+
+    async def inject(self) -> None:
+        for node in self.nodes:
+            if peers := tuple(peer for source, peer in self.cut_links if source == node and peer > node):
+                await self.add_rule(Rule(Kind.PARTITION, (node,), peers))
+
+    @classmethod
+    def check(cls, entry: Entry, nodes: Sequence[str]) -> None:
+        if len(nodes) < TOPOLOGY_NODES_MIN:
+            raise invalid("fault", f"{cls.name} needs at least {TOPOLOGY_NODES_MIN} nodes")
+        if len(entry.targets) > 1:
+            raise invalid("target", f"{cls.name} takes one node, around which it arranges the others")
+
+
+class Chain(_PartialPartition):
+    """Arrange the nodes in a line that begins with the target, in which each reaches only its neighbours."""
+
+    name = "chain"
+    meaning = "The nodes formed a line, in which each reached only its neighbours."
+
+    def keeps_link(self, position: int, other_position: int) -> bool:
+        return abs(position - other_position) == 1
+
+    @property
+    def note(self) -> str:
+        return " - ".join(self._order)
+
+
+class Star(_PartialPartition):
+    """Cut all links between nodes except those of the target."""
+
+    name = "star"
+    meaning = "One node reached all others, and those reached only that one."
+
+    def keeps_link(self, position: int, other_position: int) -> bool:
+        return 0 in (position, other_position)
+
+    @property
+    def note(self) -> str:
+        return f"the hub is {self._order[0]}"
+
+
+class ClientPartition(NodeFault):
+    """Cut the experiment's native clients off from nodes that still reach their peers. Not for `chaos test`."""
+
+    name = "client-partition"
+    meaning = "The native clients could not reach the node, while the other nodes could."
+    effects = Effect.CUTS_CLIENTS
+    noun = "client partition"
+    undo_step = "join"
+    is_long = True
+
+    async def inject(self) -> None:
+        self._rules.append(self.target.cut_clients(self.nodes))
+
+    @classmethod
+    def plain_step(cls) -> Step:
+        return super().plain_step()._replace(aims_at_leader=True)

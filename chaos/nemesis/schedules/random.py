@@ -191,7 +191,8 @@ class RandomSchedule:
                 await self._jump_clock(planned)
                 continue
             is_staged = self._is_staged(planned)
-            if is_staged:  # With another node down, the wanted leader might not be spared, or a probe be held up.
+            # With another node down, the wanted leader might not be spared, or a probe be held up.
+            if is_staged or planned.kind.is_long:
                 await self.settle()
             node = await self._wait_for_victim(planned, end, is_staged=is_staged)
             if node is None and is_first_of_kind:
@@ -257,6 +258,9 @@ class RandomSchedule:
             if self._probes is not None and is_staged:
                 planned = planned._replace(target="leader")
                 leaders = {shard: leader for shard, leader in leaders.items() if shard in self._probes.wanted_shards}
+            if step_named(planned.form).needs_idle_shards:
+                idle = {replica.shard for reply in replies.values() for replica in reply.replicas if replica.idle}
+                leaders = {shard: leader for shard, leader in leaders.items() if shard in idle} or leaders
             node = choose_victim(planned, self._replica_sets, leaders, unavailable)
             if node is not None and not self._must_wait():
                 return node
@@ -317,8 +321,9 @@ class RandomSchedule:
         await self._nemesis.steps.run(JUMP.name, node, jump, note=f"{offset_s:+g} s from now on")
 
     async def _recover(self, fault: NodeFault, down_s: float) -> None:
-        """Undo a kill after `down_s`, and any other fault `FAULT_DURATION_S` later. Then wait for the victim."""
-        waits = [asyncio.sleep(down_s if fault.step.effects & Effect.KILLS else FAULT_DURATION_S + down_s)]
+        """Undo a kill after `down_s`, and any other fault after its minimum and `down_s`. Then wait for the victim."""
+        minimum_s = fault.long_length_s if fault.is_long else FAULT_DURATION_S
+        waits = [asyncio.sleep(down_s if fault.step.effects & Effect.KILLS else minimum_s + down_s)]
         if isinstance(fault, StagedFault):
             waits.append(fault.wait_for_probes())
         await asyncio.gather(*waits)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Sequence
 
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.failover import POLL_S, Failover, FailoverObserver, led_data_shards
@@ -36,6 +37,10 @@ class StagedFault(NodeFault):
     def note(self) -> str:
         shards = sorted(self._failover.shards)
         return self._fault.note or (f"leads data shards {shards}; cut off first" if shards else "cut off first")
+
+    @property
+    def cut_links(self) -> Sequence[tuple[str, str]]:
+        return self._fault.cut_links
 
     async def inject(self) -> None:
         if self.step.effects & Effect.KILLS:

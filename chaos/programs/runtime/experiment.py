@@ -21,6 +21,7 @@ from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.suggestions import describe_unknown
 from tenfold.chaos.nemesis.aiming import check_entry, is_node_target
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.fault import amount_or_default_s
 from tenfold.chaos.nemesis.faults.process import Kill, Pause
@@ -44,7 +45,10 @@ NO_DEPENDENCIES: Dependencies = MappingProxyType({})
 
 KILL = Kill.name
 PAUSE = Pause.name
-FAULT_NAMES = (*NODE_FAULTS, *(kind.value for kind in Kind if kind in ENDPOINT_KINDS))
+FAULT_NAMES = (
+    *(name for name, fault in NODE_FAULTS.items() if not fault.effects & Effect.CUTS_CLIENTS),  # It has no clients.
+    *(kind.value for kind in Kind if kind in ENDPOINT_KINDS),
+)
 DEFAULT_TIMEOUT_S = 60.0
 
 PORT_VARIABLE = "PORT"

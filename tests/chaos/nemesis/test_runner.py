@@ -17,7 +17,7 @@ from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.renamed import standard_fault_name
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 
-ALL_FAULTS = [form.name for fault in FAULTS.values() for form in fault.forms()]
+ALL_FAULTS = [form.name for fault in FAULTS.values() for form in fault.forms() if not fault.is_long]
 
 
 class Harness:

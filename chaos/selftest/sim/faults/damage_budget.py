@@ -8,8 +8,13 @@ and are copied between nodes outside the Raft log.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from random import Random
+
+from tenfold.chaos.nemesis.file_damage import NEWEST_SEGMENT_SHARE, Damage
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX, LOG_PREFIX
 from tenfold.node.replication.replica import Replica
 
 
@@ -98,3 +103,17 @@ def mark_damaged(cluster: SimCluster, host: Host) -> None:
     host.damaged_incarnation = host.incarnation
     host.blobs_at_damage = host.storage.blob_paths()
     cluster.oracles.damaged_hosts.add(host.name)
+
+
+def damage_file(cluster: SimCluster, host: Host, damage: Damage, older_files: Mapping[str, bytes], rng: Random) -> str:
+    """Damage one file of a stopped node, count that against the budget, and return what was done."""
+    files = host.storage.read_files()
+    path = rng.choice([path for path, data in files.items() if data])
+    if rng.random() < NEWEST_SEGMENT_SHARE:
+        path = max(path for path, data in files.items() if data and path.startswith(LOG_PREFIX))
+    damaged = damage.apply(files.pop(path), older_files.get(path), rng)
+    mark_damaged(cluster, host)
+    host.storage.replace_files(files if damaged is None else {**files, path: damaged})
+    if path.startswith(BLOB_PREFIX) and damage is not Damage.OLDER:  # A blob file never changes.
+        host.storage.corrupted_blobs.add(path)
+    return f"{path} {damage}"

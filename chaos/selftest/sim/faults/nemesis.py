@@ -90,18 +90,21 @@ class Nemesis(FaultToolkit):
             self._step(outcome)
 
     async def _inject_shared(self, fault: Fault) -> None:
-        """Inject a fault of `chaos/nemesis` into a leader that has no such fault yet, and undo it."""
+        """Inject a fault of `chaos/nemesis` into a leader that has no such fault yet, and undo it.
+
+        A long fault outlasts the promised time, and is skipped while any node has a fault of `chaos/nemesis`.
+        """
         kind = NODE_FAULTS[fault.kind]
         try:
             (node,) = susceptible_nodes(self.target, kind.name, [self.pick_leader(fault)])
         except (NoTarget, TenfoldError):
             return
-        if node not in self.shared.down:
+        if not (self.shared.down if kind.is_long else node in self.shared.down):
             form = rng_for(fault).choice(kind.forms() or [kind.plain_step()])
             injection = kind.draw(self.target, node, form, fault.draws[2])
             self.injected_kinds.add(fault.kind)
             await self.shared.inject(injection)
-            await asyncio.sleep(fault.for_s)
+            await asyncio.sleep(fault.for_s + (injection.long_length_s if kind.is_long else 0.0))
             await self.shared.undo(injection)
             await self.shared.recover(injection)
 

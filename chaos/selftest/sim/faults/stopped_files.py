@@ -8,33 +8,22 @@ node, the laggard, is down meanwhile, so that only a bare majority has those wri
 
 from __future__ import annotations
 
-import random
 from collections.abc import Generator
 from copy import deepcopy
-from enum import StrEnum
 
+from tenfold.chaos.nemesis.file_damage import Damage
 from tenfold.chaos.selftest.sim.cluster import Termination
 from tenfold.chaos.selftest.sim.faults.damage import pick_victim
-from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, damage_file, mark_damaged
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget, pick, rng_for
 from tenfold.chaos.selftest.sim.host import Host
-from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX, LOG_PREFIX
+from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX
 
 COPY_AGE_S = 0.6
 """The time from copying the files to the damage."""
 DOWN_S = 0.02
 """The victim and the laggard start this long after the damage."""
 LAGGARD_SHARE = 0.5
-NEWEST_SEGMENT_SHARE = 0.6
-"""How often the damaged file is the end of the log, instead of any file."""
-
-
-class Damage(StrEnum):
-    FLIP = "has a flipped bit"
-    CUT = "is cut short"
-    ZERO = "ends in zeros"
-    DELETE = "is deleted"
-    OLDER = "is replaced by an older copy"
 
 
 def corrupt_file(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
@@ -43,37 +32,11 @@ def corrupt_file(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     older_files = host.storage.read_files()
     laggard = yield from _let_victim_advance(toolkit, fault, host)
     description = toolkit.crash(host.name, Termination.KILL, DOWN_S)
-    rng = rng_for(fault)
-    files = host.storage.read_files()
-    path = rng.choice([path for path, data in files.items() if data])
-    if rng.random() < NEWEST_SEGMENT_SHARE:
-        path = max(path for path, data in files.items() if data and path.startswith(LOG_PREFIX))
-    damage = pick(list(Damage), fault.draws[2])
-    damaged = _apply(damage, files.pop(path), older_files.get(path), rng)
-    mark_damaged(toolkit.cluster, host)
-    host.storage.replace_files(files if damaged is None else {**files, path: damaged})
-    if path.startswith(BLOB_PREFIX) and damage is not Damage.OLDER:  # A blob file never changes.
-        host.storage.corrupted_blobs.add(path)
+    damage = damage_file(toolkit.cluster, host, pick(list(Damage), fault.draws[2]), older_files, rng_for(fault))
     if laggard:
         for name in toolkit.cluster.running_nodes():
             description += f"; {toolkit.crash(name, Termination.KILL, fault.for_s)}"
-    toolkit.record(fault.kind, f"{host.name}: {path} {damage}; {description}")
-
-
-def _apply(damage: Damage, data: bytes, older: bytes | None, rng: random.Random) -> bytes | None:
-    """Return a file's contents after the damage, or None if it is gone."""
-    offset = rng.randrange(len(data))
-    match damage:
-        case Damage.FLIP:
-            return data[:offset] + bytes([data[offset] ^ (1 << rng.randrange(8))]) + data[offset + 1 :]
-        case Damage.CUT:
-            return data[:offset]
-        case Damage.ZERO:
-            return data[:offset].ljust(len(data), b"\0")
-        case Damage.DELETE:
-            return None
-        case Damage.OLDER:
-            return older
+    toolkit.record(fault.kind, f"{host.name}: {damage}; {description}")
 
 
 def restore_older_folder(toolkit: FaultToolkit, fault: Fault) -> FaultScript:

@@ -5,17 +5,19 @@ from __future__ import annotations
 import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AbstractContextManager, AsyncExitStack, contextmanager
 from itertools import permutations
 from math import prod
+from random import Random
 
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
-from tenfold.chaos.nemesis.target import KEYED_ROLES, leader_of_key
+from tenfold.chaos.nemesis.file_damage import SUDDEN_DAMAGES
+from tenfold.chaos.nemesis.target import KEYED_ROLES, failover_unit_s, leader_of_key
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import describe_unconverged
-from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, mark_damaged
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, damage_file, mark_damaged
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.client.node_roles import LEADER, is_role
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -43,6 +45,8 @@ class SimulatedTarget:
 
     def __init__(self, cluster: SimCluster) -> None:
         self._cluster = cluster
+        self.failover_unit_s = failover_unit_s(cluster.limits.tick_ms * cluster.limits.election_ticks_min / 1000)
+        self.controls_clients = True
         self._full_disks: Counter[CrashableDisk] = Counter()  # with the number of rules that fill each
         self._clock_rates: defaultdict[Host, list[float]] = defaultdict(list)  # those of the rules in force
 
@@ -85,6 +89,9 @@ class SimulatedTarget:
             mark_damaged(self._cluster, host)
             host.storage.wipe()
 
+    async def corrupt(self, node: str, rng: Random) -> str:
+        return damage_file(self._cluster, self._cluster.hosts[node], rng.choice(SUDDEN_DAMAGES), {}, rng)
+
     def check_damage(self, nodes: Sequence[str]) -> None:
         """Refuse what exceeds the budget, because the invariants of Raft assume that a majority keeps its data."""
         if not can_damage(self._cluster, *nodes) or not all(host.has_served for host in self._hosts(nodes)):
@@ -122,16 +129,29 @@ class SimulatedTarget:
                 changes = [_listed(rule, network.link(*link).delay_rules) for link in links]
             case Kind.SLOW_DISK:
                 changes = [_listed(rule, host.storage.delay_rules) for host in hosts]
+                changes += [self._blocked_loop(host) for host in hosts if rule.blocking_s]
             case Kind.DISK_FULL:
                 changes = [self._full_disk(host) for host in hosts]
             case Kind.CLOCK:
                 changes = [self._wrong_clock(host, rule) for host in hosts]
             case _:
                 raise invalid("fault", f"the simulator cannot inject {rule.kind}")
-        stack = AsyncExitStack()
-        for change in changes:
-            stack.enter_context(change)
-        return Handle(stack.aclose)
+        return _apply_until_removed(changes)
+
+    def cut_clients(self, nodes: Sequence[str]) -> Handle:
+        clients = [process.host for process in self._cluster.client_processes]
+        links = [link for client in clients for node in nodes for link in ((client, node), (node, client))]
+        return _apply_until_removed(self._cluster.network.partitioned(*link) for link in links)
+
+    @contextmanager
+    def _blocked_loop(self, host: Host) -> Iterator[None]:
+        """Hold back a node's callbacks. Its connections stay alive, as they do when a real event loop is blocked."""
+        process = host.process
+        if process is not None:
+            self._cluster.loop.pause(process)
+        yield
+        if process is not None:
+            self._cluster.loop.resume(process)
 
     def limit_disk(self, host: Host, free_bytes: int) -> Callable[[], None]:
         """Leave a disk this much space, and return what lifts the limit. Neither overrides a rule that fills it."""
@@ -174,6 +194,13 @@ class SimulatedTarget:
         """Wait without a limit. The run itself reports a node that exits or never converges."""
         while describe_unconverged(self._cluster, [node]):
             await asyncio.sleep(POLL_S)
+
+
+def _apply_until_removed(changes: Iterable[AbstractContextManager[None]]) -> Handle:
+    stack = AsyncExitStack()
+    for change in changes:
+        stack.enter_context(change)
+    return Handle(stack.aclose)
 
 
 @contextmanager

@@ -36,6 +36,9 @@ PARTIAL_SURVIVAL_SHARE = 0.8
 """The share of power cuts in which some unsynced data may survive. In the others, all of it is lost."""
 BACKGROUND_FLUSH_SHARE = 0.4
 """The share of crashes in which the state engine may have flushed some writes by itself."""
+LONG_DELAY_S = 1.0
+RULE_POLL_S = 0.05
+"""A sync that rules delay by more than `LONG_DELAY_S` looks this often whether they have ended."""
 
 T = TypeVar("T")
 
@@ -110,6 +113,11 @@ class HostStorage:
         """Sleep for as long as the device takes for one sync, including any stall."""
         jitter_factor = 0.5 + self.rng.expovariate(2.0)  # at least a half, and 1 on average
         added_s = sum(rule.amount_s + rule.jitter_s * self.rng.uniform(-1, 1) for rule in self.delay_rules)
+        if added_s > LONG_DELAY_S:
+            due_at = now() + added_s
+            while self.delay_rules and now() < due_at:
+                await asyncio.sleep(RULE_POLL_S)
+            added_s = 0.0
         await asyncio.sleep(self.slowdown * self.sync_s * jitter_factor + added_s)
         while now() < self.stalled_until:
             await asyncio.sleep(self.stalled_until - now())
