@@ -1,22 +1,26 @@
 """Decide linearizability: is there one order of the operations that respects real time and explains every response?
 
 The algorithm is Wing and Gong's backtracking search ("Testing and Verifying Concurrent Objects", 1993) with Lowe's
-improvements ("Testing for Linearizability", 2017): the history is a doubly linked list of call and return entries, and
-a cache skips every configuration (set of linearized operations, state) that was already tried.
+cache ("Testing for Linearizability", 2017), which skips every *configuration* that was already tried. A configuration
+is a set of linearized operations and the state after them.
 
-An operation of unknown outcome is *optional*, and stays a candidate for the rest of the history. Each one could double
-the search, so they are tried last, and a configuration is also skipped if it was tried with a subset of its optional
-operations: that attempt had all the same choices left.
+An operation that returned is *required*. One of unknown outcome is *optional*, and stays a candidate for the rest of
+the history. Each optional operation could double the search, so three rules restrain them:
+
+* The search continues from the configuration that got furthest, where each optional operation counts as a setback.
+  Without optional operations, that is a depth-first search.
+* A configuration is skipped if it was tried with a subset of its optional operations: that had all the same choices.
+* Optional operations with the same effect form a *chain*, and are used in the order of their calls.
 
 The object under test is given as a step function. Linearizability is local (Herlihy and Wing, 1990), so callers check
-each key separately. The search is iterative and has a step limit. Beyond it the verdict is `unknown`, never a pass.
+each key separately. The search is iterative and has limits. Beyond them the verdict is `unknown`, never a pass.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Sequence
-from itertools import pairwise
-from typing import NamedTuple
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from heapq import heappop, heappush
+from typing import NamedTuple, TypeAlias
 
 from tenfold.chaos.base.verdicts import Verdict
 
@@ -24,6 +28,10 @@ STEPS_MAX = 3_000_000
 """The number of candidate operations that the search tries for one object before it gives up."""
 COMPARISONS_PER_STEP = 16
 """Comparing this many sets of optional operations counts as a step, so that the limit also bounds the time."""
+STEPS_PER_POLL = 256
+"""How often the search asks whether it must stop."""
+SETBACK = 4
+"""The search takes back this many required operations before it resorts to an optional one."""
 
 
 class Interval(NamedTuple):
@@ -33,9 +41,11 @@ class Interval(NamedTuple):
     returned: int | None
     """None for an unknown outcome: the operation may take effect at any time after its call, or never."""
     follows: int | None = None
-    """For an optional operation: an earlier one with the same effect, which might as well be used first."""
+    """For an optional operation: the previous one of its chain, which has a lower index and was called no later."""
     is_repeatable: bool = False
     """Whether this optional operation stays a candidate after its use. That is cheaper if `step` rules out a repeat."""
+    is_read: bool = False
+    """Whether this required operation changes no state. As soon as it fits, no alternative needs to be tried."""
 
 
 class SearchResult(NamedTuple):
@@ -43,129 +53,204 @@ class SearchResult(NamedTuple):
 
     verdict: Verdict
     steps: int
-    blocked: int | None
+    blocked: int | None = None
     """On a violation, the operation whose return no order got past. The history up to there is not linearizable."""
+    longest_order: Sequence[int] = ()
+    """On a violation, a valid order that contains every operation that returned before `blocked`."""
+    suspect: int | None = None
+    """If the search gave up, the operation whose return no order had got past until then."""
 
 
 Step = Callable[[Hashable, int], Hashable | None]
 """Applies the operation with this index to a state. Returns the new state, or None if the response contradicts it."""
+Enablers = Callable[[Hashable, int], Iterable[int]]
+"""Given a state and a required operation that contradicts it, returns the chains that may resolve the contradiction.
+
+A chain is named by its first operation. Only an object whose optional operations can always be postponed until an
+operation needs them may restrict the search in this way.
+"""
 
 
 def find_linearization(
-    intervals: Sequence[Interval], step: Step, initial: Hashable, steps_max: int = STEPS_MAX
+    intervals: Sequence[Interval],
+    step: Step,
+    initial: Hashable,
+    steps_max: int = STEPS_MAX,
+    *,
+    enablers: Enablers | None = None,
+    must_stop: Callable[[], bool] = lambda: False,
 ) -> SearchResult:
     """Search for an order that `step` accepts. It must contain all operations that returned, and may contain others.
 
     Operations are identified by their index in `intervals`. `initial` is the state of the object before the first
-    operation; no state may be None. After `steps_max` steps, the search gives up with the verdict `unknown`.
+    operation; no state may be None. After `steps_max` steps, or once `must_stop` returns true, the search gives up with
+    the verdict `unknown`.
     """
-    entries = _EntryList(intervals)
-    tried: dict[tuple[int, Hashable], list[int]] = {}  # the sets of optional operations of each configuration
-    stack: list[tuple[int, _Configuration, Iterator[int]]] = []  # each linearized operation, and what preceded it
-    current = _Configuration(required=0, optional=0, state=initial)
-    candidates = entries.candidates(current.optional)
-    steps = 0
-    while entries.returns_left:
-        operation = next(candidates, None)
-        if operation is None:
-            if not stack:
-                return SearchResult(Verdict.VIOLATION, steps, entries.furthest_blocked)
-            undone, current, candidates = stack.pop()
-            entries.restore(undone)
-            continue
-        steps += 1
-        if steps > steps_max:
-            return SearchResult(Verdict.UNKNOWN, steps, None)
-        state = step(current.state, operation)
-        if state is None:
-            continue
-        following = current.after(operation, intervals[operation], state)
-        optional_sets = tried.setdefault((following.required, state), [])
-        steps += len(optional_sets) // COMPARISONS_PER_STEP
-        if any(used & following.optional == used for used in optional_sets):
-            continue
-        optional_sets.append(following.optional)
-        stack.append((operation, current, candidates))
-        entries.lift(operation)
-        current = following
-        candidates = entries.candidates(current.optional)
-    return SearchResult(Verdict.OK, steps, None)
+    return _Search(intervals, step, enablers).run(initial, steps_max, must_stop)
 
 
-class _Configuration(NamedTuple):
-    """The linearized operations that returned and those that are optional, as bit sets, and the state after them."""
+_Order: TypeAlias = "tuple[int, _Order] | None"
+"""A linked list of the linearized operations, the last one first."""
+_Configuration = tuple[int, int, Hashable, int, _Order]
+"""The fields are `first`, `ahead`, the state, `used` and the order. A named tuple would double the time of a search.
 
-    required: int
-    optional: int
-    state: Hashable
-
-    def after(self, operation: int, interval: Interval, state: Hashable) -> _Configuration:
-        if interval.returned is not None:
-            return _Configuration(self.required | 1 << operation, self.optional, state)
-        optional = self.optional if interval.is_repeatable else self.optional | 1 << operation
-        return _Configuration(self.required, optional, state)
+Required operations are ranked by their returns. All below the rank `first` are linearized, and so is the one of rank
+`first + i` if bit i of `ahead` is set. The size of a configuration thus does not grow with the history. `used` is the
+bit set of the linearized optional operations.
+"""
 
 
-class _EntryList:
-    """The calls and returns of the operations not yet linearized, as a doubly linked list in the order of time.
+class _Search:
+    """A best-first search over configurations.
 
-    Entry 2i is the call of operation i, and 2i + 1 is its return. Two more entries are sentinels at the ends of the
-    list. Optional operations are kept apart. `returns_left` counts the returns that are still in the list, and
-    `furthest_blocked` is the operation with the latest return that the search has run into.
+    A configuration is taken from the queue twice. The first visit tries the required operations. The second, which has
+    a lower priority, tries the optional ones, and knows which required operations were `rejected`.
     """
+
+    def __init__(self, intervals: Sequence[Interval], step: Step, enablers: Enablers | None) -> None:
+        self._required = _RequiredOperations(intervals)
+        self._optional = _OptionalOperations(intervals)
+        self._step = step
+        self._enablers = enablers
+        self._steps = 0
+        self._tried: dict[tuple[int, int, Hashable], list[int]] = {}  # the values of `used` of each configuration
+        self._queue: list[tuple[int, int, _Configuration, list[int] | None]] = []  # cost, tie-breaker, ..., rejected
+        self._pushes = 0
+
+    def run(self, initial: Hashable, steps_max: int, must_stop: Callable[[], bool]) -> SearchResult:
+        furthest: _Configuration = (0, 0, initial, 0, None)
+        self._add(0, furthest)
+        next_poll = min(STEPS_PER_POLL, steps_max + 1)
+        while self._queue:
+            cost, _, configuration, rejected = heappop(self._queue)
+            if configuration[0] == len(self._required.by_rank):
+                return SearchResult(Verdict.OK, self._steps)
+            if configuration[0] > furthest[0]:
+                furthest = configuration
+            if rejected is None:
+                self._try_required(cost, configuration)
+            else:
+                self._try_optional(cost, configuration, rejected)
+            if self._steps >= next_poll:
+                if self._steps > steps_max or must_stop():
+                    steps = min(self._steps, steps_max + 1)
+                    return SearchResult(Verdict.UNKNOWN, steps, suspect=self._required.by_rank[furthest[0]])
+                next_poll = min(self._steps + STEPS_PER_POLL, steps_max + 1)
+        return SearchResult(Verdict.VIOLATION, self._steps, self._required.by_rank[furthest[0]], _to_list(furthest[4]))
+
+    def _try_required(self, cost: int, configuration: _Configuration) -> None:
+        """Queue the configurations that follow by one required operation, and the second visit of this one."""
+        first, ahead, state, used, order = configuration
+        accepted, rejected = [], []
+        for bit, operation, is_read in self._required.candidates(first):
+            if ahead & bit:
+                continue
+            self._steps += 1
+            following = self._step(state, operation)
+            if following is None:
+                rejected.append(operation)
+            elif is_read:
+                accepted = [(bit, operation, following)]
+                break
+            else:
+                accepted.append((bit, operation, following))
+        else:
+            if self._optional.chains and (rejected or self._enablers is None):
+                self._push(cost + SETBACK, configuration, rejected)
+        for bit, operation, following in reversed(accepted):  # The one that returns first is then taken first.
+            linearized = ahead | bit
+            gapless = (~linearized & (linearized + 1)).bit_length() - 1  # the number of trailing ones
+            self._add(cost - 1, (first + gapless, linearized >> gapless, following, used, (operation, order)))
+
+    def _try_optional(self, cost: int, configuration: _Configuration, rejected: list[int]) -> None:
+        """Queue the configurations that follow by one optional operation."""
+        first, ahead, state, used, order = configuration
+        if used not in self._tried[first, ahead, state]:  # It has since been reached with fewer optional operations.
+            return
+        chains: Iterable[int] = self._optional.chains
+        if self._enablers is not None:
+            chains = {chain for operation in rejected for chain in self._enablers(state, operation)}
+        self._steps += 1
+        for operation, bit in self._optional.candidates(chains, used, self._required.returns[first]):
+            self._steps += 1
+            following = self._step(state, operation)
+            if following is not None:
+                self._add(cost, (first, ahead, following, used | bit, (operation, order)))
+
+    def _add(self, cost: int, configuration: _Configuration) -> None:
+        """Queue a configuration, unless it was reached before with a subset of its optional operations."""
+        used = configuration[3]
+        earlier = self._tried.setdefault(configuration[:3], [])
+        if earlier:
+            self._steps += len(earlier) // COMPARISONS_PER_STEP
+            for other in earlier:
+                if other & used == other:
+                    return
+            earlier[:] = [other for other in earlier if other & used != used]
+        earlier.append(used)
+        self._push(cost, configuration, None)
+
+    def _push(self, cost: int, configuration: _Configuration, rejected: list[int] | None) -> None:
+        self._pushes += 1
+        heappush(self._queue, (cost, -self._pushes, configuration, rejected))
+
+
+class _RequiredOperations:
+    """The operations that returned. `by_rank` has their indexes in the order of their `returns`."""
 
     def __init__(self, intervals: Sequence[Interval]) -> None:
         self._intervals = intervals
-        self._optional: list[int] = []
-        self._times: dict[int, int] = {}  # by entry
-        for operation, interval in enumerate(intervals):
-            if interval.returned is None:
-                self._optional.append(operation)
-            else:
-                assert interval.called < interval.returned, "an operation returns after its call"
-                self._times |= {2 * operation: interval.called, 2 * operation + 1: interval.returned}
-        # A repeatable operation uses nothing up, so its configurations make the most others unnecessary.
-        self._optional.sort(key=lambda operation: not intervals[operation].is_repeatable)
-        self.returns_left = len(intervals) - len(self._optional)
-        self.furthest_blocked: int | None = None
-        self._head = 2 * len(intervals)
-        tail = self._head + 1
-        self._next = [-1] * (tail + 1)  # -1 stays only in links that are never followed
-        self._previous = [-1] * (tail + 1)
-        for before, after in pairwise([self._head, *sorted(self._times, key=self._times.__getitem__), tail]):
-            self._next[before] = after
-            self._previous[after] = before
+        returns = {index: op.returned for index, op in enumerate(intervals) if op.returned is not None}
+        assert all(intervals[index].called < returns[index] for index in returns), "an operation returns after its call"
+        self.by_rank = sorted(returns, key=returns.__getitem__)
+        self.returns = [returns[operation] for operation in self.by_rank]
+        self._calls = [intervals[operation].called for operation in self.by_rank]
+        self._not_called = sorted(range(len(returns)), key=self._calls.__getitem__, reverse=True)  # ranks
+        self._pending: list[int] = []  # ranks
+        self._candidates: list[list[tuple[int, int, bool]]] = []
 
-    def candidates(self, used_optional: int) -> Iterator[int]:
-        """Yield the operations that may come next: those that were called before the first return in the list.
+    def candidates(self, first: int) -> list[tuple[int, int, bool]]:
+        """Return the operations that are pending when the one of rank `first` returns, in the order of their returns.
 
-        Whatever is lifted after a yield must be restored before the next.
+        Each is given as its bit in `ahead`, its index, and whether it is a read.
         """
-        entry = self._next[self._head]
-        while entry % 2 == 0:
-            yield entry // 2
-            entry = self._next[entry]
-        first_return = self._times[entry]
-        if self.furthest_blocked is None or first_return > self._times[2 * self.furthest_blocked + 1]:
-            self.furthest_blocked = entry // 2
-        for operation in self._optional:
-            interval = self._intervals[operation]
-            is_available = interval.called <= first_return and not used_optional >> operation & 1
-            if is_available and (interval.follows is None or used_optional >> interval.follows & 1):
-                yield operation
+        while (rank := len(self._candidates)) <= first:
+            while self._not_called and self._calls[self._not_called[-1]] <= self.returns[rank]:
+                self._pending.append(self._not_called.pop())
+            self._pending.sort()
+            pending = [(other - rank, self.by_rank[other]) for other in self._pending]
+            self._candidates.append([(1 << offset, index, self._intervals[index].is_read) for offset, index in pending])
+            del self._pending[0]
+        return self._candidates[first]
 
-    def lift(self, operation: int) -> None:
-        """Remove the entries of an operation. They keep their own links, so that they can be restored."""
-        if self._intervals[operation].returned is not None:
-            for entry in (2 * operation, 2 * operation + 1):
-                self._next[self._previous[entry]] = self._next[entry]
-                self._previous[self._next[entry]] = self._previous[entry]
-            self.returns_left -= 1
 
-    def restore(self, operation: int) -> None:
-        """Put back the entries of `operation`, which must be the most recently lifted one that is still out."""
-        if self._intervals[operation].returned is not None:
-            for entry in (2 * operation + 1, 2 * operation):
-                self._next[self._previous[entry]] = entry
-                self._previous[self._next[entry]] = entry
-            self.returns_left += 1
+class _OptionalOperations:
+    """The operations of unknown outcome. `chains` has the bit set of each chain, by its first operation."""
+
+    def __init__(self, intervals: Sequence[Interval]) -> None:
+        self._intervals = intervals
+        self._by_position = [index for index, interval in enumerate(intervals) if interval.returned is None]
+        self.chains: dict[int, int] = {}
+        chain_of: dict[int, int] = {}
+        for position, operation in enumerate(self._by_position):
+            follows = intervals[operation].follows
+            chain = chain_of[operation] = operation if follows is None else chain_of[follows]
+            self.chains[chain] = self.chains.get(chain, 0) | 1 << position
+
+    def candidates(self, chains: Iterable[int], used: int, now: int) -> Iterable[tuple[int, int]]:
+        """Yield the next operation of each chain if it was called by `now`, with the bit that marks it as used."""
+        for chain in chains:
+            if unused := self.chains[chain] & ~used:
+                lowest_bit = unused & -unused
+                operation = self._by_position[lowest_bit.bit_length() - 1]
+                interval = self._intervals[operation]
+                if interval.called <= now:
+                    yield operation, 0 if interval.is_repeatable else lowest_bit
+
+
+def _to_list(order: _Order) -> list[int]:
+    operations = []
+    while order is not None:
+        operation, order = order
+        operations.append(operation)
+    return operations[::-1]
