@@ -23,11 +23,12 @@ from tenfold.bench.explore import command as explore
 from tenfold.bench.hops import command as hops
 from tenfold.bench.paired import command as paired
 from tenfold.bench.runs import command as runs
+from tenfold.bench.saturation import command as load
 from tenfold.bench.space import growth, soak
 from tenfold.bench.suite import command as suite
 from tenfold.client.cli.typer_classes import SectionedGroup
 
-USERS_BENCHMARKS = ("replication", "quorums", "scale", "failover", "compare", "diff")
+USERS_BENCHMARKS = ("load", "replication", "quorums", "scale", "failover", "compare", "diff")
 """These answer a question about system design. The others guard Tenfold's own performance."""
 
 
@@ -44,6 +45,7 @@ app.add_typer(fixture.app)
 app.add_typer(lock.app)
 app.add_typer(move.app)
 app.add_typer(compare.app)
+app.add_typer(load.app)
 app.add_typer(replication.app)
 app.add_typer(runs.app)
 app.add_typer(quorums.app)

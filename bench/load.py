@@ -23,6 +23,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
 
+import msgspec
 import psutil
 
 from tenfold.chaos.base.open_loop import run_open_loop
@@ -41,6 +42,8 @@ WARMUP_SHARE = 0.25
 WARMUP_S_MAX = 0.5
 JITTER_RANGE = (0.5, 1.5)
 """The time between a paced caller's requests is the mean interval times a factor from this range."""
+UNFINISHED = "UNFINISHED"
+"""The failure of a request that an open loop has given up on."""
 
 Operation = Callable[[], Awaitable[int]]
 """Sends one request and returns the number of operations that it acknowledged."""
@@ -245,30 +248,72 @@ async def measure(operation: Operation, callers: int, usage: ProcessUsage, *, se
         await generator.stop()
 
 
+class Sample(msgspec.Struct, array_like=True, gc=False):
+    """One request of an open loop. The times are those of `time.perf_counter`."""
+
+    due: float
+    sent: float
+    ended: float
+    operations: int = 0
+    failure: str = ""
+    """The name of its error code, or UNFINISHED."""
+
+    @property
+    def latency_s(self) -> float:
+        return self.ended - self.due
+
+
+async def record_open_loop(
+    operation: Operation, offsets_s: Sequence[float], timeout_s: float | None = None
+) -> list[Sample]:
+    """Start a request at each of the rising offsets from now, and return a sample of each once all have ended.
+
+    A TenfoldError is recorded as a failure, and any other exception is raised. After `timeout_s`, the remaining
+    requests are cancelled and recorded as UNFINISHED.
+    """
+    clock = time.perf_counter
+    start = clock()
+    samples: list[Sample] = []
+
+    async def send(due: float) -> None:
+        sample = Sample(due, sent=clock(), ended=due, failure=UNFINISHED)
+        samples.append(sample)
+        try:
+            sample.operations = await operation()
+            sample.failure = ""
+        except TenfoldError as error:
+            sample.failure = error.code.name
+        finally:
+            sample.ended = clock()
+
+    timeout = asyncio.timeout(timeout_s)
+    try:
+        async with timeout:
+            await run_open_loop(send, offsets_s)
+    except TimeoutError:
+        if not timeout.expired():
+            raise
+        now = clock()
+        samples += [Sample(start + offset_s, now, now, failure=UNFINISHED) for offset_s in offsets_s[len(samples) :]]
+    return samples
+
+
 async def measure_open_loop(operation: Operation, rate_per_s: float, usage: ProcessUsage, *, seconds: float) -> Phase:
     """Start `rate_per_s * seconds` requests at random times (a Poisson process), and wait until all have ended.
 
     Latency counts from when a request was due, so it includes any lateness of this process and its timers. A
     TenfoldError is counted as a failure under its code, and any other exception is raised.
     """
-    clock = time.perf_counter
     draw_gap_s = partial(random.Random(1).expovariate, rate_per_s)
-    phase = Phase("open loop")
-
-    async def send(due: float) -> None:
-        """Run one operation, and record its failure or its latency since the scheduled time `due`."""
-        try:
-            acknowledged = await operation()
-        except TenfoldError as error:
-            phase.failures[error.code.name] += 1
-        else:
-            phase.operations += acknowledged
-            phase.latencies.append(clock() - due)
-
     gaps_s = (draw_gap_s() for _ in range(round(rate_per_s * seconds) - 1))
+    offsets_s = list(accumulate(gaps_s, initial=0.0))
+    phase = Phase("open loop")
     phase.start_timers(usage)
-    await run_open_loop(send, accumulate(gaps_s, initial=0.0))
+    samples = await record_open_loop(operation, offsets_s)
     phase.stop_timers(usage)
+    phase.operations = sum(sample.operations for sample in samples)
+    phase.latencies = [sample.latency_s for sample in samples if not sample.failure]
+    phase.failures.update(sample.failure for sample in samples if sample.failure)
     return phase
 
 

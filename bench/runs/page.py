@@ -20,10 +20,17 @@ NUMBER_COLUMNS = ("A", "B", "B ÷ A")
 TERMINAL_ROWS_MAX = 20
 NOTABLE_RATIO = 2
 """A figure without rounds, such as the count of slow puts, is listed if it has changed by this factor."""
-METRICS = {"p50_ms": "median ms", "p99_ms": "p99 ms", "operations_per_s": "operations/s"}
+METRICS = {
+    "p50_ms": "median ms",
+    "p99_ms": "p99 ms",
+    "operations_per_s": "operations/s",
+    "served_per_s": "served/s",
+    "peak_per_s": "peak/s",
+}
 SETTINGS = {
     "factor": "replicas {}",
     "rate_per_s": "{} a second",
+    "offered_per_s": "{} offered a second",
     "value_bytes": "{} bytes",
     "zipfian": "Zipfian keys",
     "rtt_ms": "round trip {} ms",

@@ -66,6 +66,9 @@ def list_points(report: Document) -> list[Point]:
         cases = report["points"] if "points" in report else report["cells"]
         points = [point for case in cases for point in _case_points(case)]
         others = {field: report.get(field) for field in REPLICATION_TABLES}
+    elif report["benchmark"] == "load":
+        points = list(_load_points(report))
+        others = {}
     else:
         points = [_target_point(target) for target in report.get("findings", ()) if target["figure"] is not None]
         others = {field: value for field, value in report.items() if field not in (*RUN_FIELDS, "findings", "witness")}
@@ -78,6 +81,23 @@ def _case_points(case: Document) -> Iterator[Point]:
         yield _metric_point(case, str(case["work"]), settings, metric)
     if failures := sum(dict(case["failures"]).values()):
         yield Point(str(case["work"]), settings, FAILURES, failures)
+
+
+def _load_points(report: Document) -> Iterator[Point]:
+    """Yield the points of `bench load`. Its rates come from a fixed series, so two runs have many in common."""
+    for curve in report["curves"]:
+        yield _ranged_point(curve, "", (("replicas", curve["replicas"]),), "peak_per_s")
+    for step in report["points"]:
+        settings = (("replicas", step["replicas"]), ("offered_per_s", step["offered_per_s"]))
+        for metric in ("served_per_s", "p50_ms", "p99_ms"):
+            yield _ranged_point(step, "", settings, metric)
+        if failures := sum(dict(step["failures"]).values()):
+            yield Point("", settings, FAILURES, failures)
+
+
+def _ranged_point(row: Document, name: str, settings: Settings, metric: str) -> Point:
+    low, high = map(float, row["ranges"][metric])
+    return Point(name, settings, metric, float(row[metric]), (low, high))
 
 
 def _metric_point(row: Document, name: str, settings: Settings, metric: str) -> Point:

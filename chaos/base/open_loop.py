@@ -14,6 +14,9 @@ from tenfold.client.core.tasks import cancel_and_wait
 
 TIMER_RESOLUTION_S = 0.001
 """The event loop rounds a shorter sleep to none, so waiting for less would spin."""
+BURST_MAX = 256
+"""A loop that is behind starts at most this many requests in a row. Otherwise it would spend all its time on starting
+requests, and none on their replies."""
 
 
 async def run_open_loop(send: Callable[[float], Coroutine[object, None, None]], offsets_s: Iterable[float]) -> None:
@@ -29,10 +32,13 @@ async def run_open_loop(send: Callable[[float], Coroutine[object, None, None]], 
             unfinished.discard(request)
 
     try:
+        burst = 0
         for offset_s in offsets_s:
             due = start + offset_s
-            while (early_s := due - time.perf_counter()) > 0:
-                await asyncio.sleep(max(early_s, TIMER_RESOLUTION_S))
+            while (early_s := due - time.perf_counter()) > 0 or burst == BURST_MAX:
+                await asyncio.sleep(max(early_s, TIMER_RESOLUTION_S) if early_s > 0 else 0)
+                burst = 0
+            burst += 1
             request = asyncio.create_task(send(due))
             request.add_done_callback(forget_if_successful)
             unfinished.add(request)

@@ -61,7 +61,7 @@ function drawCurves(container, chart) {
     height: 250,
     logarithmic: chart.isLogarithmic,
     formatValue: chart.isLatency ? formatDuration : formatNumber,
-    formatTime: (position) => labels.get(position),
+    formatTime: (position) => labels.get(position) ?? formatNumber(position),
   };
   new CurveChart(container, options).update({ ...chart, start: first - margin, end: last + margin });
 }

@@ -1,0 +1,66 @@
+"""`tenfold bench load` with real processes."""
+
+import asyncio
+import json
+import os
+import signal
+import sys
+
+import psutil
+import pytest
+
+from tenfold import Client, LocalCluster
+
+LIMIT_S = 240.0
+
+
+async def start_bench(out, line):
+    command = [sys.executable, "-m", "tenfold", "bench", "load", *line.split(), "--json", "--out", str(out)]
+    pipe = asyncio.subprocess.PIPE
+    return await asyncio.create_subprocess_exec(*command, stdout=pipe, stderr=pipe, start_new_session=True)
+
+
+async def run_bench(out, line):
+    process = await start_bench(out, line)
+    stdout, stderr = await asyncio.wait_for(process.communicate(), LIMIT_S)
+    assert process.returncode == 0, stderr.decode()
+    return json.loads(stdout)
+
+
+@pytest.mark.parametrize(
+    "workload",
+    [
+        pytest.param("kv --mix d", marks=pytest.mark.long),
+        pytest.param("blob --value-size 64KiB", marks=pytest.mark.extended),
+    ],
+)
+async def test_ctrl_c_leaves_a_running_cluster_as_it_was(tmp_path, workload):
+    async def list_everything():
+        return [item async for item in client.kv.scan()], [bucket.name for bucket in await client.blob.buckets()]
+
+    async with asyncio.timeout(LIMIT_S), LocalCluster(1, shards=2) as cluster, Client(cluster.addresses) as client:
+        await client.kv.put("tenfold-bench", "mine")
+        await client.blob.create("tenfold-bench")
+        before = await list_everything()
+        process = await start_bench(
+            tmp_path, f"--workload {workload} --keys 20 --seconds 0.3 --dir {cluster.directory}"
+        )
+        while b"offered" not in (line := await process.stderr.readline()):
+            assert line, "the benchmark ended before its first step"
+        generators = psutil.Process(process.pid).children()
+        assert generators and await list_everything() != before
+        os.killpg(process.pid, signal.SIGINT)
+        await process.communicate()
+        assert process.returncode == 1 and not any(generator.is_running() for generator in generators)
+        assert await list_everything() == before
+
+
+@pytest.mark.extended
+async def test_each_replication_factor_gets_a_curve_that_goes_beyond_saturation(tmp_path):
+    report = await run_bench(tmp_path, "--workload queue --replicas 1,2 --shards 2 --seconds 0.3 --generators 2")
+    assert [curve["replicas"] for curve in report["curves"]] == [1, 2]
+    for curve in report["curves"]:
+        points = [point for point in report["points"] if point["replicas"] == curve["replicas"]]
+        assert points[-1]["offered_per_s"] >= 1.9 * curve["peak_per_s"] > 0
+        assert points[-1]["p99_ms"] > points[0]["p50_ms"] > 0
+        assert points[0]["utilization"]["disk"] > 0 and 0 < points[0]["utilization"]["node_cpu"] < 1
