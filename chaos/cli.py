@@ -30,7 +30,7 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
-from tenfold.client.cli.cluster.lifecycle import Zones, parse_zones
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Output, fail, note
@@ -40,6 +40,7 @@ from tenfold.cluster.faults.commands import RUN, describe_other_commands
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
 from tenfold.cluster.ring.zones import ZONES_MIN
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, parse_topology
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.checkers.result import CheckResult
@@ -223,11 +224,13 @@ def _parse_faults(text: str) -> tuple[str, ...]:
     return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
 
 
-def _check_cluster(nodes: int, replicas: int, shards: int, zone_names: list[str], kinds: tuple[str, ...]) -> None:
+def _check_cluster(
+    nodes: int, replicas: int, shards: int, zone_names: list[str], topology: Topology, kinds: tuple[str, ...]
+) -> None:
     """Raise InvalidArgument unless such a cluster is valid and suits these kinds of faults."""
     from tenfold.cluster.local.cluster_file import check_settings
 
-    check_settings(nodes, replicas, shards, zone_names)
+    check_settings(nodes, replicas, shards, zone_names, topology)
     if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
         raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
     if "replicas" in kinds and replicas == nodes:
@@ -310,6 +313,9 @@ async def run(
     strict_timing: StrictTiming = False,
     directory: RunningCluster = None,
     zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    election_timeout: ElectionTimeout = None,
     require: Require = None,
     bug: PlantedBug = None,
     sync: Sync = True,
@@ -327,7 +333,8 @@ async def run(
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
     kinds = () if file and faults in ("", "none") else _parse_faults(faults)
-    _check_cluster(nodes, replicas, shards, zone_names, kinds)
+    topology = parse_topology(zone_names, zone_rtt, leaders, election_timeout)
+    _check_cluster(nodes, replicas, shards, zone_names, topology, kinds)
     workloads = _parse_workloads(load)
     if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
         raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
@@ -343,6 +350,7 @@ async def run(
         faults=kinds,
         workloads=workloads,
         zones=tuple(zone_names),
+        topology=topology,
         require=_parse_required(require, workloads),
         bug=_parse_bug(bug),
         sync=sync,
@@ -378,7 +386,10 @@ def _arguments_from_file(path: Path, context: typer.Context) -> dict[str, object
 
     file = ExperimentFile(path, RUN)
     arguments = {
-        **file.cluster._asdict(),
+        "nodes": file.cluster.nodes,
+        "shards": file.cluster.shards,
+        "replicas": file.cluster.replicas,
+        **file.cluster.topology.arguments(),
         "zones": ",".join(file.cluster.zones) or None,
         "name": to_directory_name(file.name),
         "load": ",".join(file.workloads(lambda name: parse_names("workload", name, workloads_with("workload")))),
@@ -425,6 +436,14 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     for size_option in ("nodes", "replicas", "shards", "zones"):
         if was_passed(context, size_option):
             raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
+    topology = Topology.of(await cluster.shard_map())
+    for name, value in options.topology.arguments().items():
+        if was_passed(context, name) or value not in (None, topology.arguments()[name]):
+            raise invalid(name, f"is a setting of a temporary cluster, but the one {cluster.location} is used")
+    if topology != DEFAULT_TOPOLOGY:  # The command that repeats the run needs the zones too.
+        node_zones = list(cluster.faults.zones().values())
+        zones = (*node_zones, *sorted(topology.distant_zones - set(node_zones))) if all(node_zones) else ()
+        options = msgspec.structs.replace(options, zones=zones, topology=topology)
     faults = options.faults
     are_defaults = not was_passed(context, "faults") and not options.file
     joint_faults = [fault for fault in faults if fault in (KillAll.name, PowerCut.name)]

@@ -9,22 +9,21 @@ from dataclasses import replace
 
 from tenfold.client.client import Client
 from tenfold.cluster.handle import ClusterHandle
-from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 
 
 def create_client(
-    cluster: ClusterHandle, *, deadline_s: float = DEFAULT.deadline_ms_default / 1000, principal: str = ""
+    cluster: ClusterHandle, *, deadline_s: float | None = None, principal: str = "", zone: str | None = None
 ) -> Client:
     """Return a client for `cluster`. The caller has to start and close it.
 
     The client also gets the endpoints and secrets of the cluster's other protocols, such as S3, so it needs no
-    environment variables. `deadline_s` and `principal` are passed on to `Client`.
+    environment variables. The other arguments are passed on to `Client`.
     """
     if not isinstance(cluster, RemoteCluster):
         assert cluster.directory is not None, "a local cluster has a directory"
-        return Client.from_directory(cluster.directory, deadline_s=deadline_s, principal=principal)
-    client = Client(cluster.seeds, token=cluster.target.token, deadline_s=deadline_s, principal=principal)
+        return Client.from_directory(cluster.directory, deadline_s=deadline_s, principal=principal, zone=zone)
+    client = Client(cluster.seeds, token=cluster.target.token, deadline_s=deadline_s, principal=principal, zone=zone)
     # `Client` has no public argument for this. `from_directory` sets the local counterpart in the same way.
     client._context = replace(client._context, remote_variables=cluster.env)
     return client

@@ -147,6 +147,8 @@ class SyncLocalCluster(SyncWrapper[LocalCluster]):
     keep = blocking(LocalCluster.keep)  # cancels a drain
     remove = blocking(LocalCluster.remove)
     planned = blocking(LocalCluster.planned)  # the moves that `rebalance` would make
+    set_leaders = blocking(LocalCluster.set_leaders)
+    wait_for_preferred_leaders = blocking(LocalCluster.wait_for_preferred_leaders)
     set_replicas = blocking(LocalCluster.set_replicas)
     rebalance = blocking(LocalCluster.rebalance)
     driver_status = blocking(LocalCluster.driver_status)

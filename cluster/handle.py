@@ -20,12 +20,15 @@ from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.protocols import Login, ProtocolSettings
-from tenfold.cluster.ring.zones import expand_zones
+from tenfold.cluster.ring.leaders import acceptable_leaders
+from tenfold.cluster.ring.zones import expand_zones, zones_of
+from tenfold.cluster.topology import require_zone
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
 
 READY_TIMEOUT_S = 60.0
 READY_POLL_S = 0.02
+LEADERS_POLL_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,6 +191,52 @@ class ClusterHandle(PlacementOperations, ABC):
         """Return the leader's node name for each shard that has a leader. Shard 0 is the metadata shard."""
         return current_leaders(status.reply for status in await self.status() if status.reply is not None)
 
+    async def set_leaders(
+        self, zone: str | None, *, wait: bool = True, timeout_s: float = READY_TIMEOUT_S
+    ) -> dict[int, str]:
+        """Prefer leaders in `zone`, or with None spread them evenly, and return the leaders as `leaders` does.
+
+        With `wait`, this returns when they have moved. Raises InvalidArgument if no node is in the zone, and
+        DeadlineExceeded as `wait_for_preferred_leaders` does, in which case the preference stays.
+        """
+        if zone:
+            require_zone("zone", zone, zones_of(await self.fetch_shard_map()).values())
+        reply = await self._admin.call("SetLeaders", node_pb2.SetLeadersRequest(zone=zone or ""))
+        return await (self._wait_for_leaders_of(reply.epoch, timeout_s) if wait else self.leaders())
+
+    async def wait_for_preferred_leaders(self, timeout_s: float = READY_TIMEOUT_S) -> dict[int, str]:
+        """Wait until each shard is led where it is preferred, and return the leaders as `leaders` does.
+
+        Raises DeadlineExceeded after `timeout_s` seconds, for example because the preferred zone is down.
+        """
+        return await self._wait_for_leaders_of(0, timeout_s)
+
+    async def _wait_for_leaders_of(self, epoch: int, timeout_s: float) -> dict[int, str]:
+        """Wait for the leaders that a shard map of at least `epoch` prefers."""
+        leaders: dict[int, str] = {}
+        misplaced: list[int] = []
+
+        async def have_moved() -> bool:
+            nonlocal leaders, misplaced
+            shard_map = await self.fetch_shard_map()
+            leaders = await self.leaders()
+            misplaced = [
+                row.id for row in shard_map.shards if leaders.get(row.id) not in acceptable_leaders(shard_map, row)
+            ]
+            return shard_map.epoch >= epoch and not misplaced
+
+        try:
+            await poll_until(have_moved, timeout_s, problem="", poll_s=LEADERS_POLL_S)
+        except TenfoldError as error:
+            if error.code is not Code.DEADLINE_EXCEEDED:
+                raise
+            raise TenfoldError(
+                Code.DEADLINE_EXCEEDED,
+                f"after {timeout_s:g} s these shards are not led where they are preferred: {_name_shards(misplaced)}; "
+                "their leaders move once those nodes are up and healthy, see `tenfold status`",
+            ) from None
+        return leaders
+
     def lost_shards(self, statuses: Sequence[NodeStatus]) -> list[LostShard]:
         """Return the shards that can never have a leader again, according to a result of `status`.
 
@@ -233,7 +282,6 @@ class ClusterHandle(PlacementOperations, ABC):
 
     async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:
         """Return an error that lists the shards without a leader and the nodes that do not respond."""
-        shards = ", ".join("meta" if shard == META_SHARD else str(shard) for shard in leaderless)
         unresponsive = []
         for status in await self.status():
             if status.reply is None:
@@ -242,6 +290,10 @@ class ClusterHandle(PlacementOperations, ABC):
         details = f" ({', '.join(unresponsive)})" if unresponsive else ""
         return TenfoldError(
             Code.DEADLINE_EXCEEDED,
-            f"after {timeout_s:g} s these shards have no leader: {shards}{details}; "
+            f"after {timeout_s:g} s these shards have no leader: {_name_shards(leaderless)}{details}; "
             "run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good",
         )
+
+
+def _name_shards(shards: Iterable[int]) -> str:
+    return ", ".join("meta" if shard == META_SHARD else str(shard) for shard in shards)

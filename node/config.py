@@ -19,6 +19,7 @@ from tenfold.cluster.local.founding_record import FoundingSettings, read_record
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.security.addresses import is_loopback, split_address
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import NODE_PATTERN, Transport
 from tenfold.proto.gen import meta_pb2
 
@@ -93,6 +94,13 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The node's own ports by protocol, and that of `metrics`. The node does not start if one of them is taken."""
     preferred_ports: dict[str, int] = {}
     """The ports to try first for protocols that `ports` does not list. If one is taken, the node uses any free port."""
+    stored_topology: Topology | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="topology")
+    """Unset for the defaults, so that hosts of earlier releases can read the file."""
+
+    @property
+    def topology(self) -> Topology:
+        """The round trips between zones, the first zone of the leaders and the election timeout. Equal on all nodes."""
+        return self.stored_topology or DEFAULT_TOPOLOGY
 
     @property
     def host(self) -> str:
@@ -122,6 +130,7 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
         shard_map = first_map(self.cluster, members, self.shards, min(self.replication_factor, len(members)), nodes_max)
         shard_map.replication_factor = self.replication_factor  # Missing replicas are added as nodes join.
         shard_map.defaults = self.defaults
+        self.topology.store_in(shard_map)
         return shard_map
 
     def limits(self, limits: Limits) -> Limits:
@@ -130,6 +139,7 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
             limits = replace(limits, **self.doors.limits_of(self.node))
         if self.tls is not None:
             limits = replace(limits, peer_hello_ms=PEER_HELLO_TLS_MS)
+        limits = self.topology.limits(limits)
         if self.repair_after_s is None:
             return limits
         return replace(limits, down_after_ms=round(self.repair_after_s * 1000))
@@ -160,7 +170,11 @@ def _find_problem(config: NodeConfig) -> str:
         return f"format: {config.format} is newer than this program's {FORMAT}"
     if not _has_valid_cluster_id(config):
         return f"cluster_id: must be {CLUSTER_ID_BYTES} bytes in hexadecimal"
-    suspect_after_s = DEFAULT.suspect_after_ms / 1000
+    try:
+        config.topology.check()
+    except TenfoldError as error:
+        return error.message
+    suspect_after_s = config.topology.limits(DEFAULT).suspect_after_ms / 1000
     repair_after_s = config.repair_after_s
     if repair_after_s is not None and not suspect_after_s < repair_after_s <= REPAIR_S_MAX:
         return f"repair_after_s: {repair_after_s:g}, must be above {suspect_after_s:g} and at most {REPAIR_S_MAX}"

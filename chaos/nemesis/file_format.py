@@ -19,6 +19,7 @@ from tenfold.cluster.faults.durations import format_seconds
 from tenfold.cluster.faults.parameters import Direction, Parameter, ValueType
 from tenfold.cluster.faults.rule import INTEGER_MAX
 from tenfold.cluster.local.cluster_file import check_settings
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, parse_topology
 
 SUFFIXES = (".yaml", ".yml")
 WORKLOAD_KEYS = ("workload", "workloads")
@@ -36,6 +37,7 @@ OPEN_ENDED_FAULT_S_MIN = 1.0
 """The default duration of a run leaves a timeline entry without `for` at least this long."""
 DEFAULT_REPLICAS = 3
 """The replication factor of a cluster that has at least this many nodes."""
+CLUSTER_KEYS = ("nodes", "shards", "replicas", "zones", "zone_rtt", "leaders", "election_timeout")
 
 E = TypeVar("E", bound=Entry)
 
@@ -47,15 +49,29 @@ class ClusterSize(NamedTuple):
     shards: int = DEFAULT_SHARDS
     replicas: int | None = None
     zones: tuple[str, ...] = ()
+    topology: Topology = DEFAULT_TOPOLOGY
 
 
 def read_cluster(value: Value) -> ClusterSize:
-    fields = value.fields("the cluster", ClusterSize._fields)
+    fields = value.fields("the cluster", CLUSTER_KEYS)
     zones = tuple(zone.text() for zone in fields.pop("zones").words()) if "zones" in fields else ()
-    size = ClusterSize(zones=zones, **{key: count.integer(1, INTEGER_MAX) for key, count in fields.items()})
+    zone_rtt = _read_round_trips(fields.pop("zone_rtt")) if "zone_rtt" in fields else None
+    leaders = fields.pop("leaders").text() if "leaders" in fields else None
+    election_timeout = fields.pop("election_timeout").text() if "election_timeout" in fields else None
+    counts = {key: count.integer(1, INTEGER_MAX) for key, count in fields.items()}
     with value.locating_errors():
-        check_settings(size.nodes, size.replicas or min(size.nodes, DEFAULT_REPLICAS), size.shards, zones)
+        size = ClusterSize(zones=zones, topology=parse_topology(zones, zone_rtt, leaders, election_timeout), **counts)
+        check_settings(
+            size.nodes, size.replicas or min(size.nodes, DEFAULT_REPLICAS), size.shards, zones, size.topology
+        )
     return size
+
+
+def _read_round_trips(value: Value) -> str:
+    """Read a mapping such as `{us:eu: 10ms}`, a list, or the text of `--zone-rtt`, and return that text."""
+    if value.is_mapping:
+        return ",".join(f"{pair}={duration.text()}" for pair, duration in value.entries().items())
+    return ",".join(word.text() for word in value.words())
 
 
 def check_duration(name: str, seconds: float) -> float:

@@ -80,10 +80,13 @@ from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.local.cluster_file import zone_for
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 HISTORY = "history.jsonl"
 REPORT = "report.md"
@@ -136,6 +139,7 @@ class Options(msgspec.Struct, frozen=True):
     workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
     zones: tuple[str, ...] = ()
     """Assigned to the nodes in turn."""
+    topology: Topology = DEFAULT_TOPOLOGY
     require: tuple[str, ...] = ()
     """The guarantees that must have been exercised for the verdict to be ok, or `all`."""
     bug: str = ""
@@ -192,6 +196,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
         options.shards,
         cluster_directory,
         zones=options.zones,
+        **options.topology.arguments(),
         repair_after_s=_repair_after_s(options),
     )
     try:
@@ -251,7 +256,9 @@ def _repair_after_s(options: Options) -> float | None:
     """Return how long a node may be away before its replicas are rebuilt elsewhere, or None to use the default."""
     if "members" not in options.faults:
         return None
-    return REPAIR_AFTER_S if options.all_faults == ["members"] else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+    repair_after_s = REPAIR_AFTER_S if options.all_faults == ["members"] else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+    later_suspicion_ms = options.topology.limits(DEFAULT).suspect_after_ms - DEFAULT.suspect_after_ms
+    return repair_after_s + later_suspicion_ms / 1000
 
 
 class _Experiment:
@@ -445,9 +452,12 @@ async def open_client_slots(
     """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them.
 
     A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
-    Faults can cut the clients off through `links`.
+    Faults can cut the clients off through `links`. If zones are at a distance, the clients are placed in them in turn.
     """
-    clients = [links.attach(create_client(cluster)) if links else create_client(cluster) for _ in range(CLIENTS)]
+    zones = sorted(Topology.of(await cluster.shard_map()).distant_zones)
+    clients = [create_client(cluster, zone=zone_for(position, zones)) for position in range(CLIENTS)]
+    if links:
+        clients = [links.attach(client) for client in clients]
     return [ClientSlot(await stack.enter_async_context(client), start_task) for client in clients]
 
 

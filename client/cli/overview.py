@@ -17,7 +17,18 @@ SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
             *("kv", "lock", "queue", "stream", "blob", "items", "cache", "sql", "search", "graph", "edge"),
             "schema",
         ),
-        "Operate": ("stop", "restart", "node", "rebalance", "replicas", "reset", "backup", "restore", "recover"),
+        "Operate": (
+            "stop",
+            "restart",
+            "node",
+            "rebalance",
+            "replicas",
+            "leaders",
+            "reset",
+            "backup",
+            "restore",
+            "recover",
+        ),
         "Several hosts and access": ("serve", "token", "proxy", "access"),
     }
 )

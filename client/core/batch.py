@@ -407,6 +407,8 @@ class Batcher:
 
             # At the deadline the node replies with what it has. The local timeout fires only if the node hangs.
             timeout_s = max(TIMER_RESOLUTION_S, min(deadline - started_at, attempt_timeout_s(attempt, self._limits)))
+            if attempt == 1 and timeout_s > router.first_attempt_s:
+                timeout_s = router.first_attempt_s
             request.deadline_ms = max(1, int(timeout_s * 1000))
             reply = await router.channel(node).call("Node", "Call", request, timeout_s=timeout_s + REPLY_GRACE_S)
             if len(reply.replies) != len(contents):

@@ -27,7 +27,7 @@ from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ClientContext:
     """The dependencies of a client's services, such as `Kv` and `Lock`."""
 
@@ -38,7 +38,7 @@ class ClientContext:
     random: Random
     limits: Limits
     deadline_s: float
-    """The time limit for operations that do not set one."""
+    """The time limit for operations that do not set one. The default grows once a long election timeout is known."""
     identity: Random
     """The source of unique IDs. Unlike `random`, it does not repeat its values in a forked process."""
     layout: Layout | None = None

@@ -14,9 +14,12 @@ failure would lead straight back to it.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
+from functools import partial
 from typing import NoReturn, cast
 
+from tenfold.client.core.distance import DistantChannel
 from tenfold.client.core.retry import TRY_ANOTHER_NODE_CODES, classify_failure
 from tenfold.client.core.shard_map import MapFollower, Placement
 from tenfold.client.core.tasks import ClientClock, Tasks
@@ -24,6 +27,7 @@ from tenfold.cluster.errors import TABLE, Code, Refresh, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Random
 from tenfold.cluster.ring import ring
+from tenfold.cluster.topology import ELECTION_TIMEOUT_MS, require_zone
 
 AVOID_BROKEN_S = 0.1  # Short, because a broken connection is cheap to detect again.
 AVOID_HANGING_S = 1.0  # Longer, because detecting a hang again costs a timeout.
@@ -44,13 +48,23 @@ class _NotConnected:
 class Router:
     """The routing state and the connections of one client.
 
-    `addresses` are the nodes to ask for the first shard map, and `dial` opens a connection to an address.
+    `addresses` are the nodes to ask for the first shard map, and `dial` opens a connection to an address. A
+    client with a `zone` pays the declared round trip from there to each node.
     """
 
     def __init__(
-        self, addresses: list[str], dial: Dial, tasks: Tasks, clock: ClientClock, random: Random, limits: Limits
+        self,
+        addresses: list[str],
+        dial: Dial,
+        tasks: Tasks,
+        clock: ClientClock,
+        random: Random,
+        limits: Limits,
+        zone: str = "",
     ) -> None:
-        self._dial = dial
+        self._dial = partial(self._dial_at_distance, dial) if zone else dial
+        self._zone = zone
+        self._round_trips: dict[str, float] = {}  # by address
         self._tasks = tasks
         self._clock = clock
         self._random = random
@@ -65,10 +79,14 @@ class Router:
         """Called with the shards whose replicas a new map has changed."""
         self.cluster_id = b""
         self.epoch = 0
+        self.first_attempt_s = math.inf
+        """Limits a request's first attempt if the election timeout is short, so that the client fails over as fast."""
 
     async def start(self, timeout_s: float) -> None:
         """Wait for the first shard map. Raises a definite TenfoldError if none arrives within `timeout_s` seconds."""
         await self._map.start(timeout_s)
+        if self._zone:
+            require_zone("zone", self._zone, {*self.placement.zones.values(), *self.placement.topology.distant_zones})
 
     async def close(self) -> None:
         """Close all connections."""
@@ -102,6 +120,11 @@ class Router:
         self.placement = new
         self.cluster_id = new.cluster_id
         self.epoch = new.epoch
+        self._round_trips = {
+            new.addresses[node]: new.topology.round_trip_s(self._zone, zone) for node, zone in new.zones.items()
+        }
+        if new.topology.election_timeout_ms < ELECTION_TIMEOUT_MS:
+            self.first_attempt_s = 2 * new.topology.election_timeout_s
         if old is None:
             self.leaders = [nodes[0] for nodes in new.candidates]
             return
@@ -150,6 +173,9 @@ class Router:
             self._channels[address] = self._dial(address)
         return self._channels[address]
 
+    def _dial_at_distance(self, dial: Dial, address: str) -> Channel:
+        return DistantChannel(dial(address), lambda: self._round_trips.get(address, 0.0))
+
     def _disconnect(self, address: str) -> None:
         """Close the connections to an address in the background."""
         for channels in (self._channels, self._bulk_channels):
@@ -163,7 +189,7 @@ class Router:
         return self.leaders[shard]
 
     def any_replica(self, shard: int, excluding: str = "") -> str:
-        """Pick a random node for a stale read.
+        """Pick a node for a stale read: one of the nearest if the client has a zone, and otherwise any.
 
         Voters that have not just failed are preferred, then any other candidate. `excluding` is the last resort.
         """
@@ -174,7 +200,15 @@ class Router:
             or [node for node in candidates if node != excluding]
             or candidates
         )
+        if self._zone:
+            nearest = min(map(self._distance_to, choices))
+            choices = [node for node in choices if self._distance_to(node) == nearest]
         return choices[self._random.randrange(0, len(choices))]
+
+    def _distance_to(self, node: str) -> tuple[float, bool]:
+        """Return a sort key: the round trip to a node, and then whether it is in another zone."""
+        placement = self.placement
+        return self._round_trips.get(placement.addresses[node], 0.0), placement.zones.get(node) != self._zone
 
     def note_not_leader(self, shard: int, node: str, hint: str) -> bool:
         """Record that `node` does not lead `shard`. Return True if `hint` names a leader that can be tried at once.

@@ -25,8 +25,10 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.membership.state import state_of
 from tenfold.cluster.ports import Channel, ChannelBroken, Random
+from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import is_changing
 from tenfold.cluster.ring.zones import zones_of
+from tenfold.cluster.topology import Topology
 from tenfold.proto.gen import meta_pb2, node_pb2
 
 FIRST_MAP_S = 1.0  # how long to wait for one node's first map before trying the next node
@@ -50,6 +52,7 @@ class Placement:
         self.addresses = {member.node: member.address for member in shard_map.members}
         self.states = {member.node: state_of(member) for member in shard_map.members}
         self.zones = zones_of(shard_map)
+        self.topology = Topology.of(shard_map)
         self.versions = [shard.version for shard in shard_map.shards]
         """The version of each shard's replica set, which changes whenever its replicas do."""
         self.holders = [frozenset(replica.node for replica in shard.replicas) for shard in shard_map.shards]
@@ -57,7 +60,7 @@ class Placement:
         self.voters = [_nodes_in_stage(shard, meta_pb2.Replica.VOTER) for shard in shard_map.shards]
         self.is_changing = [is_changing(shard) for shard in shard_map.shards]
         """Whether a replica of the shard is being added or removed."""
-        self.candidates = [_leader_candidates(shard) for shard in shard_map.shards]
+        self.candidates = [_leader_candidates(shard_map, shard) for shard in shard_map.shards]
         """The nodes that may be the leader, most likely first."""
 
     def moved_since(self, old: Placement) -> frozenset[int]:
@@ -65,12 +68,13 @@ class Placement:
         return frozenset(shard for shard in range(self.shards + 1) if self.versions[shard] != old.versions[shard])
 
 
-def _leader_candidates(shard: meta_pb2.Shard) -> list[str]:
-    """Return the voters in map order, then the leaving replicas, which serve until they are removed.
+def _leader_candidates(shard_map: meta_pb2.ShardMap, shard: meta_pb2.Shard) -> list[str]:
+    """Return the voters in order of preference, then the leaving replicas, which serve until they are removed.
 
     Learners are empty or behind, so they are returned only if there is no other replica.
     """
-    serving = _nodes_in_stage(shard, meta_pb2.Replica.VOTER) + _nodes_in_stage(shard, meta_pb2.Replica.LEAVING)
+    serving = [voter.node for voter in preferred_voters(shard_map, shard)]
+    serving += _nodes_in_stage(shard, meta_pb2.Replica.LEAVING)
     return serving or _nodes_in_stage(shard, meta_pb2.Replica.LEARNER)
 
 

@@ -15,6 +15,7 @@ import msgspec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, require_zone
 from tenfold.cluster.types import DEFAULTS_NEWEST, Transport, node_name
 
 FORMAT = 2  # the version of the file's schema
@@ -79,6 +80,12 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
     """How the nodes talk to each other. Unset means gRPC."""
     first_replication_factor: int | msgspec.UnsetType = msgspec.UNSET
     """Unset until `replication_factor` is changed."""
+    topology: Topology | msgspec.UnsetType = msgspec.UNSET
+    """Unset for the defaults. Its `leaders` is the first choice; the shard map has the current one."""
+
+    @property
+    def founding_topology(self) -> Topology:
+        return self.topology or DEFAULT_TOPOLOGY
 
     @property
     def founding_replicas(self) -> int:
@@ -170,7 +177,8 @@ class ClusterFile(msgspec.Struct, forbid_unknown_fields=True):
         # After a removal, the node count is not compared with the replication factor: the cluster enforces that.
         replicas_to_check = 1 if self.removed else self.replication_factor
         check_settings(len(self.nodes), replicas_to_check, self.shards, zones=[])
-        check_repair_after(self.repair_after_s)
+        self.founding_topology.check()
+        check_repair_after(self.repair_after_s, self.founding_topology)
 
 
 def new_cluster(
@@ -180,10 +188,11 @@ def new_cluster(
     zones: Sequence[str],
     ports: Sequence[int],
     repair_after_s: float | None = None,
+    topology: Topology = DEFAULT_TOPOLOGY,
 ) -> ClusterFile:
     """Return the settings of a new cluster with a random id, assigning `zones` round-robin. Raises InvalidArgument."""
-    check_settings(nodes, replicas, shards, zones)
-    check_repair_after(repair_after_s)
+    check_settings(nodes, replicas, shards, zones, topology)
+    check_repair_after(repair_after_s, topology)
     entries = [
         NodeEntry(node=f"n{position + 1}", zone=zone_for(position, zones), port=port)
         for position, port in enumerate(ports)
@@ -191,7 +200,14 @@ def new_cluster(
     assert len(entries) == nodes, "every node has a port"
     cluster_id = secrets.token_hex(CLUSTER_ID_BYTES)
     return ClusterFile(
-        FORMAT, cluster_id, shards, replicas, entries, repair_after_s=repair_after_s, defaults=DEFAULTS_NEWEST
+        FORMAT,
+        cluster_id,
+        shards,
+        replicas,
+        entries,
+        repair_after_s=repair_after_s,
+        defaults=DEFAULTS_NEWEST,
+        topology=topology.or_unset(),
     )
 
 
@@ -200,7 +216,9 @@ def zone_for(position: int, zones: Sequence[str]) -> str:
     return zones[position % len(zones)] if zones else ""
 
 
-def check_settings(nodes: int, replicas: int, shards: int, zones: Sequence[str]) -> None:
+def check_settings(
+    nodes: int, replicas: int, shards: int, zones: Sequence[str], topology: Topology = DEFAULT_TOPOLOGY
+) -> None:
     """Raise InvalidArgument, naming the setting and its limit, if a setting is out of range."""
     if not 1 <= nodes <= DEFAULT.nodes_max:
         raise invalid("nodes", f"{nodes} is not in 1..{DEFAULT.nodes_max}")
@@ -211,6 +229,8 @@ def check_settings(nodes: int, replicas: int, shards: int, zones: Sequence[str])
     if replicas > nodes:
         raise invalid("replicas", f"{replicas} replicas need at least as many nodes, but the cluster has {nodes}")
     check_zones(zones)
+    if topology.leaders:
+        require_zone("leaders", topology.leaders, zones[:nodes])  # Further zones have no node.
 
 
 def parse_transport(name: str) -> Transport:
@@ -231,8 +251,8 @@ def check_zones(zones: Sequence[str]) -> None:
             raise invalid("zones", f"{zone!r} must {rule}") from None
 
 
-def check_repair_after(seconds: float | None) -> None:
+def check_repair_after(seconds: float | None, topology: Topology = DEFAULT_TOPOLOGY) -> None:
     """Raise InvalidArgument unless the delay is longer than the suspicion timeout and at most a week."""
-    lowest = DEFAULT.suspect_after_ms / 1000
+    lowest = topology.limits(DEFAULT).suspect_after_ms / 1000
     if seconds is not None and not lowest < seconds <= REPAIR_S_MAX:
         raise invalid("repair_after_s", f"{seconds:g}, must be above {lowest:g} and at most {REPAIR_S_MAX}")

@@ -16,6 +16,7 @@ from zlib import crc32
 import msgspec
 
 from tenfold.cluster.local.durable_files import replace_file
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 RECORD_FILE = "founded"
 
@@ -39,6 +40,7 @@ class FoundingSettings(msgspec.Struct):
     members: list[_Founder] = []
     defaults: int = 0
     protocols: _FixedProtocolSettings | None = msgspec.field(default=None, name="doors")
+    topology: Topology = DEFAULT_TOPOLOGY
 
     @classmethod
     def of(cls, node_config: object) -> FoundingSettings:
@@ -63,6 +65,9 @@ class FoundingSettings(msgspec.Struct):
             "shards": self.shards,
             "replication_factor": self.replication_factor,
             "defaults": self.defaults,
+            "topology.election_timeout_ms": self.topology.election_timeout_ms,
+            "topology.round_trips": self.topology.arguments()["zone_rtt"] or "empty",
+            "topology.leaders": repr(self.topology.leaders),
         }
         if self.protocols is not None:
             values["sql_superuser"] = str(self.protocols.sql_superuser).lower()

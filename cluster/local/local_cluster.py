@@ -8,12 +8,14 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Sequence
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Self
 
 import msgspec
 
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.faults.durations import Duration
 from tenfold.cluster.handle import READY_TIMEOUT_S as READY_TIMEOUT_S  # first released in this module
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.handle import NodeStatus as NodeStatus
@@ -36,6 +38,7 @@ from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_s
 from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
+from tenfold.cluster.topology import ZoneRtt, parse_election_timeout, parse_round_trips, parse_topology, require_zone
 from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
 
@@ -60,6 +63,9 @@ class LocalCluster(MemberOperations, ClusterHandle):
       cluster of one or two nodes is unavailable while any node is down.
     - `dir` is the data directory. By default it is a temporary directory that is deleted on leaving the block.
     - `zones` are assigned to the nodes round-robin.
+    - `zone_rtt` adds round trips between zones, such as "us:eu=10ms,us:ap=70ms". It is fixed at creation.
+    - `leaders` is the zone in which the shards have their leaders while it is up. `set_leaders` changes it.
+    - `election_timeout` is 200 ms to 5 s, in seconds or as a string such as "500ms". It is fixed at creation.
     - `die_with_parent` kills the nodes when the thread that started them exits, even after a SIGKILL.
     - `base_port` is the port of n1; the other nodes use the following ports. By default, free ports are chosen.
     - `repair_after_s` is how many seconds a node may be down before its replicas are rebuilt on other nodes.
@@ -92,6 +98,9 @@ class LocalCluster(MemberOperations, ClusterHandle):
         dir: str | Path | None = None,
         *,
         zones: Sequence[str] = (),
+        zone_rtt: ZoneRtt | None = None,
+        leaders: str | None = None,
+        election_timeout: Duration | None = None,
         die_with_parent: bool = True,
         base_port: int | None = None,
         repair_after_s: float | None = None,
@@ -115,6 +124,12 @@ class LocalCluster(MemberOperations, ClusterHandle):
         self._base_port = base_port
         self._temporary = dir is None
         self.layout = Layout(Path(tempfile.gettempdir()) / f"tenfold-{secrets.token_hex(6)}" if dir is None else dir)
+        self._leaders = leaders
+        self._parse_topology = partial(parse_topology, self._zones, zone_rtt, leaders, election_timeout)
+        if self.layout.exists():
+            self._check_topology_unchanged(zone_rtt, election_timeout)
+        else:
+            self._parse_topology()
         super().__init__(Launcher(self.layout, die_with_parent=die_with_parent), NodeClient())
         self._address_guard = AddressGuard(self.layout)
         self.dial = channel.dial
@@ -134,6 +149,19 @@ class LocalCluster(MemberOperations, ClusterHandle):
         self.launcher.choose_settings = choose_settings
         self.launcher.tls = tls
         self.launcher.transport = None if transport is None else parse_transport(transport)
+
+    def _check_topology_unchanged(self, zone_rtt: ZoneRtt | None, election_timeout: Duration | None) -> None:
+        """Raise InvalidArgument if an argument contradicts the cluster that exists in the directory."""
+        if zone_rtt is None and election_timeout is None and not self._leaders:
+            return
+        stored = self.settings.founding_topology
+        prefix = f"the cluster in {self.layout.root} was created with"
+        if zone_rtt is not None and parse_round_trips(zone_rtt) != stored.round_trips:
+            raise invalid("zone_rtt", f"{prefix} {stored.arguments()['zone_rtt'] or 'none'}, which cannot change")
+        if election_timeout is not None and parse_election_timeout(election_timeout) != stored.election_timeout_ms:
+            raise invalid("election_timeout", f"{prefix} {stored.election_timeout_ms}ms, which cannot change")
+        if self._leaders:
+            require_zone("leaders", self._leaders, self.settings.zones.values())
 
     @classmethod
     def at(cls, dir: str | Path, *, die_with_parent: bool = False) -> LocalCluster:
@@ -252,6 +280,9 @@ class LocalCluster(MemberOperations, ClusterHandle):
         """
         started = await self.start()
         await self.wait_ready(timeout_s)
+        if self._leaders is not None:  # An existing cluster may prefer another zone.
+            await self.set_leaders(self._leaders, wait=False)
+            self._leaders = None  # A later `set_leaders` survives the next `up`.
         return started
 
     async def start(self) -> list[str]:
@@ -267,7 +298,8 @@ class LocalCluster(MemberOperations, ClusterHandle):
         self.layout.check_vacant()
         count = self._node_count
         ports = free_ports(count) if base_port is None else [base_port + position for position in range(count)]
-        cluster = new_cluster(count, self._replicas, self._shards, self._zones, ports, self._repair_after_s)
+        topology = self._parse_topology()
+        cluster = new_cluster(count, self._replicas, self._shards, self._zones, ports, self._repair_after_s, topology)
         for entry in cluster.nodes:  # Check the ports first, so that an error leaves no files behind.
             if base_port is not None and not is_free(entry.port):
                 raise TenfoldError(

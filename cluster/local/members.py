@@ -42,7 +42,9 @@ class MemberOperations(PlacementOperations):
         cluster = self.launcher.cluster_file
         initial_nodes = cluster.founding_nodes
         members = [(entry.node, entry.address, entry.zone) for entry in initial_nodes]
-        return first_map(bytes.fromhex(cluster.cluster_id), members, cluster.shards, cluster.founding_replicas)
+        shard_map = first_map(bytes.fromhex(cluster.cluster_id), members, cluster.shards, cluster.founding_replicas)
+        cluster.founding_topology.store_in(shard_map)
+        return shard_map
 
     async def _record_replication_factor(self, replicas: int) -> None:
         await self.launcher.record_replication_factor(replicas)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tenfold.client.cli.cluster.lifecycle import parse_zones
+from tenfold.client.cli.cluster.options import parse_zones
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, command, definite_failures
 from tenfold.client.cli.output import Exit, Output, fail, note, render_table
 from tenfold.client.cli.progress import Progress

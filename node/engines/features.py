@@ -62,6 +62,8 @@ FEATURE_REPLICATION_FACTOR = "changes of the replication factor"
 """Feature flag: the node applies the metadata command `set_replication_factor`."""
 FEATURE_ZOOKEEPER = "zookeeper"
 """Feature flag: the node has the store of the ZooKeeper tree, and expires its sessions."""
+FEATURE_LEADER_ZONE = FEATURE_FENCED_READS
+"""The node applies the metadata command `set_leader_zone`. Both came with the same release, so one flag tells both."""
 
 FEATURES = (
     FEATURE_ZOOKEEPER,

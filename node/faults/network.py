@@ -1,6 +1,7 @@
 """Injects network partitions and latency between this node and its peers.
 
 A *rule* in the node's fault table describes one such fault, and each message that it affects counts as a *hit*.
+The declared distance between two zones delays messages in the same way, but is no rule, so healing leaves it.
 
 The node that opens a connection applies the rules to both of its directions, so the accepting side needs no code. A
 partition behaves like a cut cable under TCP: what is sent is held without an error, and arrives in order if the
@@ -14,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
@@ -54,16 +55,19 @@ class Path:
         self._follows_disk = follows_disk
         self.blocking: list[Rule] = []
         self.delaying: list[Rule] = []
+        self.has_delay = False
         self.is_faulty = False
         self.waiting_lines: set[DelayLine] = set()
         self.head_start_s = 0.0
+        self.distance_s = 0.0  # half the declared round trip
         self.update()
 
     def update(self) -> None:
         """Read the rules from the table, and let held messages move on."""
         self.blocking = self._link_rules(Kind.PARTITION) + self._disk_rules(Kind.DISK_FULL)
         self.delaying = self._link_rules(Kind.LATENCY) + self._disk_rules(Kind.SLOW_DISK)
-        self.is_faulty = bool(self.blocking or self.delaying)
+        self.has_delay = bool(self.delaying or self.distance_s)
+        self.is_faulty = bool(self.blocking) or self.has_delay
         self.head_start_s = 0.0
         for line in self.waiting_lines:
             asyncio.get_running_loop().call_soon(line.deliver_due)
@@ -82,7 +86,7 @@ class Path:
         """Count a hit of each rule, and return the delay of one message."""
         for rule in (*self.blocking, *self.delaying):
             self._table.count_hit(rule)
-        return sum(rule.delay_s() for rule in self.delaying)
+        return self.distance_s + sum(rule.delay_s() for rule in self.delaying)
 
     def record_arrival(self, due_at: float) -> None:
         """Adjust the head start, because a message that was due at `due_at` has reached its receiver just now."""
@@ -146,7 +150,7 @@ class DelayLine:
                 else:
                     self._set_timer(wait_s + self._stall_limit_s, self._on_stalled)
                 return
-            if wait_s > TIMER_ERROR_S and self._path.delaying:
+            if wait_s > TIMER_ERROR_S and self._path.has_delay:
                 self._set_timer(wait_s, self.deliver_due)
                 return
             self._in_flight.popleft()
@@ -158,7 +162,7 @@ class DelayLine:
         """Let the path measure how late a delivered message reaches its receiver, if only latency has delayed it."""
         is_behind_another = due_at < self._last_due_at  # With jitter, it was late only to keep the order.
         self._last_due_at = max(due_at, self._last_due_at)
-        if is_behind_another or not self._path.delaying:
+        if is_behind_another or not self._path.has_delay:
             return
         if self._wakes_task:  # The woken task is already scheduled, so this callback runs right after it.
             asyncio.get_running_loop().call_soon(self._path.record_arrival, due_at)
@@ -191,6 +195,12 @@ class Route:
         self.leaves_node = peer != table.node
         self._peer = peer
 
+    def update(self, round_trip_s: float) -> None:
+        """Apply the declared round trip and the current rules to both directions."""
+        for path in (self.outbound, self.inbound):
+            path.distance_s = round_trip_s / 2
+            path.update()
+
     @property
     def is_cut(self) -> bool:
         """Whether either direction is partitioned, so that no new connection can be made."""
@@ -218,11 +228,12 @@ class Network:
 
     def __init__(self, table: FaultTable) -> None:
         self.has_rules = False
-        """Whether any partition or latency rule exists. Hot paths test this before anything else."""
+        """Whether any partition, latency rule or distance exists. Hot paths test this before anything else."""
         self.node_at: Callable[[str], str] = lambda address: ""
         """Returns the node that has an RPC address, or "" if none is known. The node replaces this default."""
         self._table = table
         self._routes: dict[tuple[str, bool], Route] = {}
+        self._round_trips: Mapping[str, float] = {}  # the declared ones, by peer
         table.on_change.append(self._on_rules_changed)
         self._on_rules_changed()
 
@@ -235,14 +246,20 @@ class Network:
         key = (peer, follows_disk)
         if key not in self._routes:
             self._routes[key] = Route(self._table, peer, follows_disk=follows_disk)
+            self._routes[key].update(self._round_trips.get(peer, 0.0))
         return self._routes[key]
+
+    def set_round_trips(self, round_trips: Mapping[str, float]) -> None:
+        """Set the declared round trip to each distant peer, in seconds."""
+        if round_trips != self._round_trips:
+            self._round_trips = round_trips
+            self._on_rules_changed()
 
     def _on_rules_changed(self) -> None:
         """Recompute `has_rules`, and update every path."""
-        self.has_rules = bool(self._table.rules(Kind.PARTITION) or self._table.rules(Kind.LATENCY))
-        for route in self._routes.values():
-            route.outbound.update()
-            route.inbound.update()
+        self.has_rules = bool(self._table.rules(Kind.PARTITION) or self._table.rules(Kind.LATENCY) or self._round_trips)
+        for (peer, _), route in self._routes.items():
+            route.update(self._round_trips.get(peer, 0.0))
 
 
 def faultless_network() -> Network:

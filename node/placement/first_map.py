@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import State
 from tenfold.cluster.ring.shard_map import FIRST_EPOCH, data_shards, replica_on
+from tenfold.cluster.topology import Topology
 from tenfold.cluster.types import META_SHARD, EntryKind
 from tenfold.node.config import CHANGED_SETTING_ADVICE
 from tenfold.node.placement.meta_machine import MetaMachine
@@ -58,6 +59,11 @@ def _conflict_with_map(first: ShardMap, stored: ShardMap) -> str:
     settings: list[tuple[str, object, object]] = [
         ("shards", data_shards(first), data_shards(stored)),
         ("defaults", first.defaults, stored.defaults),
+        (
+            "topology.election_timeout_ms",
+            Topology.of(first).election_timeout_ms,
+            Topology.of(stored).election_timeout_ms,
+        ),
     ]
     if stored.epoch == FIRST_EPOCH:  # Later maps may differ in these.
         settings.append(("replication_factor", first.replication_factor, stored.replication_factor))

@@ -145,7 +145,7 @@ class LocalShards:
         for row in shard_map.shards:
             replica = self.replicas.get(row.id)
             if replica is not None:
-                replica.follow(row)
+                replica.follow(row, shard_map)
 
     def replica_of(self, shard: int) -> int:
         """Return the id of the shard's local replica, healthy or quarantined, or NOBODY if there is none."""
@@ -201,7 +201,7 @@ class LocalShards:
             self._record_quarantine(recovered_shard.shard, recovered_shard.replica, opened)
             return
         if row is not None:
-            opened.follow(row)
+            opened.follow(row, self.map.current)
         self.replicas[recovered_shard.shard] = opened
         for callback in self.on_opened:
             callback(opened)

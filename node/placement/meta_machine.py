@@ -22,6 +22,7 @@ from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState, can_t
 from tenfold.cluster.ports import ReadView, View
 from tenfold.cluster.ring import shard_change
 from tenfold.cluster.ring.shard_map import LEARNER, LEAVING, VOTER, validate, validate_shard
+from tenfold.cluster.topology import require_zone
 from tenfold.cluster.types import INCARNATION_EPOCH_SHIFT
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.replication.state_machine.interface import Stamp
@@ -70,6 +71,7 @@ class MetaMachine:
             "settle": _settle,
             "set_rebalancing": _set_rebalancing,
             "set_replication_factor": _set_replication_factor,
+            "set_leader_zone": _set_leader_zone,
             "begin_reset": _begin_reset,
             "finish_reset": _finish_reset,
             "set_secrets": _set_secrets,
@@ -273,6 +275,16 @@ def _set_replication_factor(draft: ShardMap, replicas: int) -> bool:
     if not 1 <= replicas <= eligible:
         raise invalid("replicas", f"{replicas}, must be 1 to {eligible}, the number of nodes that can hold replicas")
     draft.replication_factor = replicas
+    return True
+
+
+def _set_leader_zone(draft: ShardMap, zone: str) -> bool:
+    """Prefer leaders in a zone, or with "" in none. Raises InvalidArgument if no member is in the zone."""
+    if zone == draft.leader_zone:
+        return False
+    if zone:
+        require_zone("zone", zone, (member.zone for member in draft.members))
+    draft.leader_zone = zone
     return True
 
 

@@ -13,7 +13,7 @@ A shard is quiescent while it is idle and sends no Raft heartbeats.
 
 Each change of a row increments its version, and a Raft configuration records the version of the row that it implements.
 Once the group has committed a change, the placement driver (`driver.py`) *settles* the row: it records the result, so
-that the row lists only voters again. The first of them is the shard's preferred leader.
+that the row lists only voters again. cluster/ring/leaders.py picks the preferred leader among them.
 """
 
 from __future__ import annotations
@@ -30,12 +30,13 @@ from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, ConfigurationRefused, NotLeader
 from tenfold.cluster.raft.progress import ProgressState
 from tenfold.cluster.raft.quorum import majority
+from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import VOTER, staying_replicas
 from tenfold.cluster.types import Role
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.replica import Replica
-from tenfold.proto.gen.meta_pb2 import Member, Shard
+from tenfold.proto.gen.meta_pb2 import Member, Shard, ShardMap
 
 DEPARTING_STATES = frozenset((Member.LEAVING, Member.DOWN))
 """A replica on a member in one of these states is never the preferred leader."""
@@ -113,10 +114,10 @@ def is_settled(row: Shard, configuration: Configuration) -> bool:
     )
 
 
-def preferred_leader(row: Shard, departing_nodes: Set[str]) -> int:
-    """Return the id of the first voter that is not on a departing node, or NOBODY if there is none."""
-    for replica in row.replicas:
-        if replica.stage == VOTER and replica.node not in departing_nodes:
+def preferred_leader(shard_map: ShardMap, row: Shard, departing_nodes: Set[str]) -> int:
+    """Return the id of the most preferred voter that is not on a departing node, or NOBODY if there is none."""
+    for replica in preferred_voters(shard_map, row):
+        if replica.node not in departing_nodes:
             return replica.id
     return NOBODY
 
@@ -232,7 +233,7 @@ class Reconciler:
             if row is None or self._is_finished(replica, row):
                 continue
             if is_settled(row, replica.core.configuration):
-                target = preferred_leader(row, departing_nodes)
+                target = preferred_leader(self._map.current, row, departing_nodes)
                 if self._transfer_to_preferred(replica, target, now, up, may_transfer):
                     may_transfer = False
             else:
@@ -307,7 +308,10 @@ class Reconciler:
             return False
         del self._ready_leaders[shard]  # If the transfer fails, wait again before retrying.
         log.info("transferring leadership to the preferred leader", shard=shard, replica=target)
-        replica.elections.note_transfer(target, "the shard map prefers that node, to spread the leaders evenly")
+        zone = self._map.current.leader_zone
+        is_in_zone = zone and self._map.zones().get(replica.node_of[target]) == zone
+        purpose = f"to keep the leaders in zone {zone}" if is_in_zone else "to spread the leaders evenly"
+        replica.elections.note_transfer(target, f"the shard map prefers that node, {purpose}")
         core.transfer_leadership(target)
         replica.mark_dirty()
         return True

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tenfold.client.cli.cluster.options import ElectionTimeout
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
@@ -118,6 +119,7 @@ def serve(
     replicas: Replicas = None,
     protocols: Protocols = None,
     repair_after: RepairAfter = None,
+    election_timeout: ElectionTimeout = None,
     no_auth: NoAuth = False,
     port: Ports = None,
     metrics_port: MetricsPort = None,
@@ -130,6 +132,7 @@ def serve(
     command line restarts the node. Nodes use mutual TLS, and clients need the token. SIGTERM stops the node cleanly.
     """
     from tenfold.cluster.security.host_directory import HostDirectory
+    from tenfold.cluster.topology import parse_election_timeout
     from tenfold.node.config import CERTIFICATE_LIFETIME_S, TlsConfig
     from tenfold.node.serve import host
     from tenfold.node.serve.options import NewCluster, ServeOptions, parse_ports, read_token
@@ -153,6 +156,7 @@ def serve(
             replicas=replicas,
             services=services,
             repair_after_s=repair_after,
+            election_timeout_ms=None if election_timeout is None else parse_election_timeout(election_timeout),
             no_auth=no_auth,
         ),
     )

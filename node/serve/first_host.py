@@ -55,6 +55,7 @@ def create_cluster(host: HostDirectory, options: ServeOptions) -> None:
         services=settings.services,
         repair_after_s=settings.repair_after_s,
         founders=[founder],
+        topology=settings.topology,
     )
     master_key_names = MasterKeys(host.root / MASTER_KEYS).names  # Reading the names creates the file.
     assert master_key_names, "a new file of master keys has one key"

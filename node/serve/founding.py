@@ -22,6 +22,7 @@ from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.security.addresses import is_loopback, is_wildcard, split_address
 from tenfold.cluster.security.host_directory import TrustFiles
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import DEFAULTS_NEWEST, NODE_PATTERN
 from tenfold.node.config import FORMAT as NODE_FORMAT
 from tenfold.node.config import MemberConfig, NodeConfig
@@ -59,6 +60,7 @@ class Founding(msgspec.Struct):
     defaults: int = DEFAULTS_NEWEST
     """The version of the default settings. A cluster keeps those of the release that created it."""
     format: int = FORMAT
+    topology: Topology = DEFAULT_TOPOLOGY
 
     @property
     def first_host(self) -> Founder:
@@ -111,6 +113,7 @@ class Founding(msgspec.Struct):
             doors=ProtocolSettings(only=self.services),  # `doors` is the key of the protocol settings in node.json.
             repair_after_s=self.repair_after_s,
             defaults=self.defaults,
+            stored_topology=self.topology.or_unset(),
         )
 
 

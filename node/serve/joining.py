@@ -127,7 +127,7 @@ class Enrollment:
 
         This also replaces the host's master keys, and deletes a cluster that the host has created but never started.
         """
-        config = msgspec.json.decode(reply.config, type=NodeConfig)
+        config = self._options.apply(msgspec.json.decode(reply.config, type=NodeConfig))
         staging = self._host.root / STAGING
         shutil.rmtree(staging, ignore_errors=True)
         make_directory(staging, 0o700)
@@ -135,7 +135,7 @@ class Enrollment:
         replace_file(self._host.root / MASTER_KEYS, reply.master_keys)
         cluster_secrets = msgspec.json.decode(reply.secrets, type=Secrets)
         TrustFiles(staged).create(KeyPair(reply.ca_certificate, reply.ca_key), cluster_secrets)
-        replace_file(staged / NODE_FILE, msgspec.json.encode(self._options.apply(config)))
+        replace_file(staged / NODE_FILE, msgspec.json.encode(config))
         self._delete_unstarted_cluster()
         node_directory = self._host.root / config.node
         # Remove any incomplete trust files, because a rename can replace only an empty directory.

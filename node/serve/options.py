@@ -21,6 +21,7 @@ from tenfold.cluster.port_options import parse_port_assignments, require_distinc
 from tenfold.cluster.protocols import PROTOCOLS, USER
 from tenfold.cluster.security.addresses import PORT_MAX, check_host, is_loopback, is_wildcard, split_address
 from tenfold.cluster.security.token import TOKEN_VARIABLE, Token
+from tenfold.cluster.topology import ELECTION_TIMEOUT_MS, Topology
 from tenfold.cluster.types import NODE_PATTERN
 from tenfold.node.config import CERTIFICATE_LIFETIME_S_MAX, CERTIFICATE_LIFETIME_S_MIN, NodeConfig, TlsConfig
 from tenfold.node.transport.peer_streams import PEER_PORT
@@ -50,7 +51,13 @@ class NewCluster:
     services: list[str] | None = None
     """The protocols to serve."""
     repair_after_s: float | None = None
+    election_timeout_ms: int | None = None
     no_auth: bool = False
+
+    @property
+    def topology(self) -> Topology:
+        """Real hosts have real distances, so this holds only the election timeout."""
+        return Topology(election_timeout_ms=self.election_timeout_ms or ELECTION_TIMEOUT_MS)
 
     def check(self) -> None:
         """Raise InvalidArgument for the first value that is out of range."""
@@ -59,7 +66,7 @@ class NewCluster:
         replicas = DEFAULT_REPLICAS if self.replicas is None else self.replicas
         # More hosts may join later, so the replicas are checked against the largest possible cluster.
         check_settings(DEFAULT.nodes_max, replicas, DEFAULT_SHARDS if self.shards is None else self.shards, zones=[])
-        check_repair_after(self.repair_after_s)
+        check_repair_after(self.repair_after_s, self.topology)
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +134,13 @@ class ServeOptions:
             )
 
     def apply(self, config: NodeConfig) -> NodeConfig:
-        """Return a copy of `config` with this host's own settings. They may differ from one start to the next."""
+        """Return a copy of `config` with this host's own settings. They may differ from one start to the next.
+
+        Raises InvalidArgument if this host was given another election timeout than the cluster has.
+        """
+        timeout_ms = config.topology.election_timeout_ms
+        if self.new_cluster.election_timeout_ms not in (None, timeout_ms):
+            raise invalid("election_timeout", f"was fixed when the cluster was created, as {timeout_ms}ms; omit it")
         # A founder's `join` must stay empty, because that is what distinguishes it from a node that joined later.
         join = list(dict.fromkeys([*config.join, *self.join])) if config.join else []  # Without duplicates.
         return msgspec.structs.replace(

@@ -110,6 +110,7 @@ class TrustService:
             join=[address for member, address in node.map.addresses().items() if member != name],
             doors=ProtocolSettings(only=security.settings.only),  # `doors` holds the protocol settings.
             repair_after_s=node.config.repair_after_s,
+            stored_topology=node.config.stored_topology,
         )
         return enrollment_reply(config, security, self._directory)
 

@@ -439,6 +439,9 @@ class NodeService:
     async def set_replicas(self, request: node_pb2.SetReplicasRequest, context: CallContext) -> node_pb2.AdminReply:
         return await self._require_admin().set_replicas(request)
 
+    async def set_leaders(self, request: node_pb2.SetLeadersRequest, context: CallContext) -> node_pb2.AdminReply:
+        return await self._require_admin().set_leaders(request)
+
     async def driver_status(
         self, request: node_pb2.DriverStatusRequest, context: CallContext
     ) -> node_pb2.DriverStatusReply:

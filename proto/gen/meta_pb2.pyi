@@ -184,6 +184,9 @@ class ShardMap(_message.Message):
     RESETS_BEGUN_FIELD_NUMBER: _builtins.int
     RESETS_FINISHED_FIELD_NUMBER: _builtins.int
     SECRETS_FIELD_NUMBER: _builtins.int
+    LEADER_ZONE_FIELD_NUMBER: _builtins.int
+    ELECTION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    ROUND_TRIPS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     """16 bytes"""
     epoch: _builtins.int
@@ -196,6 +199,12 @@ class ShardMap(_message.Message):
     resets_begun: _builtins.int
     """a reset is in progress while this is above `resets_finished`"""
     resets_finished: _builtins.int
+    leader_zone: _builtins.str
+    """See cluster/topology.py.
+    voters in this zone are the preferred leaders; empty for none
+    """
+    election_timeout_ms: _builtins.int
+    """0 for the default"""
     @_builtins.property
     def members(self) -> _containers.RepeatedCompositeFieldContainer[Global___Member]: ...
     @_builtins.property
@@ -210,6 +219,8 @@ class ShardMap(_message.Message):
     def secrets(self) -> Global___SealedSecrets:
         """set by the first rotation in a cluster on several hosts"""
 
+    @_builtins.property
+    def round_trips(self) -> _containers.RepeatedCompositeFieldContainer[Global___ZoneRoundTrip]: ...
     def __init__(
         self,
         *,
@@ -224,14 +235,42 @@ class ShardMap(_message.Message):
         resets_begun: _builtins.int = ...,
         resets_finished: _builtins.int = ...,
         secrets: Global___SealedSecrets | None = ...,
+        leader_zone: _builtins.str = ...,
+        election_timeout_ms: _builtins.int = ...,
+        round_trips: _abc.Iterable[Global___ZoneRoundTrip] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["secrets", b"secrets"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "epoch", b"epoch", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "defaults", b"defaults", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "leader_zone", b"leader_zone", "members", b"members", "rebalancing", b"rebalancing", "removed", b"removed", "replication_factor", b"replication_factor", "resets_begun", b"resets_begun", "resets_finished", b"resets_finished", "round_trips", b"round_trips", "secrets", b"secrets", "shards", b"shards"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ShardMap: _TypeAlias = ShardMap  # noqa: Y015
+
+@_typing.final
+class ZoneRoundTrip(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ZONE_FIELD_NUMBER: _builtins.int
+    OTHER_FIELD_NUMBER: _builtins.int
+    MS_FIELD_NUMBER: _builtins.int
+    zone: _builtins.str
+    other: _builtins.str
+    ms: _builtins.float
+    def __init__(
+        self,
+        *,
+        zone: _builtins.str = ...,
+        other: _builtins.str = ...,
+        ms: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ms", b"ms", "other", b"other", "zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ZoneRoundTrip: _TypeAlias = ZoneRoundTrip  # noqa: Y015
 
 @_typing.final
 class SealedSecrets(_message.Message):
@@ -444,6 +483,7 @@ class MetaCommand(_message.Message):
     FINISH_RESET_FIELD_NUMBER: _builtins.int
     SET_SECRETS_FIELD_NUMBER: _builtins.int
     SET_REPLICATION_FACTOR_FIELD_NUMBER: _builtins.int
+    SET_LEADER_ZONE_FIELD_NUMBER: _builtins.int
     remove_member: _builtins.str
     """the member must hold no replicas"""
     keep_member: _builtins.str
@@ -453,6 +493,8 @@ class MetaCommand(_message.Message):
     finish_reset: _builtins.int
     set_replication_factor: _builtins.int
     """the driver then adds or removes replicas"""
+    set_leader_zone: _builtins.str
+    """empty spreads the leaders over all zones"""
     @_builtins.property
     def bootstrap(self) -> Global___ShardMap:
         """the first map; rejected if a map exists"""
@@ -494,12 +536,13 @@ class MetaCommand(_message.Message):
         finish_reset: _builtins.int = ...,
         set_secrets: Global___SealedSecrets | None = ...,
         set_replication_factor: _builtins.int = ...,
+        set_leader_zone: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["add_replica", b"add_replica", "begin_reset", b"begin_reset", "bootstrap", b"bootstrap", "command", b"command", "finish_reset", b"finish_reset", "join", b"join", "keep_member", b"keep_member", "remove_member", b"remove_member", "retire_replica", b"retire_replica", "set_leader_zone", b"set_leader_zone", "set_member", b"set_member", "set_rebalancing", b"set_rebalancing", "set_replication_factor", b"set_replication_factor", "set_secrets", b"set_secrets", "set_state", b"set_state", "settle", b"settle"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset", "set_secrets", "set_replication_factor"]  # noqa: Y015
+    _WhichOneofReturnType_command: _TypeAlias = _typing.Literal["bootstrap", "set_member", "join", "set_state", "remove_member", "add_replica", "retire_replica", "settle", "set_rebalancing", "keep_member", "begin_reset", "finish_reset", "set_secrets", "set_replication_factor", "set_leader_zone"]  # noqa: Y015
     _WhichOneofArgType_command: _TypeAlias = _typing.Literal["command", b"command"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_command) -> _WhichOneofReturnType_command | None: ...
 

@@ -725,6 +725,26 @@ class SetReplicasRequest(_message.Message):
 Global___SetReplicasRequest: _TypeAlias = SetReplicasRequest  # noqa: Y015
 
 @_typing.final
+class SetLeadersRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ZONE_FIELD_NUMBER: _builtins.int
+    zone: _builtins.str
+    """empty spreads the leaders over all zones"""
+    def __init__(
+        self,
+        *,
+        zone: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["zone", b"zone"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SetLeadersRequest: _TypeAlias = SetLeadersRequest  # noqa: Y015
+
+@_typing.final
 class AdminReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

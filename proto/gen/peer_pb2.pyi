@@ -53,6 +53,7 @@ class Hello(_message.Message):
     START_ID_FIELD_NUMBER: _builtins.int
     RECOVERED_ROUND_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
+    ELECTION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     node: _builtins.str
     incarnation: _builtins.int
@@ -67,6 +68,8 @@ class Hello(_message.Message):
     """
     recovered_round: _builtins.int
     """the last synced round of the log when the process started"""
+    election_timeout_ms: _builtins.int
+    """0 for the default; nodes that differ in it do not connect"""
     @_builtins.property
     def doors(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """ports by protocol, on the host of `address`"""
@@ -93,10 +96,11 @@ class Hello(_message.Message):
         start_id: _builtins.int = ...,
         recovered_round: _builtins.int = ...,
         committed: _abc.Iterable[Global___CommittedEntry] | None = ...,
+        election_timeout_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "committed", b"committed", "doors", b"doors", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol", "recovered_round", b"recovered_round", "start_id", b"start_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "committed", b"committed", "doors", b"doors", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol", "recovered_round", b"recovered_round", "start_id", b"start_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -46,6 +46,7 @@ async def temporary_cluster(
         experiment.replicas,
         experiment.shards,
         zones=experiment.zones,
+        **experiment.topology.arguments(),
         deduplicate_retries=False,
         standard_ports=experiment.standard_ports or has_standard_ports(),
         aws_fallback=aws_fallback,

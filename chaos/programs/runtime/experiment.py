@@ -37,6 +37,7 @@ from tenfold.cluster.faults.kinds import ENDPOINT_KINDS, Kind
 from tenfold.cluster.faults.parameters import REQUEST_CHOICE, REQUEST_FILTER, Parameter
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.targets import TARGETS, operations_for
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 Command = str | tuple[str, ...]
 """Text for the shell, or words that are executed without one."""
@@ -225,6 +226,7 @@ class Experiment:
     seed: int
     nodes: int = DEFAULT_NODES
     zones: tuple[str, ...] = ()
+    topology: Topology = DEFAULT_TOPOLOGY
     shards: int = DEFAULT_SHARDS
     replicas: int | None = None
     """The replication factor of a fresh cluster, or None for the default."""

@@ -286,6 +286,7 @@ def format_experiment(experiment: Experiment, location: Path) -> str:
                 "shards": experiment.shards,
                 "replicas": experiment.replicas,
                 "zones": list(experiment.zones),
+                **experiment.topology.arguments(),
             }
         ),
         "standard_ports": experiment.standard_ports or None,

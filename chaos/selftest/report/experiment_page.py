@@ -13,6 +13,8 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from pathlib import Path
 
+import msgspec
+
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_section
 from tenfold.chaos.base.report.markup import (
     Content,
@@ -49,6 +51,7 @@ from tenfold.chaos.selftest.report.timeline_table import timeline_section
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
 from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.topology import Topology
 
 # These limits keep the page small, however long the run was and however many violations it had.
 WITNESSES_MAX = 3
@@ -302,6 +305,7 @@ def repeat_command(header: Header) -> str:
         words += ["--duration", f"{options['duration_s']:g}s"]
     if options.get("zones"):
         words += ["--zones", ",".join(options["zones"])]
+    words += msgspec.convert(options.get("topology", {}), Topology).options()
     if options.get("strict_timing"):
         words.append("--strict-timing")
     if options.get("fencing") is False:

@@ -176,6 +176,11 @@ def reproduce_command(case: Case) -> str:
         arguments.append(f"--data-shards {options.shards}")
     if options.clients != CLIENTS:
         arguments.append(f"--clients {options.clients}")
+    if options.zones:
+        arguments.append(f"--zones {','.join(options.zones)}")
+    arguments += options.topology.options()
+    if options.shipped_limits and not options.topology.announced_timeout_ms:  # Only a stated time selects those.
+        arguments.append(f"--election-timeout {options.topology.election_timeout_ms}ms")
     if case.bug:
         arguments.append(f"--bug {case.bug}")
     return " ".join(arguments)

@@ -25,6 +25,7 @@ from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
@@ -95,12 +96,18 @@ class _Settings(NamedTuple):
     nodes: int
     data_shards: int
     clients: int
+    zones: str | None = None
+    zone_rtt: str | None = None
+    leaders: str | None = None
+    election_timeout: str | None = None
 
     def to_options(self, seed: int) -> Options:
         """Validate the settings and return the options of one run. Raises InvalidArgument."""
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
         from tenfold.chaos.selftest.sim.run import Options
         from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+        from tenfold.cluster.local.cluster_file import check_settings
+        from tenfold.cluster.topology import parse_topology
 
         load_workload(self.workload)
         kinds = expand_groups(_fault_names(self.faults)) if self.faults else kinds_for_seed(seed)
@@ -111,8 +118,21 @@ class _Settings(NamedTuple):
         if self.nodes and not NODES_MIN <= self.nodes <= NODES_MAX:
             advice = "use 0 to let the seed decide"
             raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {self.nodes}; {advice}")
+        zones = tuple(parse_zones(self.zones))
+        topology = parse_topology(zones, self.zone_rtt, self.leaders, self.election_timeout)
+        check_settings(self.nodes or NODES_MIN, replicas=1, shards=1, zones=zones, topology=topology)
+        has_stated_times = self.zone_rtt is not None or self.election_timeout is not None
         return Options(
-            seed, self.duration_s, self.nodes, self.data_shards, self.clients, kinds=kinds, workload=self.workload
+            seed,
+            self.duration_s,
+            self.nodes,
+            self.data_shards,
+            self.clients,
+            kinds=kinds,
+            workload=self.workload,
+            zones=zones,
+            topology=topology,
+            shipped_limits=has_stated_times,  # Drawn limits would have another election timeout.
         )
 
 
@@ -134,6 +154,10 @@ def run(
     nodes: Nodes = 0,
     data_shards: Shards = 0,
     clients: Clients = CLIENTS,
+    zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    election_timeout: ElectionTimeout = None,
     jobs: Annotated[
         int, typer.Option(help="Run this many seeds in parallel, each in its own process.", min=1, max=JOBS_MAX)
     ] = 1,
@@ -162,7 +186,9 @@ def run(
 
     if page is not None and (seeds or budget):
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
-    settings = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients)
+    settings = _Settings(
+        minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
+    )
     if case is not None:
         _reject_options_with_case(context)
         to_run: Iterable[Case] = [cases.read(case)]
@@ -203,6 +229,8 @@ def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
         nodes=typed.nodes or file.cluster.nodes,
         data_shards=typed.data_shards or file.cluster.shards,
         clients=typed.clients,
+        zones=typed.zones or ",".join(file.cluster.zones) or None,
+        **{name: getattr(typed, name) or value for name, value in file.cluster.topology.arguments().items()},
     )
 
 
@@ -255,6 +283,10 @@ def shrink(
     nodes: Nodes = 0,
     data_shards: Shards = 0,
     clients: Clients = CLIENTS,
+    zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    election_timeout: ElectionTimeout = None,
     out: Annotated[
         Path | None, typer.Option(help="Write the case to this file. Default: build/sim/case-SEED.json.")
     ] = None,
@@ -271,7 +303,9 @@ def shrink(
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
     check_minutes(minutes)
-    settings = _Settings(minutes * 60, faults, workload, nodes, data_shards, clients)
+    settings = _Settings(
+        minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
+    )
     if file is None:
         options = settings.to_options(seed)
     else:

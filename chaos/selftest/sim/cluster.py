@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import random
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from enum import StrEnum
 from itertools import cycle
 from typing import Any, NamedTuple, Protocol
@@ -34,7 +34,9 @@ from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
+from tenfold.cluster.local.cluster_file import zone_for
 from tenfold.cluster.ports import Clock, DiskFull, Handlers, Spawn, StorageFailed
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import Role
 from tenfold.node.app import Node
 from tenfold.node.config import MemberConfig, NodeConfig
@@ -52,6 +54,8 @@ RESTART_DELAY_S = 0.3
 DISK_REPLACEMENT_S = 2.0
 """How long an operator takes to give an empty disk to a node that refuses to start on a damaged one."""
 SIDECAR_POLL_S = 0.1
+LOOPBACK_LATENCY_S = 0.0002
+"""The latency and the mean jitter that are added to declared round trips, in place of those that the seed draws."""
 
 
 class Termination(StrEnum):
@@ -104,21 +108,31 @@ class SimCluster:
         nodes: int,
         shards: int,
         replicas: int,
+        zones: Sequence[str] = (),
+        topology: Topology = DEFAULT_TOPOLOGY,
     ) -> None:
         self.loop = loop
         self.transcript = transcript
-        self.limits = limits
+        self.limits = topology.limits(limits)
+        self.topology = topology
+        self._zone_cycle = zones
+        self._has_drawn_limits = limits is not DEFAULT
         self.shards = shards
         """The number of data shards. Their ids start at 1, after the metadata shard."""
         self.founding_replicas = replicas
         self.replication_factor = replicas
         """While a change is being requested, the higher of the old and the new factor."""
-        self.network = Network(loop, transcript, seed, limits)
+        self.network = Network(loop, transcript, seed, self.limits)
+        if topology.round_trips:
+            self.network.set_latency(LOOPBACK_LATENCY_S, LOOPBACK_LATENCY_S)
+            self.network.round_trip_s = self._round_trip_s
         self.oracles = Oracles()
         self.network.on_stream_message = self.oracles.on_stream_message
         founders = [_create_host(loop, seed, number) for number in range(1, nodes + 1)]
         self.hosts = {host.name: host for host in founders}
-        self.members = [MemberConfig(name, host.address) for name, host in self.hosts.items()]
+        self.zones = {name: zone_for(position, zones) for position, name in enumerate(self.hosts)}
+        """The zone of each node, or "". Later nodes continue the founders' turn."""
+        self.members = [MemberConfig(name, host.address, self.zones[name]) for name, host in self.hosts.items()]
         self.network.names = {f"{name}:{FIRST_PORT}": host.address for name, host in self.hosts.items()}
         self.configured_addresses = {name: host.address for name, host in self.hosts.items()}
         """Each node's address in the configuration files. A node that moves alone does not update these."""
@@ -137,11 +151,16 @@ class SimCluster:
 
     # -- nodes ---------------------------------------------------------------------------------------------------------
 
+    def _round_trip_s(self, source: str, target: str) -> float:
+        """Return the declared round trip between two nodes. A client is in no zone here, because it delays itself."""
+        return self.topology.round_trip_s(self.zones.get(source, ""), self.zones.get(target, ""))
+
     def add_host(self) -> str:
         """Add a machine and return its name. Its node will join through the addresses of the other hosts."""
         self._hosts_created += 1
         host = _create_host(self.loop, self._seed, self._hosts_created)
         self.hosts[host.name] = host
+        self.zones[host.name] = zone_for(self._hosts_created - 1, self._zone_cycle)
         self.configured_addresses[host.name] = host.address
         return host.name
 
@@ -257,6 +276,8 @@ class SimCluster:
             address=host.address,
             peers=[MemberConfig(name, address) for name, address in self.configured_addresses.items()],
             born=host.has_served,  # whether the node has served before, and so should have data
+            zone=self.zones[host.name],
+            stored_topology=self.topology.or_unset(),
             **membership,
         )
 
@@ -475,10 +496,14 @@ class SimCluster:
     async def start_clients(self, deadline_s: float) -> None:
         """Start a client in each client process, and wait until it has a shard map. Raises TenfoldError.
 
-        `deadline_s` is the clients' default time limit for a request.
+        `deadline_s` is the clients' default time limit for a request. If zones are at a distance, the clients are
+        placed in them in turn.
         """
-        for process in self.client_processes:
-            client = self.client(process.host, list(self.network.names), process.clock, deadline_s=deadline_s)
+        for position, process in enumerate(self.client_processes):
+            zone = zone_for(position, sorted(self.topology.distant_zones))
+            client = self.client(
+                process.host, list(self.network.names), process.clock, deadline_s=deadline_s, zone=zone
+            )
             await self.loop.start(process, client.start(), "client")
             self.clients.append(client)
 
@@ -489,8 +514,9 @@ class SimCluster:
         """
         rng = random.Random(f"{self._seed}/client/{name}")
         if "limits" not in options:
-            is_default = self.limits is DEFAULT
-            options["limits"] = DEFAULT if is_default else draw_limits(rng, prefix="client_", limits=self.limits)
+            options["limits"] = (
+                draw_limits(rng, prefix="client_", limits=self.limits) if self._has_drawn_limits else DEFAULT
+            )
         return Client(
             addresses, dial=lambda address: SimChannel(self.network, address), clock=clock, random=rng, **options
         )

@@ -45,6 +45,7 @@ from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.node.services.fingerprint import take_fingerprint
 
 CHECK_INTERVAL_S = 0.1
@@ -86,6 +87,8 @@ class Options(msgspec.Struct, frozen=True):
     replicas: int = REPLICATION_FACTOR
     timeline: tuple[Entry, ...] = ()
     assesses_guarantees: bool = False
+    zones: tuple[str, ...] = ()
+    topology: Topology = DEFAULT_TOPOLOGY
 
 
 class SeedResult(msgspec.Struct):
@@ -159,6 +162,8 @@ class Run:
             nodes=nodes,
             shards=shards,
             replicas=options.replicas,
+            zones=options.zones,
+            topology=options.topology,
         )
         self.schedule: Sequence[Fault]
         if options.schedule is None:

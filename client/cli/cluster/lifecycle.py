@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.cli.cluster.node_control import warn_about_killed, warn_about_start
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
 from tenfold.client.cli.lookup import find_remote, is_default_cluster, require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
@@ -49,10 +50,6 @@ Replicas = Annotated[
         help="Keep this many replicas of each shard; `tenfold replicas` changes that later. Default: 3, or the number "
         "of nodes if there are fewer."
     ),
-]
-Zones = Annotated[
-    str | None,
-    typer.Option(help="Assign these comma-separated zones to the nodes in turn. Replicas are spread across zones."),
 ]
 BasePort = Annotated[
     int | None,
@@ -141,6 +138,9 @@ async def up(
     directory: Dir = DEFAULT_DIRECTORY,
     protocols: Protocols = None,
     zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    election_timeout: ElectionTimeout = None,
     foreground: Annotated[
         bool, typer.Option("--foreground", help="Stay in the foreground, and stop the nodes when this command exits.")
     ] = False,
@@ -173,6 +173,9 @@ async def up(
             shards=DEFAULT_SHARDS if shards is None else shards,
             dir=directory,
             zones=zone_names,
+            zone_rtt=zone_rtt,
+            leaders=leaders,
+            election_timeout=election_timeout,
             die_with_parent=foreground,
             base_port=base_port,
             repair_after_s=repair_after,
@@ -195,13 +198,15 @@ async def up(
             started = await _start_nodes(cluster)
             if is_new:
                 await _give_every_node_a_shard(cluster, timeout, foreground)
+            elif leaders is not None:
+                await _wait_for_leaders(cluster, timeout, foreground)
+                await cluster.set_leaders(leaders, wait=False)
             # Only this last step stops nodes, so an option refused above leaves a running cluster alone. If the start
             # fails, the nodes that --foreground has started exit with this process.
             if foreground:
                 await _run_in_foreground(cluster, started, timeout, output)
             else:
-                leaders = await _wait_for_leaders(cluster, timeout, foreground=False)
-                _print_started(cluster, started, leaders, output)
+                _print_started(cluster, started, await _wait_for_leaders(cluster, timeout, foreground=False), output)
         finally:
             await cluster.close()
 
@@ -231,11 +236,6 @@ async def _run_in_foreground(cluster: LocalCluster, started: list[str], timeout_
     finally:
         if cluster.layout.exists():  # Another command may have deleted the cluster.
             await cluster.down()
-
-
-def parse_zones(option: str | None) -> list[str]:
-    """Split a comma-separated list of zones."""
-    return [zone.strip() for zone in option.split(",")] if option is not None else []
 
 
 async def _start_nodes(cluster: LocalCluster) -> list[str]:
@@ -404,6 +404,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "led": leader_count,  # the number of shards that have a leader
         "ready": leader_count == shard_count,
         "doors": endpoints,
+        **view.topology_document(shard_map),
         "redis_volatile": volatile_redis,
         "faults": [fault.to_document() for fault in faults],
         **view.moves_document(driver),
@@ -424,7 +425,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     if volatile_redis:
         footer.append(VOLATILE_REDIS_WARNING)
     if shard_map is not None:
-        footer += view.idle_text(shard_map, driver) + view.zones_text(shard_map)
+        footer += view.idle_text(shard_map, driver) + view.zones_text(shard_map) + view.topology_text(shard_map)
     footer += view.redundancy_text((shard_map or definition).replication_factor)
     rows = [view.status_row(node, members.get(node.node), statuses) for node in statuses]
     output.table(document, view.STATUS_COLUMNS, rows, "\n".join(footer))

@@ -26,11 +26,13 @@ from tenfold.cluster.local.moves import move_text
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
+from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.placement import Planner
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.ring.shard_map import data_shards, shards_on
 from tenfold.cluster.ring.zones import critical_zones, zones_of
 from tenfold.cluster.telemetry.shards import ShardRates
+from tenfold.cluster.topology import Topology
 from tenfold.cluster.types import META_SHARD, CatchUpPhase
 from tenfold.proto.gen import meta_pb2, node_pb2
 
@@ -276,6 +278,22 @@ def zones_text(shard_map: meta_pb2.ShardMap) -> list[str]:
     ]
 
 
+def topology_document(shard_map: meta_pb2.ShardMap | None) -> JsonObject:
+    """Return the election timeout, the round trips and the leaders' zone. All are None without a map."""
+    topology = None if shard_map is None else Topology.of(shard_map)
+    return {
+        "election_timeout_ms": topology and topology.election_timeout_ms,
+        "zone_rtt_ms": topology and {f"{trip.zone}:{trip.other}": trip.ms for trip in topology.round_trips},
+        "leader_zone": topology and (topology.leaders or None),
+    }
+
+
+def topology_text(shard_map: meta_pb2.ShardMap) -> list[str]:
+    """Return a line with the round trips, the leaders' zone and the election timeout, unless all are the defaults."""
+    options = Topology.of(shard_map).options()
+    return [f"settings: {' '.join(options)}"] if options else []
+
+
 def redundancy_text(replicas: int) -> list[str]:
     """Return a warning if the replication factor `replicas` is too low for a quorum to survive a node's failure."""
     if replicas >= REDUNDANT_REPLICAS_MIN:
@@ -333,16 +351,16 @@ def ring_documents(shard_map: meta_pb2.ShardMap, statuses: Sequence[NodeStatus],
     replies = {status.node: status.reply for status in statuses if status.reply is not None}
     leader_by_shard = current_leaders(replies.values())
     return [
-        _shard_document(shard, data_shards(shard_map), leader_by_shard.get(shard.id), replies)
+        _shard_document(shard_map, shard, leader_by_shard.get(shard.id), replies)
         | {"requests_per_s": round(rates[shard.id], 1)}
         for shard in shard_map.shards
     ]
 
 
 def _shard_document(
-    shard: meta_pb2.Shard, data_shard_count: int, leader: str | None, replies: dict[str, node_pb2.StatusReply]
+    shard_map: meta_pb2.ShardMap, shard: meta_pb2.Shard, leader: str | None, replies: dict[str, node_pb2.StatusReply]
 ) -> JsonObject:
-    """Return the document of one shard, whose preferred leader is its first voter in the shard map.
+    """Return the document of one shard.
 
     `leader` is the node that leads the shard, or None if no node does. `replies` has the status reply of each node that
     responded, by node name.
@@ -357,11 +375,11 @@ def _shard_document(
         node_replicas = replies[replica.node].replicas if replica.node in replies else ()
         replicas.append(_replica_document(replica, _find_replica(node_replicas, shard.id, replica.id), commit_index))
     lags = [replica["lag"] for replica in replicas if replica["lag"] is not None]
-    preferred = next((replica.node for replica in shard.replicas if replica.stage == meta_pb2.Replica.VOTER), None)
+    preferred = next((voter.node for voter in preferred_voters(shard_map, shard)), None)
     return {
         "shard": shard.id,
         "version": shard.version,
-        "arc": _hash_bounds(shard.id, data_shard_count),
+        "arc": _hash_bounds(shard.id, data_shards(shard_map)),
         "leader": leader,
         "term": status_by_node[leader].term if leader is not None else None,
         "preferred_leader": preferred,

@@ -87,7 +87,9 @@ timeline:
         ("sim run", "faults: [standby]", "cannot inject standby"),
         ("sim run", "timeline: [{fault: kill, target: primary}]", "cannot aim at primary"),
         ("sim run", "timeline: [{fault: wipe, target: [n1, n2]}]", "only a minority"),
-        ("sim run", "cluster: {zones: [a, b, c]}", "the simulator has no zones"),
+        ("sim run", "cluster: {zones: [a, b], zone_rtt: {a:c: 9ms}}", "'c' is not a zone of the cluster"),
+        ("chaos run", "cluster: {zones: [a, b], zone_rtt: [a:b=90ms], election_timeout: 300ms}", "at least 400ms"),
+        ("chaos run", "cluster: {nodes: 1, zones: [a, b], leaders: b}", "'b' is not a zone of the cluster"),
         ("sim run", "workload: s3", "'s3' is not one of"),
     ],
 )

@@ -8,7 +8,7 @@ import pytest
 from tenfold.cluster.raft.configuration import Configuration, problem_with_change
 from tenfold.cluster.ring import shard_change
 from tenfold.node.placement.reconciler import HandOver, LeaderView, is_settled, next_step, preferred_leader
-from tenfold.proto.gen.meta_pb2 import AddReplica, Replica, RetireReplica, SettleShard, Shard
+from tenfold.proto.gen.meta_pb2 import AddReplica, Replica, RetireReplica, SettleShard, Shard, ShardMap
 
 
 def row(row_text, version=5):
@@ -140,7 +140,7 @@ def test_settled(row_text, configuration, expected):
     [("1 2 3", set(), 1), ("1 2 3", {"n1"}, 2), ("1- 2+ 3", set(), 3), ("1", {"n1"}, 0)],
 )
 def test_preferred(row_text, departing, replica):
-    assert preferred_leader(row(row_text), departing) == replica
+    assert preferred_leader(ShardMap(), row(row_text), departing) == replica
 
 
 def changes():

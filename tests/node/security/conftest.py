@@ -50,7 +50,7 @@ class Handlers:
         async for frame in requests:
             yield frame
 
-    join = drain = remove = rebalance = set_replicas = driver_status = read_secrets = rotate = stop
+    join = drain = remove = rebalance = set_replicas = set_leaders = driver_status = read_secrets = rotate = stop
     watch = snapshot = watch_map
 
 

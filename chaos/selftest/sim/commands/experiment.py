@@ -33,7 +33,7 @@ def read_file(path: Path) -> ExperimentFile:
     }
     for key, value in (file.fields["cluster"].entries() if "cluster" in file.fields else {}).items():
         if key not in limits:
-            raise value.error(f"the simulator has no {key}; use `tenfold chaos run`")
+            continue
         lowest, highest = limits[key]
         if not lowest <= int(value.text()) <= highest:
             raise value.error(f"the simulator needs {lowest} to {highest}; use `tenfold chaos run` for {value.text()}")
@@ -47,7 +47,7 @@ def complete_options(options: Options, file: ExperimentFile) -> Options:
     if options.nodes < replicas:
         raise invalid("nodes", f"must be at least {replicas}, the replication factor of the experiment")
     nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
-    timeline = file.timeline(nodes, (), options.duration_s, options.seed)
+    timeline = file.timeline(nodes, options.zones[: options.nodes], options.duration_s, options.seed)
     return msgspec.structs.replace(
         options, replicas=replicas, timeline=timeline, shipped_limits=True, assesses_guarantees=True
     )

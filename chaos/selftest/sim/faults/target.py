@@ -24,6 +24,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.handles import Handle
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.ring.zones import expand_zones
 from tenfold.node.storage.memory import CrashableDisk
 
 POLL_S = 0.1
@@ -67,7 +68,7 @@ class SimulatedTarget:
         return [self._cluster.hosts[node] for node in nodes if node in self._cluster.hosts]
 
     def expand(self, names: Iterable[str]) -> list[str]:
-        return list(names)
+        return expand_zones(names, {node: self._cluster.zones[node] for node in self.nodes})
 
     async def leaders(self) -> dict[int, str]:
         return {shard: leader for shard in range(self._cluster.shards + 1) if (leader := self._cluster.leader(shard))}

@@ -61,6 +61,7 @@ class Link:
         self.partitions = 0  # how many rules keep it blocked
         self.delay_rules: list[Rule] = []
         self.slowdown = 1.0
+        self.distance_s = 0.0  # half the declared round trip between the hosts' zones
         self._base_s = base_s
         self._jitter_s = jitter_s
         self._draw = random.Random(f"{seed}/link/{source}>{target}").random
@@ -68,7 +69,7 @@ class Link:
     def delay_s(self) -> float:
         """Draw the latency of one message."""
         jitter_s = -self._jitter_s * log(1.0 - self._draw())  # like `expovariate`, but cheaper
-        delay_s = self.slowdown * (self._base_s + jitter_s)
+        delay_s = self.distance_s + self.slowdown * (self._base_s + jitter_s)
         for rule in self.delay_rules:
             delay_s += rule.amount_s + rule.jitter_s * (2 * self._draw() - 1)
         return delay_s
@@ -218,6 +219,8 @@ class Network:
         """Simulated DNS: host names and the addresses they resolve to, looked up for every connection."""
         self.on_stream_message: Callable[[str, str, Message], None] = lambda host, method, message: None
         """Called with (host, method, message) for every message that a client sends on a stream."""
+        self.round_trip_s: Callable[[str, str], float] = lambda source, target: 0.0
+        """Returns the declared round trip between two hosts. It is asked when their link is first used."""
         self._rng = random.Random(f"{seed}/network")
         self._base_s = 10 ** self._rng.uniform(*LATENCY_EXPONENTS)
         self._jitter_s = self._base_s * self._rng.uniform(*JITTER_FACTORS)
@@ -242,6 +245,7 @@ class Network:
         link = self._links.get((source, target))
         if link is None:
             link = Link(self._seed, source, target, self._base_s, self._jitter_s)
+            link.distance_s = self.round_trip_s(source, target) / 2
             self._links[source, target] = link
         return link
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from tenfold.client.cli.cluster.lifecycle import parse_zones
+from tenfold.client.cli.cluster.options import parse_zones
 from tenfold.client.cli.cluster.rebalance import rebalance_with_progress, show_moves
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, error_name, fail, note

@@ -1,0 +1,190 @@
+"""Distant zones, the zone of the leaders and the election timeout, on production nodes and clients in virtual time."""
+
+import asyncio
+from statistics import median
+
+import pytest
+
+from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
+from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.topology import parse_topology
+from tenfold.proto.gen.node_pb2 import SetLeadersRequest
+
+ZONES = ("us", "eu", "ap")
+ZONE_RTT = "us:eu=10ms,us:ap=70ms,eu:ap=140ms"
+SYNC_S = 0.0005
+
+
+class World:
+    def __init__(self, nodes=3, replicas=3, **settings):
+        self.loop = SimLoop(1)
+        self.transcript = Transcript(self.loop.time)
+        topology = parse_topology(ZONES, **settings)
+        self.cluster = SimCluster(
+            self.loop,
+            self.transcript,
+            1,
+            DEFAULT,
+            nodes=nodes,
+            shards=2,
+            replicas=replicas,
+            zones=ZONES,
+            topology=topology,
+        )
+        self.clients = []
+
+    def run(self, scenario):
+        async def main():
+            for name, host in self.cluster.hosts.items():
+                host.storage.sync_s = SYNC_S
+                self.cluster.boot(name)
+            self.cluster.add_client_processes(1)
+            try:
+                async with asyncio.timeout(120):
+                    await self.until(lambda: None not in self.leader_zones())
+                    return await self.loop.start(self.cluster.client_processes[0], scenario(self), "scenario")
+            finally:
+                await self.cluster.close()
+
+        restore_logging = self.transcript.capture_logs()
+        try:
+            result = run(self.loop, main())
+        finally:
+            restore_logging()
+        assert not self.loop.problems
+        assert not self.cluster.oracles.violations
+        return result
+
+    async def until(self, condition):
+        while not condition():
+            await asyncio.sleep(0.01)
+
+    def leader_zones(self):
+        return {self.cluster.zones.get(self.cluster.leader(shard)) for shard in range(3)}
+
+    def client(self, zone=None):
+        process = self.cluster.client_processes[0]
+        return self.cluster.client(process.host, list(self.cluster.network.names), process.clock, zone=zone)
+
+    async def median_ms(self, operation):
+        times_ms = []
+        for _ in range(5):
+            started = self.loop.now
+            await operation()
+            times_ms.append(1000 * (self.loop.now - started))
+        return median(times_ms)
+
+    async def set_leaders(self, zone):
+        channel = SimChannel(self.cluster.network, self.cluster.address_of(self.cluster.leader(0)))
+        try:
+            await channel.call("Node", "SetLeaders", SetLeadersRequest(zone=zone), timeout_s=5)
+        finally:
+            await channel.close()
+
+
+@pytest.mark.parametrize(
+    ("leaders", "zone", "put_ms"), [("us", "us", 10), ("us", "eu", 20), ("us", "ap", 80), ("eu", "ap", 150)]
+)
+def test_put_pays_the_way_to_the_leader_and_its_nearest_follower_and_a_stale_read_nothing(leaders, zone, put_ms):
+    async def scenario(world):
+        assert world.leader_zones() == {leaders}, "the first election is already in the zone"
+        async with world.client(zone) as client:
+            await client.kv.put("k", "v")
+            assert put_ms <= await world.median_ms(lambda: client.kv.put("k", "v")) <= put_ms + 5
+            assert await world.median_ms(lambda: client.kv.get("k", consistency="stale")) < 5
+
+    World(zone_rtt=ZONE_RTT, leaders=leaders).run(scenario)
+
+
+def test_events_of_a_distant_watch_are_delayed_together_and_not_one_after_another():
+    async def scenario(world):
+        async with world.client("us") as writer, world.client("ap") as watcher, watcher.kv.watch("k") as events:
+            await asyncio.sleep(0.5)
+            for number in range(10):
+                await writer.kv.put("k", str(number))
+            written_at = world.loop.now
+            assert [int((await anext(events)).value) for _ in range(10)] == list(range(10))
+            assert 0.030 <= world.loop.now - written_at <= 0.040
+
+    World(zone_rtt=ZONE_RTT, leaders="us").run(scenario)
+
+
+def test_client_in_an_unknown_zone_is_refused():
+    async def scenario(world):
+        with pytest.raises(InvalidArgument, match="zone: 'mars' is not a zone of the cluster; choose from ap, eu, us"):
+            await world.client("mars").start()
+
+    World().run(scenario)
+
+
+def test_changed_preference_survives_a_restart_and_gives_way_while_its_zone_is_down():
+    async def scenario(world):
+        cluster = world.cluster
+        await asyncio.sleep(1)  # The metadata leader writes the first map.
+        with pytest.raises(InvalidArgument, match="'mars' is not a zone"):
+            await world.set_leaders("mars")
+        await world.set_leaders("eu")
+        await world.until(lambda: world.leader_zones() == {"eu"})
+        for name in cluster.hosts:
+            cluster.terminate(name, Termination.POWER)
+        cluster.boot("n1")
+        cluster.boot("n3")
+        await world.until(lambda: world.leader_zones() <= {"us", "ap"})
+        async with world.client("eu") as client:
+            await client.kv.put("k", "v")
+        cluster.boot("n2")
+        await world.until(lambda: world.leader_zones() == {"eu"})
+        await world.set_leaders("")
+        await world.until(lambda: len(world.leader_zones() - {None}) > 1)
+
+    World(zone_rtt=ZONE_RTT, leaders="us").run(scenario)
+
+
+def test_second_replica_in_the_zone_leads_while_the_first_is_down():
+    async def scenario(world):
+        world.cluster.terminate("n1", Termination.KILL)
+        await world.until(lambda: {world.cluster.leader(shard) for shard in range(3)} == {"n4"})
+        assert world.loop.now < 20, "long before n1 counts as down"
+
+    World(nodes=5, replicas=5, leaders="us").run(scenario)
+
+
+@pytest.mark.parametrize("timeout_s", [0.2, 5])
+def test_client_fails_over_from_a_frozen_leader_in_a_time_that_follows_the_timeout(timeout_s):
+    async def scenario(world):
+        async with world.client() as client:
+            await client.kv.put("k", "v")
+            process = world.cluster.hosts["n1"].process
+            world.loop.pause(process)
+            paused_at = world.loop.now
+            await client.kv.put("k", "w")
+            world.loop.resume(process)
+            assert 0.9 * timeout_s <= world.loop.now - paused_at <= 3 * timeout_s + 0.5
+            assert client._context.deadline_s == max(10, 5 * timeout_s)
+
+    World(leaders="us", election_timeout=timeout_s).run(scenario)
+
+
+@pytest.mark.parametrize("other_timeout", [None, "500ms"], ids=["as in 0.7.0", "another"])
+def test_node_with_another_timeout_takes_no_part(other_timeout, monkeypatch):
+    world = World(election_timeout="2s", leaders="us")
+    node_config = world.cluster._node_config
+
+    def config_of(host):
+        config = node_config(host)
+        if host.name == "n3":
+            config.stored_topology = parse_topology(ZONES, election_timeout=other_timeout).or_unset()
+        return config
+
+    monkeypatch.setattr(world.cluster, "_node_config", config_of)
+
+    async def scenario(world):
+        await asyncio.sleep(1)
+        peers = {name: list(host.node.peers.up()) for name, host in world.cluster.hosts.items()}
+        assert peers == {"n1": ["n2"], "n2": ["n1"], "n3": []}
+
+    world.run(scenario)
