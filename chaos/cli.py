@@ -652,28 +652,57 @@ def _print_verdict(findings: CheckResult, output: Output, report_path: Path | No
 @command(app, rich_help_panel=TENFOLD_ITSELF)
 def check(
     output: Output,
-    history: Annotated[Path, typer.Argument(help="The history.jsonl file that the experiment wrote.")],
+    history: Annotated[
+        Path, typer.Argument(help="The history.jsonl of an experiment, or JSON lines with Jepsen's fields.")
+    ],
+    model: Annotated[
+        str | None,
+        typer.Option(help="Check linearizability under this model: register, counter, set, FILE.py or FILE.py:NAME."),
+    ] = None,
+    page: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Draw the history and the proof in this HTML file.")
+    ] = None,
+    time_limit: Annotated[
+        str | None, typer.Option(metavar="DURATION", help="Give the search this much CPU time. Default: 30s.")
+    ] = None,
+    memory_limit: Annotated[
+        int | None, typer.Option(metavar="MIB", min=1, help="Give the search this many MiB. Default: 1024.")
+    ] = None,
     require: Require = None,
 ) -> int:
-    """Check the history of an earlier experiment again.
+    """Check the history of an experiment again, or that of your own system.
 
-    The verdict and the exit codes are the same as for `tenfold chaos run`.
+    The verdict and the exit codes are the same as for `tenfold chaos run`. A search that reaches a limit gives the
+    verdict unknown. `tenfold docs reference/models` describes the models and the format.
     """
-    from tenfold.chaos.selftest.groups import GROUPS, check_groups
-    from tenfold.chaos.selftest.history import HistoryError, read_history
-    from tenfold.chaos.selftest.verdict import check_history, workload_names
+    from tenfold.chaos import check_command
+    from tenfold.chaos.selftest.history import HistoryError, parse_history
+    from tenfold.chaos.selftest.models.check import DEFAULT_LIMITS, MIB, Limits
+    from tenfold.chaos.selftest.verdict import workload_names
 
     if history.is_dir():
         fail(Exit.USAGE, f"{history}: is a directory; pass the history file, such as {history / 'history.jsonl'}")
+    limits = Limits(
+        DEFAULT_LIMITS.seconds if time_limit is None else parse_duration(time_limit, "time_limit"),
+        DEFAULT_LIMITS.memory_bytes if memory_limit is None else memory_limit * MIB,
+    )
+    for option, value in {"time_limit": time_limit, "memory_limit": memory_limit}.items():
+        if value is not None and model is None:
+            raise invalid(option, "applies only with --model")
     try:
-        recorded = read_history(history)
+        content = history.read_bytes()
+        if page is not None:
+            check_command.prepare_page(page, history)
+        if not check_command.is_of_experiment(content, model):
+            if require is not None:
+                raise invalid("require", "applies only to the history of an experiment")
+            return check_command.check_other_program(content, history, model, limits, page, output)
+        recorded = parse_history(content.split(b"\n"))
         if require is not None:
             recorded.header.options["require"] = _parse_required(require, workload_names(recorded.header))
-        if GROUPS in recorded.header.options:
-            return _print_verdict(check_groups(recorded.header, history), output)
-        return _print_verdict(check_history(recorded, history), output)
+        return _print_verdict(check_command.check_experiment(recorded, history, model, page), output)
     except OSError as error:
-        fail(Exit.USAGE, f"{history}: {error.strerror}")
+        fail(Exit.USAGE, f"{error.filename or history}: {error.strerror}")
     except HistoryError as error:
         fail(Exit.USAGE, f"{history}: {error}")
 

@@ -121,6 +121,10 @@ class LaneChart(msgspec.Struct, tag="lanes", rename="camel", omit_defaults=True)
     """What the legend says about the marks."""
     step_times: list[float] = []
     """If set, the axis has evenly spaced steps instead of seconds, and this is the time of each step."""
+    step_labels: list[str] = []
+    """The same, with the text of each step."""
+    unit: str = ""
+    """If set, the axis counts these, such as lines, instead of seconds."""
     start: float | None = None
     end: float | None = None
     """If set, the axis covers only this part of the run."""

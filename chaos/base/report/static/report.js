@@ -69,13 +69,16 @@ function drawCurves(container, chart) {
 function drawLanes(container, chart) {
   const options = { label: chart.label, laneHeight: 22, markLegend: chart.markLegend };
   const data = { ...wholeRun, ...chart };
-  if (chart.stepTimes) {
+  const stepLabels = chart.stepLabels ?? chart.stepTimes?.map((time) => formatElapsed(time + report.shift));
+  if (stepLabels) {
     options.laneHeight = 34;
-    options.formatTime = (step) => (step in chart.stepTimes ? formatElapsed(chart.stepTimes[step] + report.shift) : "");
+    options.formatTime = (step) => stepLabels[step] ?? "";
     data.start = -0.25;
-    data.end = chart.stepTimes.length - 0.75;
+    data.end = stepLabels.length - 0.75;
+  } else if (chart.unit) {
+    options.formatTime = (position) => (Number.isInteger(position) ? `${chart.unit} ${position}` : "");
   }
-  new LaneChart(container, options).update(chart.stepTimes ? data : onReportClock(data));
+  new LaneChart(container, options).update(stepLabels || chart.unit ? data : onReportClock(data));
 }
 
 for (const container of document.querySelectorAll("[data-chart]")) {
