@@ -1,0 +1,11 @@
+"""Runs a workload file, which a user has written, as one more workload of `chaos run` and `sim run`.
+
+file.py       loads the file, and finds the user's line in an exception
+history.py    the `history` argument of its functions
+program.py    one process that runs those functions, real or simulated
+aiming.py     the moment at which a fault hits such a process
+processes.py  the real processes and their faults; `worker.py` is their main module
+checker.py    the verdict, from the history alone
+
+The simulated processes are in `sim/workloads/user_file.py`.
+"""

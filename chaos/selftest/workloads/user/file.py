@@ -1,0 +1,162 @@
+"""Loads a workload file: a Python module with `step`, and optionally `setup`, `check`, `model` and `expected_errors`.
+
+Each load runs the file again, together with the modules beside it that it imports. Simulated clients therefore share as
+little as real processes do. Every `assert` statement is counted when it runs, so that a run can tell whether anything
+was checked, and `python -O` does not remove them.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import linecache
+import re
+import reprlib
+import sys
+import traceback
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+from types import FrameType, ModuleType
+
+from tenfold.chaos.selftest.models.check import require_model
+from tenfold.cluster.errors import TenfoldError, invalid
+
+MODULE_NAME = "__workload__"
+"""The file's `__name__`. Its stem could be that of a standard module, such as `queue`."""
+COUNT_ASSERTION = "__count_assertion__"
+MESSAGE_CHARACTERS_MAX = 500
+MEMORY_ADDRESS = re.compile(r" at 0x[0-9a-f]+")
+"""It differs between two runs of a seed, so it must not enter a history."""
+
+Function = Callable[..., Awaitable[object]]
+
+
+class WorkloadFile:
+    """One copy of a workload file. The constructor raises InvalidArgument, with the user's line if there is one."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self._filename = str(path.resolve())
+        self.assertions = 0
+        """How many of its `assert` statements have run."""
+        self.has_assertions = False
+        self.raises_assertion_errors = False
+        """Whether it names AssertionError, or calls a function such as `assert_equal`. Those cannot be counted."""
+        self._names = vars(self._run_module())
+        step = self._find_function("step", "client, history")
+        if step is None:
+            raise self._mistake("define `async def step(client, history)`, which every client calls again and again")
+        self.step = step
+        self.setup = self._find_function("setup", "client")
+        self.check = self._find_function("check", "client, history")
+        self.expected_errors = (TenfoldError, *self._find_expected_errors())
+        """The exceptions that end only one step."""
+        try:
+            self.model = None if self._names.get("model") is None else require_model(self._names["model"])
+        except ValueError as error:
+            raise self._mistake(str(error)) from None
+
+    def find_line(self, frames: Iterable[tuple[FrameType, int]]) -> str:
+        """Return the first of these frames that is in the file, as in `invoices.py:12`, or "" if none is."""
+        lines = (line for frame, line in frames if frame.f_code.co_filename == self._filename)
+        return next((f"{self.path.name}:{line}" for line in lines), "")
+
+    def locate(self, error: BaseException) -> str:
+        """Return the innermost line of the file through which an exception has passed, or ""."""
+        return self.find_line(reversed([*traceback.walk_tb(error.__traceback__)]))
+
+    def describe(self, error: BaseException) -> str:
+        """Return an exception in one line, which begins with the user's line."""
+        message = f": {error}" if str(error) else ""
+        text = f"{type(error).__name__}{message}"
+        frames = [*traceback.walk_tb(error.__traceback__)]
+        if isinstance(error, AssertionError) and frames and self.find_line(frames[-1:]):
+            text = f"assertion failed{message or self._quote_assertion(*frames[-1])}"
+        text = " ".join(MEMORY_ADDRESS.sub("", text).split())
+        if len(text) > MESSAGE_CHARACTERS_MAX:
+            text = f"{text[:MESSAGE_CHARACTERS_MAX]}..."
+        return f"{self.locate(error) or self.path.name}: {text}"
+
+    def _quote_assertion(self, frame: FrameType, line: int) -> str:
+        """Return the source of an assertion that has no message, with the values of its local variables."""
+        source = linecache.getline(self._filename, line).strip()
+        names = dict.fromkeys(re.findall(r"(?<![\w.])[^\W\d]\w*", source))
+        values = [f"{name} = {reprlib.repr(frame.f_locals[name])}" for name in names if name in frame.f_locals]
+        return f": `{source}`" + (f", where {', '.join(values)}" if values else "")
+
+    def _run_module(self) -> ModuleType:
+        code = compile(self._parse(), self._filename, "exec", dont_inherit=True, optimize=0)
+        module = sys.modules[MODULE_NAME] = ModuleType(MODULE_NAME)  # Dataclasses look their module up.
+        vars(module).update({"__file__": self._filename, COUNT_ASSERTION: self._count_assertion})
+        directory = Path(self._filename).parent
+        if str(directory) not in sys.path:
+            sys.path.append(str(directory))
+        _forget_modules_in(directory)
+        try:
+            exec(code, vars(module))
+        except (Exception, SystemExit) as error:
+            raise invalid("workload", self.describe(error)) from None
+        return module
+
+    def _parse(self) -> ast.Module:
+        try:
+            tree = ast.parse(self.path.read_bytes(), self._filename)
+            compile(tree, self._filename, "exec", dont_inherit=True)  # It finds more, such as a stray await.
+        except OSError as error:
+            raise invalid("workload", f"{self.path}: {error.strerror}") from None
+        except SyntaxError as error:
+            raise invalid("workload", f"{self.path.name}:{error.lineno or 1}: {error.msg}") from None
+        except ValueError as error:
+            raise self._mistake(f"{error}; save the file as UTF-8") from None
+        nodes = [*ast.walk(tree)]
+        names = [getattr(node, "id", None) or getattr(node, "attr", "") for node in nodes]
+        self.has_assertions = any(isinstance(node, ast.Assert) for node in nodes)
+        self.raises_assertion_errors = any(name.lower().startswith("assert") for name in names)
+        counted: ast.Module = _CountAssertions().visit(tree)
+        return ast.fix_missing_locations(counted)
+
+    def _count_assertion(self) -> None:
+        self.assertions += 1
+
+    def _find_function(self, name: str, parameters: str) -> Function | None:
+        function: Function | None = self._names.get(name)
+        if function is None:
+            return None
+        mistake = self._mistake(f"`{name}` must be defined as `async def {name}({parameters})`")
+        if not inspect.iscoroutinefunction(function):
+            raise mistake
+        try:
+            inspect.signature(function).bind(*parameters.split(", "))
+        except TypeError:
+            raise mistake from None
+        return function
+
+    def _find_expected_errors(self) -> tuple[type[Exception], ...]:
+        value = self._names.get("expected_errors", ())
+        errors = tuple(value) if isinstance(value, tuple | list | set | frozenset) else (value,)
+        if not all(isinstance(error, type) and issubclass(error, Exception) for error in errors):
+            raise self._mistake("`expected_errors` must be exception classes, such as (TimeoutError, KeyError)")
+        return errors
+
+    def _mistake(self, problem: str) -> TenfoldError:
+        return invalid("workload", f"{self.path.name}: {problem}")
+
+
+def load_workload_file(path: Path) -> WorkloadFile:
+    """Run a workload file and return this copy of it. Raises InvalidArgument."""
+    return WorkloadFile(path)
+
+
+class _CountAssertions(ast.NodeTransformer):
+    def visit_Assert(self, node: ast.Assert) -> list[ast.stmt]:
+        count = ast.Expr(ast.Call(ast.Name(COUNT_ASSERTION, ast.Load()), [], []))
+        return [ast.copy_location(count, node), node]
+
+
+def _forget_modules_in(directory: Path) -> None:
+    """Make the next import of each module or package in this directory run it again."""
+    neighbours = {path.stem for path in directory.iterdir()} - {"tenfold"}
+    for name in [name for name in sys.modules if name.partition(".")[0] in neighbours]:
+        stem = directory / name.partition(".")[0]
+        if str(getattr(sys.modules[name], "__file__", "")).startswith((f"{stem}.py", f"{stem}/")):
+            del sys.modules[name]

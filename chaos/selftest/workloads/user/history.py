@@ -1,0 +1,90 @@
+"""The `history` argument of a workload file's functions, through which they record and read operations."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
+from contextlib import contextmanager
+from dataclasses import asdict, is_dataclass
+from math import isfinite
+from typing import Any
+
+from tenfold.chaos.selftest.models.operation import Operation
+
+OperationLog = Callable[[Operation], Callable[[], None]]
+"""Records the invocation of an operation, and returns the function that records its completion."""
+
+
+class History:
+    """Record what a client does, and read what was recorded. Tenfold passes one to `step` and to `check`.
+
+        with history.record("add", key="visits", value=1) as operation:
+            operation.result = await add_visit(client)
+
+    `client` is the number of the client, from 1. It stays the same after a restart, and is 0 in `check`.
+    """
+
+    def __init__(self, client: int = 0, log: OperationLog | None = None, earlier: Iterable[Operation] = ()) -> None:
+        self.client = client
+        self._log = log
+        self._operations = list(earlier)
+
+    @property
+    def operations(self) -> Sequence[Operation]:
+        """The operations in the order of their start: in `check` those of all clients, in `step` this process's."""
+        return tuple(self._operations)
+
+    @contextmanager
+    def record(self, name: str, key: str = "", value: Any = None) -> Iterator[Operation]:
+        """Record a `with` block as one operation. Set the `result` of the operation inside the block.
+
+        The outcome is `ok` if the block ends normally, and `failed` after `operation.fail()`. An exception or a kill
+        makes it `unknown`, because an earlier request may have taken effect. Blocks may be nested or run concurrently.
+
+        `value` and `result` are stored as JSON: bytes become text, tuples become lists, and sets become sorted lists.
+        Raises TypeError for an object that JSON cannot store.
+        """
+        if not isinstance(name, str) or not isinstance(key, str):
+            raise TypeError(f"the name and the key of an operation must be str, not {name!r} and {key!r}")
+        operation = Operation(name, key, to_json(value), client=self.client)
+        if self._log is None:
+            yield operation
+            return
+        complete = self._log(operation)
+        self._operations.append(operation)
+        try:
+            yield operation
+            if operation.outcome != "failed":
+                operation.result = to_json(operation.result)
+                operation.outcome = "ok"
+        except BaseException as error:
+            operation.error = type(error).__name__
+            raise
+        finally:
+            if operation.outcome != "ok":
+                operation.result = None
+            complete()
+
+
+def to_json(value: Any) -> Any:
+    """Return a copy of a value as a history stores it. Raises TypeError if it cannot."""
+    if value is None or isinstance(value, int) or (isinstance(value, float) and isfinite(value)):
+        return json.loads(json.dumps(value))  # without a subclass, such as that of an enum
+    if isinstance(value, str):
+        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, bytes | bytearray):
+        return value.decode(errors="backslashreplace")
+    if isinstance(value, list | tuple):
+        return [to_json(element) for element in value]
+    if isinstance(value, Set):
+        elements = [to_json(element) for element in value]
+        try:
+            return sorted(elements)
+        except TypeError:
+            return sorted(elements, key=json.dumps)
+    if isinstance(value, Mapping):
+        return {str(to_json(key)): to_json(element) for key, element in value.items()}
+    if is_dataclass(value) and not isinstance(value, type):
+        return to_json(asdict(value))
+    kind = repr(value) if isinstance(value, float) else f"a {type(value).__name__}"
+    raise TypeError(f"a history cannot store {kind}; record numbers, text, bytes, None, or lists and dicts of those")

@@ -1,0 +1,16 @@
+"""What a workload file imports: the models, and the types of `history` and its operations.
+
+    model = Counter()
+
+    async def step(client: Client, history: History) -> None:
+        with history.record("add", key="visits", value=1) as operation:
+            operation.result = await add_visit(client)
+
+`tenfold sim run`, `tenfold chaos run` and `tenfold bench load` take such a file as `--workload FILE.py`.
+"""
+
+from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
+from tenfold.chaos.selftest.models.operation import Model, Operation
+from tenfold.chaos.selftest.workloads.user.history import History
+
+__all__ = ["Counter", "History", "Model", "Operation", "Register", "Set"]
