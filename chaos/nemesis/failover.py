@@ -21,10 +21,13 @@ from contextlib import suppress
 from typing import Protocol
 
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 POLL_S = 0.1
 STEP_TIMEOUT_S = 10.0
 """Several elections fit into this time, also on a busy host."""
+ELECTION_TIMEOUTS_PER_STEP = 5
+"""With a long election timeout, the wait for other leaders lasts this many instead."""
 
 
 class Rendezvous:
@@ -55,6 +58,7 @@ class Failover:
         self.shards = shards
         self.is_pause = is_pause
         self.is_clean = is_clean
+        self.election_timeout_s = DEFAULT_TOPOLOGY.election_timeout_s
         self.injected_at = math.inf
         self.prepared = Rendezvous()
         self.asked = Rendezvous()
@@ -81,7 +85,7 @@ class Failover:
         """Let the probes go on once other nodes lead the victim's shards, or the time for that is up."""
         moved_shards: set[int] = set()
         with suppress(TimeoutError):
-            async with asyncio.timeout(STEP_TIMEOUT_S):
+            async with asyncio.timeout(max(STEP_TIMEOUT_S, ELECTION_TIMEOUTS_PER_STEP * self.election_timeout_s)):
                 while not moved_shards.issuperset(self.shards):
                     await asyncio.sleep(POLL_S)
                     moved_shards.update(shard for shard, node in (await cluster.leaders()).items() if node != self.node)
@@ -134,6 +138,7 @@ async def stage_failover(
     """Prepare the probes for a fault of `node`, if it leads a data shard."""
     shards = await led_data_shards(cluster, node, probes)
     failover = Failover(node, shards, is_pause=is_pause, is_clean=is_clean)
+    failover.election_timeout_s = Topology.of(await cluster.shard_map()).election_timeout_s
     if shards:
         await probes.prepare(failover)
     return failover

@@ -205,7 +205,9 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
                     cluster = _open_with_definite_failures(parsed["directory"])
                     connections["cluster"] = await stack.enter_async_context(cluster)
                 if "client" in declared:
-                    client = connect(parsed["directory"], parsed["deadline"])
+                    # The client's own default is the same, but grows with a long election timeout.
+                    has_default = parsed["deadline"] == DEFAULT_DEADLINE_S and not was_passed(context, "deadline")
+                    client = connect(parsed["directory"], None if has_default else parsed["deadline"])
                     connections["client"] = await stack.enter_async_context(client)
                 if connections and context.info_name in BULK_DELETIONS:
                     note(f"using the cluster {describe_location(parsed['directory'])}")

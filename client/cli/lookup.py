@@ -122,7 +122,7 @@ async def open_cluster(directory: Path) -> AsyncIterator[ClusterHandle]:
 
 
 @asynccontextmanager
-async def connect(directory: Path, deadline_s: float) -> AsyncIterator[Client]:
+async def connect(directory: Path, deadline_s: float | None) -> AsyncIterator[Client]:
     """Connect a client to the command's cluster for the block. `deadline_s` is the time limit of each operation.
 
     If the cluster is local and none of its nodes is running, the command fails at once instead of at the deadline.

@@ -7,6 +7,7 @@ The waits use the event loop's timers, so they also work in the simulator.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from functools import partial
@@ -18,6 +19,10 @@ from tenfold.cluster.ports import Channel, Stream
 ZONE_VARIABLE = "TENFOLD_ZONE"
 MESSAGES_IN_FLIGHT_MAX = 64
 """How many replies of a stream are read ahead, so that a slow reader still slows the node."""
+
+
+def zone_in_environment() -> str:
+    return os.environ.get(ZONE_VARIABLE, "").strip()
 
 
 class DistantChannel:

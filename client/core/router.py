@@ -19,7 +19,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, cast
 
-from tenfold.client.core.distance import DistantChannel
+from tenfold.client.core.distance import ZONE_VARIABLE, DistantChannel, zone_in_environment
 from tenfold.client.core.retry import TRY_ANOTHER_NODE_CODES, classify_failure
 from tenfold.client.core.shard_map import MapFollower, Placement
 from tenfold.client.core.tasks import ClientClock, Tasks
@@ -86,7 +86,8 @@ class Router:
         """Wait for the first shard map. Raises a definite TenfoldError if none arrives within `timeout_s` seconds."""
         await self._map.start(timeout_s)
         if self._zone:
-            require_zone("zone", self._zone, {*self.placement.zones.values(), *self.placement.topology.distant_zones})
+            field = ZONE_VARIABLE if self._zone == zone_in_environment() else "zone"
+            require_zone(field, self._zone, {*self.placement.zones.values(), *self.placement.topology.distant_zones})
 
     async def close(self) -> None:
         """Close all connections."""

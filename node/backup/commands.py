@@ -118,12 +118,12 @@ async def restore(
     if they are free.
     """
     from tenfold.cluster.local.layout import Layout
-    from tenfold.node.backup.restore import Topology, restore_backup
+    from tenfold.node.backup.restore import NewSize, restore_backup
 
-    topology = Topology(nodes, replicas, None if zones is None else parse_zones(zones))
+    size = NewSize(nodes, replicas, None if zones is None else parse_zones(zones))
     with definite_failures():  # No error in this block is reported as an unknown outcome.
         with _progress("restore") as report:
-            manifest = await restore_backup(file, Layout(directory), topology, report)
+            manifest = await restore_backup(file, Layout(directory), size, report)
         document = await _start_new_cluster(directory)
     taken_at = datetime.fromtimestamp(manifest.created_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")

@@ -14,6 +14,8 @@ from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import NamedTuple
 
+import msgspec
+
 from tenfold.client.blob.chunk_stores import RemoteChunkStore
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
@@ -23,6 +25,7 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.master_keys import format_ring
 from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.remote.master_keys import exchange_with_majority
+from tenfold.cluster.topology import Topology
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import copy_chunk_files, find_incomplete_chunks, list_chunk_files
 from tenfold.node.backup.file_format import (
@@ -81,6 +84,7 @@ def describe_cluster(layout: Layout) -> Manifest:
         tls=bool(tls_files.ca_file),
         authority=tls_files.read_authority() if tls_files.ca_file else None,
         transport=cluster.transport,
+        topology=cluster.founding_topology,
     )
 
 
@@ -93,7 +97,8 @@ async def _describe_running_cluster(cluster: ClusterHandle) -> Manifest:
     if isinstance(cluster, LocalCluster):
         if not cluster.launcher.processes(cluster.nodes):
             raise TenfoldError(Code.UNAVAILABLE, "no node is running; start the cluster with `tenfold up`")
-        return describe_cluster(cluster.layout)
+        topology = Topology.of(await cluster.shard_map())  # Only the map has the current zone of the leaders.
+        return msgspec.structs.replace(describe_cluster(cluster.layout), topology=topology)
     await cluster.status()  # Later calls then skip the nodes that do not respond.
     shard_map = await cluster.fetch_shard_map()  # The newest map that the running nodes report.
     settings = cluster.settings
@@ -108,6 +113,7 @@ async def _describe_running_cluster(cluster: ClusterHandle) -> Manifest:
         protocols=settings.protocols,
         used_protocols=[name for name in PROTOCOLS if await cluster.has_used_protocol(name)],
         tls="TENFOLD_CA_FILE" in cluster.env(),
+        topology=Topology.of(shard_map),
     )
 
 

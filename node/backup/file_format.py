@@ -34,6 +34,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import StorageFailed
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import Transport
 from tenfold.node.storage.disk import fsync_directory
 
@@ -81,6 +82,7 @@ class Manifest(msgspec.Struct):
     authority: KeyPair | None = None
     """The CA that the clients of a local cluster trust. A remote cluster's CA admits nodes too, so it is left out."""
     transport: Transport | msgspec.UnsetType = msgspec.UNSET
+    topology: Topology = DEFAULT_TOPOLOGY
 
 
 class ShardHeading(msgspec.Struct, tag="shard"):

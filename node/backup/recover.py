@@ -14,17 +14,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout, make_directory
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.ports import StateDamaged
+from tenfold.cluster.topology import Topology
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import copy_chunk_files, list_chunk_files
 from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import BackupWriter, ReportProgress, ShardHeading, read_backup, write_backup
-from tenfold.node.backup.restore import ClusterBuilder, Topology, move_cluster, plan_cluster, staging_area
+from tenfold.node.backup.restore import ClusterBuilder, NewSize, move_cluster, plan_cluster, staging_area
 from tenfold.node.backup.survivors import (
     ShardSurvey,
     SurvivingReplica,
@@ -109,6 +112,7 @@ async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> tupl
     """
     layout = cluster.layout
     async with directory_lock(layout.lock_path):
+        topology = Topology.of(await cluster.shard_map())  # A running node knows the current zone of the leaders.
         await cluster.launcher.stop(cluster.nodes)
         survey = await survey_cluster(cluster)
         survey.require_recoverable()
@@ -116,7 +120,7 @@ async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> tupl
             backup_path = staging.root / "survivors.backup"
             await _back_up_survivors(layout, survey, backup_path, report)
             with read_backup(backup_path) as reader:
-                successor = plan_cluster(reader.manifest, Topology())  # The same size as the old cluster.
+                successor = plan_cluster(replace(reader.manifest, topology=topology), NewSize())  # the same size
                 for entry, predecessor in zip(successor.nodes, cluster.settings.nodes, strict=True):
                     entry.port = predecessor.port
                 builder = ClusterBuilder(reader, successor, report)

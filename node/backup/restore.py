@@ -19,6 +19,8 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.local.client_tls import TLS_DIRECTORY, ClientTls
@@ -50,7 +52,7 @@ from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen import meta_pb2
 
 
-class Topology(NamedTuple):
+class NewSize(NamedTuple):
     """The size of a restored cluster. None keeps the original's setting, as far as the nodes allow."""
 
     nodes: int | None = None
@@ -58,14 +60,14 @@ class Topology(NamedTuple):
     zones: Sequence[str] | None = None
 
 
-async def restore_backup(path: Path, layout: Layout, topology: Topology, report: ReportProgress) -> Manifest:
+async def restore_backup(path: Path, layout: Layout, size: NewSize, report: ReportProgress) -> Manifest:
     """Create a cluster in `layout` from the backup at `path`, without starting it, and return the backup's manifest.
 
     After an error, the partly built cluster is deleted.
     """
     _require_vacant(layout)
     with read_backup(path) as reader:
-        builder = ClusterBuilder(reader, plan_cluster(reader.manifest, topology), report)
+        builder = ClusterBuilder(reader, plan_cluster(reader.manifest, size), report)
         builder.verify()
         async with _create_and_lock_directory(layout):
             _require_vacant(layout)  # Again, now that the lock keeps other commands out.
@@ -137,15 +139,25 @@ def move_cluster(source: Layout, target: Layout, *, with_keys: bool = True) -> N
     fsync_directory(source.root)
 
 
-def plan_cluster(manifest: Manifest, topology: Topology) -> ClusterFile:
-    """Return the settings of the new cluster, with free ports. Raises InvalidArgument for an invalid `topology`."""
-    node_count = len(manifest.zones) if topology.nodes is None else topology.nodes  # `zones` has an entry per node.
-    replicas = _default_replicas(manifest, node_count) if topology.replicas is None else topology.replicas
-    zones = [zone for zone in manifest.zones if zone] if topology.zones is None else topology.zones
+def plan_cluster(manifest: Manifest, size: NewSize) -> ClusterFile:
+    """Return the settings of the new cluster, with free ports. Raises InvalidArgument for an invalid `size`.
+
+    The round trips and the leaders' zone are kept as far as the new cluster has their zones.
+    """
+    node_count = len(manifest.zones) if size.nodes is None else size.nodes  # `zones` has an entry per node.
+    replicas = _default_replicas(manifest, node_count) if size.replicas is None else size.replicas
+    zones = [zone for zone in manifest.zones if zone] if size.zones is None else size.zones
     check_settings(node_count, replicas, manifest.shards, zones)
     protocol_ports = list(manifest.protocols.ports.values()) if manifest.protocols else []
     ports = free_ports(node_count, avoid=protocol_ports)
-    cluster = new_cluster(node_count, replicas, manifest.shards, zones, ports, manifest.repair_after_s)
+    topology = manifest.topology
+    if size.zones is not None:
+        topology = replace(
+            topology, round_trips=tuple(trip for trip in topology.round_trips if {trip.zone, trip.other} <= set(zones))
+        )
+    if topology.leaders not in zones[:node_count]:
+        topology = replace(topology, leaders="")
+    cluster = new_cluster(node_count, replicas, manifest.shards, zones, ports, manifest.repair_after_s, topology)
     cluster.defaults = manifest.defaults
     cluster.protocols = manifest.protocols
     cluster.transport = manifest.transport

@@ -16,8 +16,9 @@ from collections.abc import Awaitable, Callable
 
 import structlog
 
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken, Dial, DiskFull, StorageFailed
+from tenfold.cluster.topology import Topology
 from tenfold.node.config import NodeConfig
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.storage.identity import Identity, MirroredFile
@@ -160,9 +161,16 @@ class Joiner:
         """Adopt the map and then record the epoch of the loss, which allows the map's replicas to be opened.
 
         Raises WRONG_CLUSTER if the map belongs to another cluster, or if the reply lacks the map or the epoch.
+        Raises InvalidArgument if the cluster has another election timeout, since no member would accept this node.
         """
         if reply.map.cluster_id != self._config.cluster or not reply.map.epoch or not reply.epoch:
             raise TenfoldError(Code.WRONG_CLUSTER, f"the shard map belongs to cluster {reply.map.cluster_id.hex()!r}")
+        configured_ms, cluster_ms = (
+            self._config.topology.election_timeout_ms,
+            Topology.of(reply.map).election_timeout_ms,
+        )
+        if configured_ms != cluster_ms:
+            raise invalid("node.json", f"the election timeout is {configured_ms}ms, but the cluster has {cluster_ms}ms")
         log.info("joined the cluster", epoch=reply.map.epoch, lost=self._loss.epoch is None)
         await self._map.update(reply.map)
         if self._loss.epoch is None:

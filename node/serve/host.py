@@ -54,7 +54,8 @@ def _check_options_suit_directory(host: HostDirectory, options: ServeOptions) ->
     if Layout(host.root).exists():
         raise invalid("dir", f"{host.root} contains a local cluster of `tenfold up`; choose another directory")
     if not options.init and options.new_cluster != NewCluster():
-        raise invalid("init", "is needed for --expect, --shards, --replicas, --protocols, --repair-after and --no-auth")
+        names = "--expect, --shards, --replicas, --protocols, --repair-after, --election-timeout and --no-auth"
+        raise invalid("init", f"is needed for {names}")
     if host.exists():
         return
     if stray := next(host.root.glob(f"*/{NODE_FILE}"), None):

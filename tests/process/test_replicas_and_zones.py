@@ -1,8 +1,13 @@
 """`tenfold replicas` and zones as the targets of faults, on real nodes."""
 
+import asyncio
+import time
+from statistics import median
+
 import pytest
 
-from tenfold import LocalCluster
+from tenfold import Client, LocalCluster
+from tests.chaos.selftest.sim.zone_world import ZONE_RTT, ZONES, simulated_put_ms
 from tests.process.command import run_json, tenfold
 from tests.process.endpoint_faults import eventually
 from tests.process.protocol_drivers import Sqs
@@ -49,3 +54,42 @@ def test_the_shared_addresses_leave_a_partitioned_zone_that_has_most_nodes(tmp_p
                 sqs.create()
     finally:
         tenfold("down", "--purge", "--dir", directory)
+
+
+async def median_put_ms(directory, zone):
+    async with Client.from_directory(directory, zone=zone) as client:
+        times_ms = []
+        for _ in range(15):
+            started = time.monotonic()
+            await client.kv.put("k", "v")
+            times_ms.append(1000 * (time.monotonic() - started))
+    return median(times_ms)
+
+
+@pytest.mark.long
+def test_distances_outlast_healing_and_the_zone_of_the_leaders_a_restart(tmp_path):
+    directory = tmp_path / "cluster"
+    settings = ["--zones", "us,eu,ap", "--zone-rtt", "us:eu=80ms,us:ap=120ms,eu:ap=40ms", "--leaders", "us"]
+    try:
+        run_json(directory, "up", "--nodes", 3, "--shards", 1, "--protocols", "none", *settings)
+        run_json(directory, "heal")
+        assert asyncio.run(median_put_ms(directory, "ap")) > 0.95 * (120 + 80), "a busy host only adds to that"
+        assert tenfold("leaders", "mars", "--dir", directory).returncode == 64
+        assert run_json(directory, "leaders", "eu")["led_by_zone"] == {"eu": 2}
+        run_json(directory, "down")
+        refusal = tenfold("up", "--election-timeout", "2s", "--dir", directory)
+        assert refusal.returncode == 64 and b"--election-timeout" in refusal.stderr
+        run_json(directory, "up")
+        status = run_json(directory, "status")
+        assert (status["leader_zone"], status["zone_rtt_ms"]["ap:eu"]) == ("eu", 40)
+    finally:
+        tenfold("down", "--purge", "--dir", directory)
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_real_puts_take_as_long_as_the_simulated_ones():
+    async with LocalCluster(shards=2, zones=ZONES, zone_rtt=ZONE_RTT, leaders="us", protocols=[]) as cluster:
+        for zone in ZONES:
+            simulated_ms = await asyncio.to_thread(simulated_put_ms, zone)
+            assert await median_put_ms(cluster.directory, zone) == pytest.approx(simulated_ms, rel=0.2, abs=5)

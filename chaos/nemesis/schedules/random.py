@@ -29,6 +29,7 @@ from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.staged import StagedFault
 from tenfold.cluster.local.health import voters_by_shard
 from tenfold.cluster.local.node_client import current_leaders
+from tenfold.cluster.topology import Topology
 
 FIRST_FAULT_S = 1.0
 INTERVAL_S = (1.5, 2.1)
@@ -38,7 +39,9 @@ DOWN_S = (0.1, 0.4)
 LEADER_SHARE = 0.6
 """The share of faults that aim at a leader."""
 FAULT_DURATION_S = 2.5
-"""The minimum duration of every fault except a kill. It is longer than an election and most leases."""
+"""The minimum duration of every fault except a kill. It is longer than an election and most leases.
+
+It grows in proportion to an election timeout of more than one second."""
 VICTIM_POLL_S = 0.3
 """How often a fault that is due looks for a node that the cluster can spare."""
 OVERTIME_S = 4 * STATUS_TIMEOUT_S
@@ -158,6 +161,7 @@ class RandomSchedule:
         self._ambush = ambush
         self._must_wait = must_wait
         self._replica_sets: ReplicaSets = {}
+        self._fault_duration_s = FAULT_DURATION_S
         self._absent_nodes: set[str] = set()
         self._kinds_run: set[type[NodeFault]] = set()
         self._stageable_runs: Counter[type[NodeFault]] = Counter()
@@ -166,7 +170,9 @@ class RandomSchedule:
 
     async def start(self) -> None:
         """Read the replica sets. A node that does not respond now counts as down and is left alone."""
-        self._replica_sets = voters_by_shard(await self._cluster.shard_map())
+        shard_map = await self._cluster.shard_map()
+        self._replica_sets = voters_by_shard(shard_map)
+        self._fault_duration_s = FAULT_DURATION_S * max(1.0, Topology.of(shard_map).election_timeout_s)
         statuses = await self._cluster.status(STATUS_TIMEOUT_S)
         self._absent_nodes = {status.node for status in statuses if status.reply is None}
         self._nemesis.down.update(self._absent_nodes)
@@ -322,7 +328,7 @@ class RandomSchedule:
 
     async def _recover(self, fault: NodeFault, down_s: float) -> None:
         """Undo a kill after `down_s`, and any other fault after its minimum and `down_s`. Then wait for the victim."""
-        minimum_s = fault.long_length_s if fault.is_long else FAULT_DURATION_S
+        minimum_s = fault.long_length_s if fault.is_long else self._fault_duration_s
         waits = [asyncio.sleep(down_s if fault.step.effects & Effect.KILLS else minimum_s + down_s)]
         if isinstance(fault, StagedFault):
             waits.append(fault.wait_for_probes())

@@ -16,7 +16,7 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.handle import ClusterHandle
 
 CUT_OFF_BEFORE_KILL_S = 0.5
-"""Half of the shortest election timeout, so that the victim still takes itself for the leader when it dies."""
+"""At most half an election timeout, so that the victim still takes itself for the leader when it dies."""
 
 
 class StagedFault(NodeFault):
@@ -48,7 +48,8 @@ class StagedFault(NodeFault):
                 await self._cut_off(Direction.IN)
                 await asyncio.sleep(POLL_S)
             await self._cut_off(Direction.BOTH)
-            await asyncio.gather(asyncio.sleep(CUT_OFF_BEFORE_KILL_S), self._failover.confirm_leader(self._cluster))
+            cut_off_s = min(CUT_OFF_BEFORE_KILL_S, self._failover.election_timeout_s / 2)
+            await asyncio.gather(asyncio.sleep(cut_off_s), self._failover.confirm_leader(self._cluster))
         elif self._failover.is_pause:
             await self._cut_off(Direction.BOTH)
         await self._fault.inject()

@@ -7,11 +7,12 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.raft.configuration import Configuration
+from tenfold.cluster.topology import parse_topology
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import find_incomplete_chunks
 from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
-from tenfold.node.backup.restore import Topology, plan_cluster
+from tenfold.node.backup.restore import NewSize, plan_cluster
 from tenfold.node.backup.seed import INDEX_EPOCH_S, restored_index
 from tenfold.node.backup.survivors import ShardSurvey, SurvivingReplica
 from tenfold.node.engines.postgres.election import majority
@@ -118,4 +119,19 @@ def test_a_postgres_archive_cannot_write_outside_its_data_directory(tmp_path, na
 )
 def test_the_default_replication_factor_follows_the_number_of_nodes(original_nodes, original_replicas, nodes, replicas):
     manifest = Manifest(1, "00" * 16, 4, original_replicas, [""] * original_nodes, None, 1, None)
-    assert plan_cluster(manifest, Topology(nodes)).replication_factor == replicas
+    assert plan_cluster(manifest, NewSize(nodes)).replication_factor == replicas
+
+
+@pytest.mark.parametrize(
+    ("size", "zone_rtt", "leaders"),
+    [
+        (NewSize(), "a:b=10ms,a:c=20ms", "c"),
+        (NewSize(nodes=2), "a:b=10ms,a:c=20ms", None),
+        (NewSize(zones=["a", "b", "d"]), "a:b=10ms", None),
+    ],
+)
+def test_a_restored_cluster_keeps_the_timeout_and_the_settings_of_the_zones_that_it_has(size, zone_rtt, leaders):
+    zones = ["a", "b", "c"]
+    topology = parse_topology(zones, "a:b=10ms,a:c=20ms", "c", "2s")
+    manifest = Manifest(1, "00" * 16, 4, 3, zones, None, 1, None, topology=topology)
+    assert plan_cluster(manifest, size).founding_topology == parse_topology(zones, zone_rtt, leaders, "2s")

@@ -13,7 +13,7 @@ from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
 from tenfold.node.backup.recover import replace_cluster
-from tenfold.node.backup.restore import Topology, restore_backup
+from tenfold.node.backup.restore import NewSize, restore_backup
 from tenfold.node.backup.survivors import open_stopped_node
 from tenfold.node.engines.database.connection import Connection
 from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
@@ -44,7 +44,7 @@ async def restored(tmp_path):
     with write_backup(tmp_path / "backup", MANIFEST) as writer, writer.section(ShardHeading(1, APPLIED_INDEX, 2, 900)):
         writer.write(PAIR.pack(len(key), len(value)) + key + value)
     layout = Layout(tmp_path / "cluster")
-    await restore_backup(tmp_path / "backup", layout, Topology(), report=lambda *progress: None)
+    await restore_backup(tmp_path / "backup", layout, NewSize(), report=lambda *progress: None)
     return layout
 
 

@@ -3,7 +3,9 @@
 import pytest
 
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.topology import Topology
 from tenfold.node.serve.founding import Founder, Founding, check_request
+from tenfold.node.serve.options import NewCluster, ServeOptions
 from tenfold.proto.gen.trust_pb2 import EnrollRequest
 
 
@@ -24,6 +26,15 @@ def test_a_host_that_comes_back_empty_replaces_its_entry_and_is_not_counted_twic
     assert founding.is_complete and [founder.node for founder in founding.founders] == ["n1", "n2", "third"]
     first_maps = [founding.config_of(founder).first_map() for founder in founding.founders]
     assert first_maps[0] == first_maps[1] == first_maps[2]
+
+
+def test_every_founder_gets_the_election_timeout_and_one_that_asks_for_another_is_refused(founding):
+    founding.topology = Topology(election_timeout_ms=2000)
+    founding.add(request("a", "two:1"))
+    config = founding.config_of(founding.founders[1])
+    assert ServeOptions("two:1", "two:1").apply(config).topology.election_timeout_ms == 2000
+    with pytest.raises(InvalidArgument, match=r"election_timeout: .* as 2000ms"):
+        ServeOptions("two:1", "two:1", new_cluster=NewCluster(election_timeout_ms=1000)).apply(config)
 
 
 def test_a_lone_founder_keeps_the_replication_factor_to_grow_into(founding):

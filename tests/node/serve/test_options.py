@@ -22,6 +22,8 @@ FULL_TOKEN = f"tenfold1-{'0' * 64}::tenfold:s3cret"
         ("--init --token s3cret", "at least 16"),
         (f"--init --token {FULL_TOKEN}", "would start a second one"),
         ("--init --expect 0", "--expect: 0"),
+        ("--init --election-timeout 10ms", "--election-timeout: 10ms"),
+        (f"--join 127.0.0.1:1 --token {FULL_TOKEN} --election-timeout 2s", "--init: is needed"),
         ("--init --shards 0", "--shards: 0"),
         ("--init --name ../x", "--name: "),
         ("--init --port gopher=1", "PROTOCOL=PORT"),

@@ -1,89 +1,13 @@
 """Distant zones, the zone of the leaders and the election timeout, on production nodes and clients in virtual time."""
 
 import asyncio
-from statistics import median
 
 import pytest
 
-from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
-from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
-from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
-from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.cluster import Termination
 from tenfold.cluster.errors import InvalidArgument
-from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.topology import parse_topology
-from tenfold.proto.gen.node_pb2 import SetLeadersRequest
-
-ZONES = ("us", "eu", "ap")
-ZONE_RTT = "us:eu=10ms,us:ap=70ms,eu:ap=140ms"
-SYNC_S = 0.0005
-
-
-class World:
-    def __init__(self, nodes=3, replicas=3, **settings):
-        self.loop = SimLoop(1)
-        self.transcript = Transcript(self.loop.time)
-        topology = parse_topology(ZONES, **settings)
-        self.cluster = SimCluster(
-            self.loop,
-            self.transcript,
-            1,
-            DEFAULT,
-            nodes=nodes,
-            shards=2,
-            replicas=replicas,
-            zones=ZONES,
-            topology=topology,
-        )
-        self.clients = []
-
-    def run(self, scenario):
-        async def main():
-            for name, host in self.cluster.hosts.items():
-                host.storage.sync_s = SYNC_S
-                self.cluster.boot(name)
-            self.cluster.add_client_processes(1)
-            try:
-                async with asyncio.timeout(120):
-                    await self.until(lambda: None not in self.leader_zones())
-                    return await self.loop.start(self.cluster.client_processes[0], scenario(self), "scenario")
-            finally:
-                await self.cluster.close()
-
-        restore_logging = self.transcript.capture_logs()
-        try:
-            result = run(self.loop, main())
-        finally:
-            restore_logging()
-        assert not self.loop.problems
-        assert not self.cluster.oracles.violations
-        return result
-
-    async def until(self, condition):
-        while not condition():
-            await asyncio.sleep(0.01)
-
-    def leader_zones(self):
-        return {self.cluster.zones.get(self.cluster.leader(shard)) for shard in range(3)}
-
-    def client(self, zone=None):
-        process = self.cluster.client_processes[0]
-        return self.cluster.client(process.host, list(self.cluster.network.names), process.clock, zone=zone)
-
-    async def median_ms(self, operation):
-        times_ms = []
-        for _ in range(5):
-            started = self.loop.now
-            await operation()
-            times_ms.append(1000 * (self.loop.now - started))
-        return median(times_ms)
-
-    async def set_leaders(self, zone):
-        channel = SimChannel(self.cluster.network, self.cluster.address_of(self.cluster.leader(0)))
-        try:
-            await channel.call("Node", "SetLeaders", SetLeadersRequest(zone=zone), timeout_s=5)
-        finally:
-            await channel.close()
+from tenfold.cluster.topology import Topology, parse_topology
+from tests.chaos.selftest.sim.zone_world import ZONE_RTT, ZONES, World
 
 
 @pytest.mark.parametrize(
@@ -121,6 +45,7 @@ def test_client_in_an_unknown_zone_is_refused():
     World().run(scenario)
 
 
+@pytest.mark.long
 def test_changed_preference_survives_a_restart_and_gives_way_while_its_zone_is_down():
     async def scenario(world):
         cluster = world.cluster
@@ -144,6 +69,7 @@ def test_changed_preference_survives_a_restart_and_gives_way_while_its_zone_is_d
     World(zone_rtt=ZONE_RTT, leaders="us").run(scenario)
 
 
+@pytest.mark.long
 def test_second_replica_in_the_zone_leads_while_the_first_is_down():
     async def scenario(world):
         world.cluster.terminate("n1", Termination.KILL)
@@ -153,7 +79,7 @@ def test_second_replica_in_the_zone_leads_while_the_first_is_down():
     World(nodes=5, replicas=5, leaders="us").run(scenario)
 
 
-@pytest.mark.parametrize("timeout_s", [0.2, 5])
+@pytest.mark.parametrize("timeout_s", [0.2, pytest.param(5, marks=pytest.mark.long)])
 def test_client_fails_over_from_a_frozen_leader_in_a_time_that_follows_the_timeout(timeout_s):
     async def scenario(world):
         async with world.client() as client:
@@ -186,5 +112,18 @@ def test_node_with_another_timeout_takes_no_part(other_timeout, monkeypatch):
         await asyncio.sleep(1)
         peers = {name: list(host.node.peers.up()) for name, host in world.cluster.hosts.items()}
         assert peers == {"n1": ["n2"], "n2": ["n1"], "n3": []}
+
+    world.run(scenario)
+
+
+def test_joining_node_with_another_timeout_exits_with_the_reason(monkeypatch):
+    world = World(election_timeout="2s")
+
+    async def scenario(world):
+        cluster = world.cluster
+        monkeypatch.setattr(cluster, "topology", Topology())
+        cluster.boot(cluster.add_host())
+        await world.until(lambda: cluster.oracles.violations)
+        assert "the election timeout is 1000ms, but the cluster has 2000ms" in cluster.oracles.violations.pop().text
 
     world.run(scenario)
