@@ -51,6 +51,8 @@ class Ports:
     """Starts a background task."""
     boot_id: str
     """Identifies the current boot of the host. Writes that were not synced are lost only if it has changed."""
+    stopwatch: Callable[[], float] | None = None
+    """Returns monotonic seconds that no injected clock fault distorts. With None, the node uses `clock`."""
     process: Callable[[], ProcessStats] = ProcessStats
     """Returns the current resource usage of the process."""
     protocol_ports: Mapping[str, int] = field(default_factory=dict)

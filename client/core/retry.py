@@ -10,7 +10,7 @@ any attempt is in doubt is never reported as a definite failure.
 
 from __future__ import annotations
 
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, Random
 
@@ -89,12 +89,13 @@ def final_error(error: TenfoldError, in_doubt: bool) -> TenfoldError:
 class FailureHistory:
     """A summary of one shard's consecutive failed attempts, used to explain a missed deadline."""
 
-    __slots__ = ("leaderless", "reached", "since")
+    __slots__ = ("leaderless", "reached", "since", "trouble")
 
     def __init__(self, now: float) -> None:
         self.since = now  # when the failures began, on the client's monotonic clock
         self.leaderless = False  # whether a replica replied that it knows of no leader
         self.reached = False  # whether any attempt was sent
+        self.trouble = ""  # what an unhealthy node last said about itself
 
     def add(self, error: TenfoldError, leader_hint: str) -> None:
         """Record a failed attempt. `leader_hint` is the leader that the reply named, or "" if it named none."""
@@ -102,6 +103,8 @@ class FailureHistory:
             self.leaderless = True
         if error.code is not Code.UNREACHABLE:
             self.reached = True
+        if UNHEALTHY in error.message:
+            self.trouble = error.message
 
 
 def deadline_error(
@@ -120,6 +123,8 @@ def deadline_error(
     """
     cause = _diagnose_timeout(last_error, history, now)
     message = f"shard {shard}: {cause.message}" if shard else cause.message
+    if history is not None and history.trouble not in message:
+        message += f"; {history.trouble}"
     if in_doubt:
         return TenfoldError(Code.DEADLINE_EXCEEDED, f"{message}; the request may or may not have been applied")
     if cause.code is Code.DEADLINE_PASSED:

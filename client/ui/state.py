@@ -41,7 +41,7 @@ STATUS_WITHOUT_REPLY = {
 
 
 class NodeView(msgspec.Struct, frozen=True):
-    """A node and what can be done to it. `trouble` explains why it exited or cannot start."""
+    """A node and what can be done to it. `trouble` explains why it exited, cannot start or hangs."""
 
     name: str
     status: NodeStatus
@@ -124,9 +124,9 @@ def describe_nodes(connection: Connection, samples: Sequence[NodeSample]) -> lis
         status = NodeStatus(sample.state)
         trouble = ""
         if sample.node in conditions:
-            condition, _ = conditions[sample.node]
+            condition, process = conditions[sample.node]
             status = STATUS_WITHOUT_REPLY[condition]
-            trouble = launcher.trouble(sample.node) if condition is Condition.DOWN else ""
+            trouble = launcher.explain_silence(sample.node, process)
         buttons = _node_buttons(connection, sample.node, status) if sample.node in local_nodes else []
         views.append(NodeView(sample.node, status, trouble, sample, buttons))
     return views

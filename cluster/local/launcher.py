@@ -34,6 +34,7 @@ from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, zone_for
 from tenfold.cluster.local.copies import exclusive_start
 from tenfold.cluster.local.free_ports import PortClaims, assign_node_ports, claim_standard_ports, free_ports, is_free
+from tenfold.cluster.local.hanging_disk import describe_hang
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import ProtocolSettings, update_settings
@@ -151,6 +152,10 @@ class Launcher:
         if self.layout.is_lost(cluster.entry(node)):
             return DATA_LOST_MESSAGE
         return self.layout.shutdown_reason(node) if self.layout.read_run(node) else self.layout.last_error(node)
+
+    def explain_silence(self, node: str, process: psutil.Process | None) -> str:
+        """Return why a node with this process, or without one, has not answered, or "" if that is not known."""
+        return self.trouble(node) if process is None else describe_hang(process.pid)
 
     async def start(self, nodes: Sequence[str], *, base_port: int | None = None) -> list[str]:
         """Start those of `nodes` that are down, wait until they listen, and return their names.

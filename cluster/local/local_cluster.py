@@ -415,7 +415,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
                 condition=condition,
                 pid=process.pid if process else None,
                 reply=replies.get(entry.node),
-                trouble=self.launcher.trouble(entry.node) if condition is Condition.DOWN else "",
+                trouble="" if entry.node in replies else self.launcher.explain_silence(entry.node, process),
                 metrics_url=run.metrics_url if run else "",
             )
             statuses.append(status)

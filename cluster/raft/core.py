@@ -267,6 +267,11 @@ class RaftCore(State):
         quiescence.wake(self)
         transfer.begin(self, target)
 
+    def step_down(self) -> None:
+        """Stop leading, without naming a successor. Unlike a transfer, this needs no write and no message."""
+        if self.role is LEADER:
+            become_follower(self, self.term, NOBODY)
+
     def peer_disconnected(self, replica: int) -> None:
         """Handle the hint that the connection to `replica` broke.
 

@@ -197,6 +197,7 @@ class Sampler:
             log_bytes=status.log_bytes,
             cpu_cores=node.cpu_cores if is_up else 0.0,
             disk_full=bool(status.counters.get("disk_full")),
+            trouble=status.trouble,
             has_telemetry=is_up and node.has_telemetry,
         )
 

@@ -34,6 +34,8 @@ class NodeSample(msgspec.Struct, frozen=True):
     cpu_cores: float = 0.0
     """The CPU time that it used per second since its last reply."""
     disk_full: bool = False
+    trouble: str = ""
+    """Why it is unhealthy although it answers, such as a disk that hangs."""
     has_telemetry: bool = False
     """False for an older release, which reports neither traffic nor events."""
 

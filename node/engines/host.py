@@ -19,6 +19,7 @@ from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.placement.cluster_map import ClusterMap
+from tenfold.node.placement.health import HealthMonitor
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.ports import Ports
@@ -58,6 +59,7 @@ class HostNode(Protocol):
     meta: MetaLeader
     shards: LocalShards
     ready_loop: ReadyLoop
+    health: HealthMonitor
     peers: Peers
     faults: NodeFaults
     access: CredentialTable

@@ -21,6 +21,7 @@ class RoundTrips:
     def __init__(self, monotonic: Callable[[], float]) -> None:
         self.by_peer: defaultdict[str, Histogram] = defaultdict(Histogram)
         self._monotonic = monotonic
+        self._latest: dict[str, tuple[int, float]] = {}  # when a peer's last round trip ended, and its seconds
         self._offsets_us: dict[str, int] = {}  # a peer's last timestamp, minus the local clock at its arrival
 
     def stamp(self, peer: str, heartbeat: peer_pb2.Frame) -> peer_pb2.Frame:
@@ -45,7 +46,14 @@ class RoundTrips:
         if frame.sent_us:
             self._offsets_us[peer] = frame.sent_us - now_us
         if 0 < frame.echo_us <= now_us:
-            self.by_peer[peer].observe((now_us - frame.echo_us) / MICROSECONDS_PER_S)
+            seconds = (now_us - frame.echo_us) / MICROSECONDS_PER_S
+            self.by_peer[peer].observe(seconds)
+            self._latest[peer] = (now_us, seconds)
+
+    def recent_s(self, *, within_s: float) -> dict[str, float]:
+        """Return the last round-trip time of each peer that has had one in the last `within_s` seconds."""
+        oldest_us = self._now_us() - within_s * MICROSECONDS_PER_S
+        return {peer: seconds for peer, (ended_us, seconds) in self._latest.items() if ended_us >= oldest_us}
 
     def _now_us(self) -> int:
         return int(self._monotonic() * MICROSECONDS_PER_S)

@@ -1,8 +1,8 @@
 """Transfer a node's leaderships before it stops, so that its shards need no election.
 
-Each shard goes to its most up-to-date follower, and a failed transfer is retried. Meanwhile the node keeps serving and
-redirects clients. Its heartbeats announce that it is stopping, so that no peer transfers leadership back. A shard that
-no follower can take is left to an election.
+Each shard goes to its most up-to-date healthy follower, and a failed transfer is retried. Meanwhile the node keeps
+serving and redirects clients. Its heartbeats announce that it is stopping, so that no peer transfers leadership back. A
+shard that no follower can take is left to an election.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Set
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.types import Role
+from tenfold.node.placement.health import HealthMonitor
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.peer_events import PeerEvents
 from tenfold.node.replication.replica import Replica
@@ -24,7 +25,7 @@ LINGER_S = 0.2
 
 
 async def transfer_all_leaderships(
-    shards: LocalShards, peers: Peers, events: PeerEvents, clock: Clock, limits: Limits
+    shards: LocalShards, peers: Peers, events: PeerEvents, health: HealthMonitor, clock: Clock, limits: Limits
 ) -> None:
     """Transfer leaderships until none is left that a peer can take, or TRANSFER_TIMEOUT_S has passed.
 
@@ -34,7 +35,7 @@ async def transfer_all_leaderships(
     was_transferring = False
     while clock.monotonic() < deadline:
         up = {node for node in peers.up() if not events.is_stopping(node)}
-        in_progress = [start_transfer(replica, up) for replica in shards.led_replicas()]
+        in_progress = [start_transfer(replica, health.successors(replica, up)) for replica in shards.led_replicas()]
         if not any(in_progress):
             break
         was_transferring = True

@@ -3,7 +3,7 @@
 Quiescent (idle) shards send no Raft heartbeats and rely on node heartbeats instead (`node_heartbeat_ms`). Waking a
 shard ends its quiescence. The shards shared with a peer are woken when it connects, disconnects, restarts, changes its
 number of led shards or becomes *suspected*, that is, has been silent for an election timeout. A broken connection also
-shortens a follower's election timeout, which pre-vote makes safe.
+shortens a follower's election timeout, which pre-vote makes safe. So does a peer's withdrawal (see `health.py`).
 
 After changing a replica's Raft core, this module calls `mark_dirty`, so that the Raft ready loop steps the replica.
 """
@@ -34,6 +34,7 @@ class PeerEvents:
         self.heartbeats: dict[str, peer_pb2.NodeHeartbeat] = {}
         """The last heartbeat of each peer whose connection is open."""
         self._suspected: set[str] = set()
+        self._interruptions: dict[str, bool] = {}  # See `take_interruptions`.
         self._outdated_folder: asyncio.Future[str] | None = None
 
     def connect(
@@ -73,6 +74,7 @@ class PeerEvents:
     def on_peer_down(self, node: str) -> None:
         """Report the broken connection to the shards shared with the peer."""
         self.heartbeats.pop(node, None)
+        self._interruptions.setdefault(node, False)
         for replica, peer_id in self._shared_replicas(node):
             replica.note_disconnect(peer_id)
 
@@ -104,6 +106,12 @@ class PeerEvents:
         """
         previous = self.heartbeats.get(node)
         self.heartbeats[node] = heartbeat
+        if heartbeat.stopping:
+            self._interruptions.setdefault(node, True)
+        if heartbeat.health.withdrawn:
+            if previous is None or not previous.health.withdrawn:
+                self._on_withdrawal(node)
+            return  # It vouches for no shard any more.
         if previous is None:  # The first heartbeat shows that the peer's votes can reach this node.
             for replica, _ in self._shared_replicas(node):
                 replica.campaign_if_new_shard()
@@ -115,6 +123,22 @@ class PeerEvents:
                 replica.note_leader_heartbeat(now)
         if heartbeat.epoch > self._shards.map.epoch and (address := self._shards.map.addresses().get(node)):
             self._schedule_map_fetch(address)
+
+    def _on_withdrawal(self, node: str) -> None:
+        """Bring forward the elections in the shards that the peer has given up."""
+        for replica, peer_id in self._shared_replicas(node):
+            replica.elections.note_withdrawal(peer_id)
+            replica.note_disconnect(peer_id)
+
+    def take_interruptions(self) -> dict[str, bool]:
+        """Return the peers that have stopped or disconnected since the last call, and whether each announced it."""
+        interruptions, self._interruptions = self._interruptions, {}
+        return interruptions
+
+    def reports_health(self, node: str) -> bool:
+        """Return whether the peer's heartbeats have a health report, which those of release 0.7.0 lack."""
+        heartbeat = self.heartbeats.get(node)
+        return heartbeat is not None and heartbeat.HasField("health")
 
     def forget(self, node: str) -> None:
         """Discard what is known about a node that is no longer a member."""

@@ -14,6 +14,9 @@ A shard is quiescent while it is idle and sends no Raft heartbeats.
 Each change of a row increments its version, and a Raft configuration records the version of the row that it implements.
 Once the group has committed a change, the placement driver (`driver.py`) *settles* the row: it records the result, so
 that the row lists only voters again. cluster/ring/leaders.py picks the preferred leader among them.
+
+Health overrides that preference (see `health.py`). A slow node hands its shards over, and leadership goes only to a
+replica that reaches a majority.
 """
 
 from __future__ import annotations
@@ -34,6 +37,7 @@ from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import VOTER, staying_replicas
 from tenfold.cluster.types import Role
 from tenfold.node.placement.cluster_map import ClusterMap
+from tenfold.node.placement.health import HealthMonitor
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.meta_pb2 import Member, Shard, ShardMap
@@ -72,6 +76,7 @@ class LeaderView:
     - `responding` holds the replicas that replied recently, including the leader.
     - `caught_up` holds the replicas that have all or nearly all of the log and are on nodes that are up.
     - `match` is each replica's match index.
+    - `passed_over` holds the voters that should not lead, because they are unhealthy or healthier ones exist.
     """
 
     leader_id: int
@@ -79,6 +84,7 @@ class LeaderView:
     responding: Set[int]
     caught_up: Set[int]
     match: Mapping[int, int]
+    passed_over: Set[int] = frozenset()
 
 
 def next_step(row: Shard, view: LeaderView) -> Step | None:
@@ -156,7 +162,11 @@ def _change_voters(row: Shard, view: LeaderView, new_voters: list[int]) -> Step 
         successors = [replica_id for replica_id in new_voters if replica_id in voters]
         ready_successors = [replica_id for replica_id in successors if replica_id in view.caught_up]
         if ready_successors:
-            best = max(ready_successors, key=lambda successor: (successor in view.responding, view.match[successor]))
+            healthiest = [successor for successor in ready_successors if successor not in view.passed_over]
+            best = max(
+                healthiest or ready_successors,
+                key=lambda successor: (successor in view.responding, view.match[successor]),
+            )
             return HandOver(best)
         if successors:
             return None
@@ -191,8 +201,10 @@ class Reconciler:
     A quiescent shard is woken only if there is a step to take.
     """
 
-    def __init__(self, shards: LocalShards, map: ClusterMap, limits: Limits) -> None:
+    def __init__(self, shards: LocalShards, map: ClusterMap, health: HealthMonitor, limits: Limits) -> None:
+        self.health_transfers = 0  # How many transfers it has started because this node was slow.
         self._shards = shards
+        self._health = health
         self._map = map
         self._limits = limits
         self._next_run_at_s = 0.0
@@ -232,6 +244,8 @@ class Reconciler:
             row = self._map.shard(replica.shard)
             if row is None or self._is_finished(replica, row):
                 continue
+            if self._health.is_slow and self._leave_slow_node(replica, row, now, up - departing_nodes):
+                continue
             if is_settled(row, replica.core.configuration):
                 target = preferred_leader(self._map.current, row, departing_nodes)
                 if self._transfer_to_preferred(replica, target, now, up, may_transfer):
@@ -246,8 +260,10 @@ class Reconciler:
     def _is_finished(self, replica: Replica, row: Shard | None) -> bool:
         """Return whether the shard was marked as finished, and its row and Raft configuration are unchanged since.
 
-        A shard is marked once its row is settled and this replica is its preferred leader.
+        A shard is marked once its row is settled and this replica is its preferred leader. On a slow node, none is.
         """
+        if self._health.is_slow:
+            return False
         finished = self._finished.get(replica.shard)
         return finished is not None and finished.row is row and finished.configuration is replica.core.configuration
 
@@ -261,8 +277,8 @@ class Reconciler:
         self._ready_leaders.pop(replica.shard, None)
         if core.transferring or not _can_reconfigure(core):
             return
-        step = next_step(row, _leader_view(replica, up))
-        if step is None:
+        step = next_step(row, _leader_view(replica, up, self._health.successors(replica, up)))
+        if step is None or (isinstance(step, HandOver) and not self._health.can_lead(replica, step.target)):
             return
         if isinstance(step, HandOver) and not self._poll_ping_answer(replica, step.target, now):
             return
@@ -278,13 +294,36 @@ class Reconciler:
         log.info("step", shard=replica.shard, step=str(step), row_version=row.version)
         replica.mark_dirty()
 
+    def _leave_slow_node(self, replica: Replica, row: Shard, now: float, up: Set[str]) -> bool:
+        """Work towards a transfer to a healthy voter, in the order of preference. Return whether there is one."""
+        core = replica.core
+        candidates = (
+            voter.id
+            for voter in preferred_voters(self._map.current, row)
+            if voter.id in core.configuration.voters
+            and self._health.is_fit_to_lead(replica, voter.id)
+            and self._health.is_stable(voter.node)
+            and _is_ready_to_lead(replica, voter.id, up)
+        )
+        target = next(candidates, NOBODY)
+        if target == NOBODY:
+            return False
+        if self._poll_ping_answer(replica, target, now):
+            cause = self._health.trouble
+            log.info("transferring leadership away from a slow node", shard=replica.shard, replica=target, cause=cause)
+            self.health_transfers += 1
+            replica.elections.note_transfer(target, cause)
+            core.transfer_leadership(target)
+            replica.mark_dirty()
+        return True
+
     def _transfer_to_preferred(
         self, replica: Replica, target: int, now: float, up: Set[str], may_transfer: bool
     ) -> bool:
         """Transfer leadership to `target` once it has been ready for `prefer_after_ms`. Return whether that started.
 
-        `target` is the preferred leader's replica id, or NOBODY if there is none. It must also answer a ping before the
-        transfer starts.
+        `target` is the preferred leader's replica id, or NOBODY if there is none. It must be healthy all that time,
+        and for longer if it has failed repeatedly. It must also answer a ping before the transfer starts.
 
         If `target` leads already, the shard is marked as finished. If `may_transfer` is false, this only tracks since
         when `target` has been ready. `up` holds the nodes that are reachable and not stopping.
@@ -295,7 +334,8 @@ class Reconciler:
             row = self._map.shard(shard)
             assert row is not None
             self._finished[shard] = _ReconciledState(row, core.configuration)
-        if target in (NOBODY, core.replica) or not _is_ready_to_lead(replica, target, up):
+        is_other = target not in (NOBODY, core.replica)
+        if not (is_other and _is_ready_to_lead(replica, target, up) and self._health.is_fit_to_lead(replica, target)):
             self._ready_leaders.pop(shard, None)
             return False
         ready = self._ready_leaders.setdefault(shard, _ReadyLeader(target, now))
@@ -304,7 +344,7 @@ class Reconciler:
             return False
         if not may_transfer or now - ready.since_s < self._limits.prefer_after_ms / 1000:
             return False
-        if not self._poll_ping_answer(replica, target, now):
+        if not self._health.is_stable(replica.node_of[target]) or not self._poll_ping_answer(replica, target, now):
             return False
         del self._ready_leaders[shard]  # If the transfer fails, wait again before retrying.
         log.info("transferring leadership to the preferred leader", shard=shard, replica=target)
@@ -368,10 +408,11 @@ def _caught_up_replicas(replica: Replica, up: Set[str]) -> set[int]:
     return {peer for peer in current if replica.node_of.get(peer) in up}
 
 
-def _leader_view(replica: Replica, up: Set[str]) -> LeaderView:
+def _leader_view(replica: Replica, up: Set[str], successors: Set[str]) -> LeaderView:
     """Return what the leader `replica` knows about its Raft group.
 
-    `up` holds the nodes that are reachable and not stopping. Only replicas on them count as caught up.
+    `up` holds the nodes that are reachable and not stopping. Only replicas on them count as caught up. `successors`
+    holds the healthiest of them.
     """
     core = replica.core
     return LeaderView(
@@ -380,4 +421,5 @@ def _leader_view(replica: Replica, up: Set[str]) -> LeaderView:
         responding={peer for peer in core.progress if core.answered_lately(peer)},
         caught_up=_caught_up_replicas(replica, up),
         match={peer: progress.match for peer, progress in core.progress.items()},
+        passed_over={voter for voter in core.configuration.voters if replica.node_of.get(voter) not in successors},
     )

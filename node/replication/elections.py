@@ -38,6 +38,7 @@ class ElectionHistory:
         self._role = core.role
         self._term = core.term
         self._leader = core.leader
+        self._abandoned_term = 0  # The last term whose leader withdrew.
 
     def records(self, now: float) -> ElectionRecords:
         """Return a copy of the history."""
@@ -54,6 +55,17 @@ class ElectionHistory:
         if leadership := self._leaderships.get(self._core.term):
             leadership.successor = self._name_of(target)
             leadership.transfer_reason = reason
+
+    def note_resignation(self, cause: str, now: float) -> None:
+        """Note why this leader has just stepped down without a new term. `cause` follows the word "because"."""
+        self.observe(now)
+        if leadership := self._leaderships.get(self._core.term):
+            leadership.end = f"steps down, because {cause}"
+
+    def note_withdrawal(self, peer: int) -> None:
+        """Note that the node of the replica `peer` has given up its leaderships."""
+        if peer == self._core.leader:
+            self._abandoned_term = self._core.term
 
     def step(self, message: Message, now: float) -> None:
         """Pass a message of one of the ELECTION_KINDS to the core, and note what came of it."""
@@ -115,6 +127,8 @@ class ElectionHistory:
             return f"has heard of no leader in term {term - 1}" if has_seen_leader else "starts, and hears no leader"
         if previous.end:
             return "has stepped down, and hears no other leader"
+        if self._abandoned_term == previous.term:
+            return f"is told by the leader, {previous.leader}, that it cannot write to its disk"
         if core.fast_retries:  # Only a broken connection sets this, and the leader's next message clears it.
             return f"loses its connection to the leader, {previous.leader}"
         silent_ms = core.heard_elapsed * self._tick_ms

@@ -377,7 +377,8 @@ class SnapshotInstaller:
         replica.core.step(message)  # This bypasses the inbox, so that no other message can come in between.
         assert replica.core.commit_index == message.index, "a wanted snapshot is accepted"
         replica.mark_dirty()
-        await self._state.flush()  # The state must be durable before the next round moves the log's base.
+        with self._ready_loop.disk_timer:
+            await self._state.flush()  # The state must be durable before the next round moves the log's base.
         return True
 
 

@@ -20,7 +20,7 @@ from contextlib import aclosing
 from functools import partial
 from typing import Protocol
 
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
@@ -42,6 +42,8 @@ from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 
 DEFAULT_WATCHED_SERVICE = "kv"
 """The service of a watch request that names none."""
+NO_PROGRESS_CODES = frozenset((Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED))
+"""The errors that an unhealthy node explains with its trouble. A code of its own would be fatal to older clients."""
 
 
 class CallContext(Protocol):
@@ -65,7 +67,7 @@ class NodeService:
 
     `outdated_nodes` maps a service to a node whose release lacks it. `stop` begins the node's graceful stop.
     `native_hook` counts calls in the metrics and applies injected faults to them. `guard` enforces the rights of
-    callers that are not administrators.
+    callers that are not administrators. `trouble` says why the node is unhealthy, if it is.
     """
 
     def __init__(
@@ -79,6 +81,7 @@ class NodeService:
         limits: Limits,
         outdated_nodes: Mapping[str, str],
         admin: AdminService,
+        trouble: Callable[[], str],
         status: StatusSource,
         stop: Callable[[], None],
         native_hook: NativeHook,
@@ -93,6 +96,7 @@ class NodeService:
         self._limits = limits
         self._outdated_nodes = outdated_nodes
         self._admin = admin
+        self._trouble = trouble
         self._status = status
         self._stop = stop
         self._native_hook = native_hook
@@ -282,9 +286,17 @@ class NodeService:
         )
         if outcome.session:
             reply.session = outcome.session
+        if not outcome.code:
+            return reply
         if outcome.code in (Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.SHUTTING_DOWN):
             reply.leader = self._leader_hint(sub.shard)
+        reply.message = self._explain(outcome.code, outcome.message)
         return reply
+
+    def _explain(self, code: int, message: str) -> str:
+        """Return the message for an error: this node's trouble if that can be the cause, and otherwise `message`."""
+        trouble = self._trouble() if code in NO_PROGRESS_CODES else ""
+        return f"{self._shards.node}{UNHEALTHY}{trouble}" if trouble else message
 
     def _leader_hint(self, shard: int) -> str:
         """Return the node that a client should try for `shard`, or "" if this node does not know one."""
@@ -332,7 +344,7 @@ class NodeService:
         """Return the reply that ends a watch: the error, a leader hint, and for COMPACTED the feed's floor."""
         return node_pb2.WatchReply(
             code=int(error.code),
-            message=error.message,
+            message=self._explain(error.code, error.message),
             floor=int(str(error.details.get("floor", 0))),
             leader=self._leader_hint(shard),
         )

@@ -308,6 +308,11 @@ class Log:
             self._failure = str(error)
             raise
 
+    async def probe(self) -> None:
+        """Write and sync a few bytes without changing the log, so that the caller can time the disk."""
+        self._check_usable()
+        await self._mark.sync()
+
     # Segments.
 
     def release(self, durable_applied: Mapping[int, ReplicaPosition]) -> int:

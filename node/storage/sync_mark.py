@@ -1,8 +1,8 @@
 """The sync mark: a second record of how far a log has been synced, which shows when the log has lost its end.
 
 A log that was cut short looks like one whose last write was interrupted. The mark tells them apart. It is overwritten
-after each sync and before anything is acknowledged, and is never synced itself. Whichever version of it survives is
-therefore a lower bound: exact after a kill, and possibly older after a power cut.
+after each sync and before anything is acknowledged, and only a probe of the disk syncs it. Whichever version of it
+survives is therefore a lower bound: exact after a kill, and possibly older after a power cut.
 
 A mark that is missing, torn or damaged proves nothing and reads as 0. So does that of another cluster or node, because
 the checksum covers the owner.
@@ -70,6 +70,11 @@ class SyncMark:
             self._file.overwrite(_encode(position, self._salt))
         except DiskFull:  # A copy-on-write file system needs space even for this. The older mark is still true.
             return
+
+    async def sync(self) -> None:
+        """Write the mark again and sync it. Raises StorageFailed."""
+        self.advance(self.position)
+        await self._file.sync()
 
     def close(self) -> None:
         self._file.close()

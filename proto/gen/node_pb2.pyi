@@ -503,6 +503,7 @@ class StatusReply(_message.Message):
     BEHIND_FIELD_NUMBER: _builtins.int
     MISSING_FILES_FIELD_NUMBER: _builtins.int
     POSTGRES_TROUBLE_FIELD_NUMBER: _builtins.int
+    TROUBLE_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -519,6 +520,8 @@ class StatusReply(_message.Message):
     """blob files that it has yet to fetch after a change of placement"""
     postgres_trouble: _builtins.str
     """damage to its Postgres data, until a new copy has caught up"""
+    trouble: _builtins.str
+    """why it is unhealthy: its disk hangs or is full, or it is much slower than its peers"""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaStatus]: ...
     @_builtins.property
@@ -548,10 +551,11 @@ class StatusReply(_message.Message):
         behind: _abc.Iterable[_builtins.str] | None = ...,
         missing_files: _builtins.int = ...,
         postgres_trouble: _builtins.str = ...,
+        trouble: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

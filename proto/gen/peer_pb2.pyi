@@ -145,6 +145,7 @@ class NodeHeartbeat(_message.Message):
     QUARANTINED_FIELD_NUMBER: _builtins.int
     STOPPING_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     led_shards: _builtins.int
     """how many shards this node leads"""
@@ -156,6 +157,10 @@ class NodeHeartbeat(_message.Message):
     """the node is transferring its leaderships and accepts no new ones"""
     lost: _builtins.bool
     """the node lost its data and has not rejoined yet; place no replica on it"""
+    @_builtins.property
+    def health(self) -> Global___HealthReport:
+        """releases up to 0.7.0 send none"""
+
     def __init__(
         self,
         *,
@@ -165,14 +170,55 @@ class NodeHeartbeat(_message.Message):
         quarantined: _builtins.int = ...,
         stopping: _builtins.bool = ...,
         lost: _builtins.bool = ...,
+        health: Global___HealthReport | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "stopping", b"stopping"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "stopping", b"stopping"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___NodeHeartbeat: _TypeAlias = NodeHeartbeat  # noqa: Y015
+
+@_typing.final
+class HealthReport(_message.Message):
+    """How a node fares (node/placement/health.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    WITHDRAWN_FIELD_NUMBER: _builtins.int
+    SLOW_FIELD_NUMBER: _builtins.int
+    STORAGE_US_FIELD_NUMBER: _builtins.int
+    ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
+    UNHEARD_FIELD_NUMBER: _builtins.int
+    withdrawn: _builtins.bool
+    """its disk hangs or is full: it has stepped down, and sends no more heartbeats"""
+    slow: _builtins.bool
+    """it is handing its leaderships over, and wants no new ones"""
+    storage_us: _builtins.int
+    """its last or present wait for storage, whichever is longer"""
+    round_trip_us: _builtins.int
+    """to a majority, beyond the declared distance between zones"""
+    @_builtins.property
+    def unheard(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the peers with which it has no contact"""
+
+    def __init__(
+        self,
+        *,
+        withdrawn: _builtins.bool = ...,
+        slow: _builtins.bool = ...,
+        storage_us: _builtins.int = ...,
+        round_trip_us: _builtins.int = ...,
+        unheard: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["round_trip_us", b"round_trip_us", "slow", b"slow", "storage_us", b"storage_us", "unheard", b"unheard", "withdrawn", b"withdrawn"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HealthReport: _TypeAlias = HealthReport  # noqa: Y015
 
 @_typing.final
 class RaftEntry(_message.Message):

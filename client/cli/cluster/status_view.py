@@ -127,6 +127,8 @@ def node_document(
         document["trouble"] = DISK_FULL
     elif status.reply is not None and status.reply.lost:
         document["trouble"] = LOG_LOST
+    elif status.reply is not None and status.reply.trouble:
+        document["trouble"] = status.reply.trouble
     elif status.reply is not None and status.reply.postgres_trouble:
         document["trouble"] = status.reply.postgres_trouble
     elif status.trouble:

@@ -73,6 +73,7 @@ class BlobTasks(BackgroundTasks):
         """Apply lifecycle rules, maintain the chunk files, and exchange master keys with other hosts, forever."""
         self._host = host
         self.chunks.disk_faults = host.node.faults.disk
+        self.chunks.hang = lambda: host.node.health.hang
         host.node.count_files = lambda: len(self.chunks.names)
         work = [
             repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),

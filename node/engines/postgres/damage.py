@@ -5,7 +5,7 @@ under a TTL. The rules never give up a copy for a worse one, nor the whole servi
 
 - A damaged primary resigns once an undamaged voter can take over.
 - A damaged server that still has its whole WAL votes, but takes a term only if no other does. It may be the only one
-  with the latest commits, and can pass them on.
+  with the latest commits, and can pass them on. The same holds for a server on an unhealthy node.
 - A damaged standby copies the primary's data. No server replaces its data with that of a damaged primary.
 - An older copy of a folder looks intact. So a majority that needs a restarted voter first waits for the other servers.
 
@@ -42,6 +42,7 @@ class DamagePolicy:
     def __init__(self, ports: Ports) -> None:
         self._client = ports.client
         self._server = ports.server
+        self._health = ports.health
         self._now = ports.clock.monotonic
         self._repaired_at = deque([float("-inf")] * REPAIRS_MAX, maxlen=REPAIRS_MAX)
         self._replaced_damage = ""  # from the end of a repair until the server has caught up
@@ -87,7 +88,8 @@ class DamagePolicy:
 
     def should_defer(self, state: State) -> bool:
         """Return whether this node, which could take the term after `state`, should still leave it to another."""
-        if not self._server.damage or len(state.voters) == 1:
+        is_unhealthy = self._health is not None and self._health.should_not_lead
+        if not (self._server.damage or is_unhealthy) or len(state.voters) == 1:
             return False
         return self._may_still_wait(state)
 

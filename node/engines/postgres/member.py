@@ -378,6 +378,8 @@ class Member:
             log.warning("resigning as primary", term=state.term, cause=self.server.damage)
             await self._step_down(signal.SIGINT)  # A clean shutdown sends all WAL to the standbys.
             return 0
+        if await self._resign_if_node_is_unhealthy(state, replication.streaming):
+            return 0
         members = {*self._ports.members(), self.node}
         absent = members - {*replication.streaming, self.node}
         should_wait = await self._wake_absent_peers(state, absent)
@@ -407,6 +409,20 @@ class Member:
         self._has_streamed_or_led = True
         self._damage_policy.note_caught_up()
         return timing.TICK_S if state.open else timing.TICK_S / 10  # check often while clients wait
+
+    async def _resign_if_node_is_unhealthy(self, state: State, streaming: Collection[str]) -> bool:
+        """Step down if this node should not lead and the other voters can elect a primary. Return whether it did."""
+        health = self._ports.health
+        if health is None or not state.open:
+            return False
+        health.watch_disk()
+        has_successor = len(set(state.voters) & set(streaming)) >= election.majority(state.voters)
+        if not (health.should_not_lead and has_successor):
+            return False
+        log.warning("resigning as primary", term=state.term, cause="the node is unhealthy")
+        # A clean shutdown sends all WAL to the standbys, but it needs the disk.
+        await self._step_down(signal.SIGQUIT if health.has_withdrawn else signal.SIGINT)
+        return True
 
     async def _check_health(self) -> ReplicationStatus:
         """Query the server's standbys, and record that the server has answered."""

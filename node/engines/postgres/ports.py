@@ -129,6 +129,21 @@ class ProxyPort(Protocol):
         """Send clients to the server with this socket path, or make them wait if it is None."""
 
 
+class HealthPort(Protocol):
+    """The health of this node (node/placement/health.py)."""
+
+    @property
+    def should_not_lead(self) -> bool:
+        """Whether this node is unhealthy, and healthy ones can lead instead."""
+
+    @property
+    def has_withdrawn(self) -> bool:
+        """Whether that is because its disk hangs or is full."""
+
+    def watch_disk(self) -> None:
+        """Make sure that a disk that hangs is noticed, although the node's own log may be idle."""
+
+
 class Ports(NamedTuple):
     """Everything that `member.Member`, which runs the election for one node, depends on."""
 
@@ -143,3 +158,4 @@ class Ports(NamedTuple):
     """Makes the given nodes start their servers, and returns those that answered."""
     zones: Callable[[], dict[str, str]] = dict
     """Returns the zone of each node that has one."""
+    health: HealthPort | None = None

@@ -290,6 +290,7 @@ class Endpoints:
             members = peers.members()
             heard_since = clock.monotonic() - SILENT_AFTER_S
             silent = [peer for peer in members if peers.last_contact_at(peer) < heard_since]
+            self.shared.has_withdrawn = self.node.health.has_withdrawn
             self.shared.set_peers(members, silent, self.node.map.current)
             if self._client is not None:
                 for peer in sorted(self.shared.unresponsive_nodes()):

@@ -5,9 +5,10 @@ gateway (the edge). The *peers* of a node are the other nodes of the cluster. A 
 from it recently. In an *exchange*, two siblings send each other their listening sockets and a health report.
 
 A starting process takes the listening sockets from its siblings and binds only those that none of them has. A node
-is isolated when it does not have two-way contact with a majority of the nodes. It then stops accepting at each shared
-address that a healthy sibling serves. Like a load balancer whose targets are all unhealthy, it keeps accepting at the
-others, so that clients get an error instead of waiting in the queue.
+is isolated when it does not have two-way contact with a majority of the nodes, or has withdrawn because it cannot write
+to its disk. It then stops accepting at each shared address that a healthy sibling serves. Like a load balancer whose
+targets are all unhealthy, it keeps accepting at the others, so that clients get an error instead of waiting in the
+queue.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ class SharedPorts:
 
     def __init__(self) -> None:
         self.isolated = False
+        self.has_withdrawn = False  # takes effect with the next `set_peers`
         self._name = ""
         self._ports: dict[Address, SharedPort] = {}
         self._siblings: Siblings | None = None
@@ -116,7 +118,8 @@ class SharedPorts:
         """Decide whether this node is isolated, and which addresses a healthy sibling serves. Inform the ports."""
         cannot_hear_us = {name for name, report in self._reports.items() if self._name in report.silent}
         in_contact = self._peers - self._silent - cannot_hear_us
-        isolated = not is_majority([self._name, *in_contact], [self._name, *self._peers], self._shard_map)
+        has_majority = is_majority([self._name, *in_contact], [self._name, *self._peers], self._shard_map)
+        isolated = self.has_withdrawn or not has_majority
         if isolated != self.isolated:
             self.isolated = isolated
             log.info("lost contact with the majority" if isolated else "regained contact with the majority")

@@ -142,12 +142,12 @@ class Broker:
         """Return the name of a shard's last known leader, or "" if none can be found quickly.
 
         A node without a replica of the shard must ask, because it hears of no elections and the shard map also lists
-        dead nodes.
+        dead nodes. So must one that has withdrawn, whose replicas process no messages.
         """
         replica = self.node.shards.replicas.get(shard)
         try:
             async with asyncio.timeout(LEADER_LOOKUP_TIMEOUT_S):
-                if replica is not None:
+                if replica is not None and not self.node.health.has_withdrawn:
                     return replica.leader_hint()
                 return await self.stream.leader(shard)
         except (TenfoldError, TimeoutError):

@@ -10,7 +10,6 @@ import structlog
 from tenfold.cluster.ports import Spawn
 from tenfold.cluster.security.addresses import join_address
 from tenfold.node.late_imports import load_module
-from tenfold.node.metrics.round_trips import RoundTrips
 from tenfold.node.protocols.endpoints.registry import Endpoints, bind_own_port, wait_for_connection
 
 log = structlog.get_logger("metrics")
@@ -30,12 +29,10 @@ class MetricsPort:
         self.url = f"http://{join_address(endpoints.host, self.port)}/metrics"
 
     def open(self, endpoints: Endpoints, spawn: Spawn) -> None:
-        """Start to measure the round-trip times to other nodes, and to wait for the first connection.
+        """Start to wait for the first connection.
 
         `spawn` starts a named background task of the node.
         """
-        node = endpoints.node
-        node.peers.round_trips = RoundTrips(node.ports.clock.monotonic)
         spawn(self._serve(endpoints), "metrics")
 
     async def _serve(self, endpoints: Endpoints) -> None:

@@ -16,16 +16,18 @@ BEHIND_ENTRIES = 1000
 def readiness_problems(endpoints: Endpoints) -> list[str]:
     """Return one line for each reason why the node is not ready. The list is empty if it is ready.
 
-    Each line starts with `stopping`, `isolated`, `disk-full` or `behind`, followed by a colon.
+    Each line starts with `stopping`, `isolated`, `disk-full`, `stalled` or `behind`, followed by a colon.
     """
     node = endpoints.node
     problems = []
     if node.stopping:
         problems.append("stopping: the node is shutting down")
-    if endpoints.shared.isolated:
+    if endpoints.shared.isolated and not node.health.has_withdrawn:
         problems.append("isolated: the node has no contact with a majority of the nodes")
     if node.ready_loop.disk_full:
         problems.append("disk-full: the node cannot write to its log")
+    if hang := node.health.hang:
+        problems.append(f"stalled: {hang}")
     # The node has no cluster map yet (its epoch is 0), or it has lost its data and must rejoin.
     if not node.map.epoch or node.shards.lost:
         problems.append("behind: the node has yet to join the cluster")

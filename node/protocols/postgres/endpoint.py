@@ -78,7 +78,17 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     if not server.has_data:  # The service may be new in the whole cluster, and an election needs the other nodes.
         await wake_peers(set(node.map.addresses()) - {node.config.node})
     client = await endpoints.client()
-    ports = Ports(client, server, relay, proxy, node.ports.clock, node.map.staying_members, wake_peers, node.map.zones)
+    ports = Ports(
+        client,
+        server,
+        relay,
+        proxy,
+        node.ports.clock,
+        node.map.staying_members,
+        wake_peers,
+        node.map.zones,
+        node.health,
+    )
     member = Member(ports, endpoints.settings.secret)
     _register_callbacks(endpoints, member, proxy, server)
     configurator = Configurator(client, server, lambda: proxy.has_local_primary)

@@ -112,16 +112,19 @@ async def test_heartbeat_changes_travel_with_the_next_frame(pair):
     assert b.recorder.beats[-1].quarantined == 1 and b.recorder.beats[-1].stopping
 
 
-async def test_a_changed_heartbeat_leaves_at_once_unless_the_node_is_mute(pair):
+async def test_a_changed_heartbeat_leaves_at_once_unless_the_node_has_withdrawn(pair):
     a, b = await pair(limits=replace(DEFAULT, node_heartbeat_ms=3_600_000, tick_ms=3_600_000))
     await first_heartbeat_written(a, b)
-    a.peers.heartbeats_suppressed = True
+    a.peers.set_health(peer_pb2.HealthReport(withdrawn=True))
+    await b.recorder.until(lambda: b.recorder.beats[-1].health.withdrawn)
     a.peers.set_heartbeat(1, 40)
     await asyncio.sleep(0)
-    a.peers.heartbeats_suppressed = False
     a.peers.set_heartbeat(2, 40)
-    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 1)
-    assert b.recorder.heartbeats[1:] == [("a", 1, 2, 40)]
+    a.peers.set_health(peer_pb2.HealthReport())
+    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 2)
+    a.peers.set_heartbeat(3, 40)
+    await b.recorder.until(lambda: len(b.recorder.heartbeats) > 3)
+    assert b.recorder.heartbeats[2:] == [("a", 1, 2, 40), ("a", 1, 3, 40)]
 
 
 async def test_heartbeats_alone_wake_no_task_at_either_end(pair, monkeypatch):

@@ -29,6 +29,7 @@ function nodeFacts(node) {
 function nodeRemarks(node) {
   const remarks = store.cluster.faults.filter((fault) => fault.nodes.includes(node.name)).map((fault) => fault.kind);
   if (node.sample.disk_full && !remarks.includes("disk-full")) remarks.push("disk full");
+  if (node.sample.trouble && !node.sample.disk_full) remarks.push(node.sample.trouble);
   if (["joining", "leaving"].includes(node.sample.membership)) remarks.push(node.sample.membership);
   return [...new Set(remarks)];
 }

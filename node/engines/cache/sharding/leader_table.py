@@ -300,7 +300,7 @@ class LeaderTable:
         This asks who leads, transfers a leadership that can get no lease, renews the lease with a read, or waits for
         an election or the takeover.
         """
-        replica = self.shards.replicas.get(shard)
+        replica = self._informed_replica(shard)
         if replica is None:
             await asyncio.wait([self.refresh_leaders()])
             return
@@ -487,9 +487,13 @@ class LeaderTable:
         """Return whether another node that responds is believed to lead a shard."""
         return self.leader(shard) not in ("", self.node_id)
 
+    def _informed_replica(self, shard: int) -> Replica | None:
+        """Return the local replica if it follows elections. On a node that has withdrawn, none processes messages."""
+        return None if self.host.node.health.has_withdrawn else self.shards.replicas.get(shard)
+
     def _leader_hint(self, shard: int) -> str:
         """Return the leader according to the local replica, else the latest report, else the shard's first replica."""
-        replica = self.shards.replicas.get(shard)
+        replica = self._informed_replica(shard)
         if replica is not None:
             return replica.leader_hint()
         placement = self.map.shard(shard)

@@ -1,0 +1,321 @@
+"""The health of this node, and which of its peers may be given a leadership.
+
+Every heartbeat carries a `HealthReport`. A node judges only itself, by comparing its delays with those that its peers
+report (cluster/membership/health.py has the rules). It is in one of these conditions:
+
+- *Slow*: its storage or its network has been much slower than a majority's for a while. The reconciler hands its
+  leaderships over, and it gets none back.
+- *Stalled*: its ready loop has waited for the disk, which hangs or is full, for an election timeout.
+- *Withdrawn*: it is stalled, and other nodes can take over. A transfer would need the ready loop, so its leaders just
+  step down, which also ends their watches and long polls. One last heartbeat says so. After that it is silent, so that
+  every part of the cluster avoids it as it avoids a paused node.
+
+Load is not slowness, because it would follow the leaderships to the next node. The *lag* is how late the event loop
+runs timers, and a multiple of it is taken off each measured delay.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Set
+
+import structlog
+
+from tenfold.cluster.limits import Limits
+from tenfold.cluster.membership.health import (
+    SLOWER_FACTOR,
+    Debounced,
+    FlapBackoff,
+    is_outlier,
+    majority_round_trip_s,
+    much_faster,
+    reaches_majority,
+)
+from tenfold.cluster.ports import Clock
+from tenfold.cluster.raft.quorum import majority
+from tenfold.cluster.telemetry.events import Category
+from tenfold.cluster.topology import round_trips_from
+from tenfold.cluster.types import Role
+from tenfold.node.metrics.round_trips import MICROSECONDS_PER_S, RoundTrips
+from tenfold.node.placement.local_shards import LocalShards
+from tenfold.node.placement.peer_events import PeerEvents
+from tenfold.node.replication.ready_loop import ReadyLoop
+from tenfold.node.replication.replica import Replica
+from tenfold.node.transport.peers import Peers
+from tenfold.proto.gen.peer_pb2 import HealthReport
+
+SLOW_STORAGE_S_MIN = 0.05
+"""A faster sync is never slow. Healthy hard disks stay below this."""
+SLOW_ROUND_TRIP_S_MIN = 0.08
+"""A faster round trip is never slow. Clocks that drift apart as far as leases allow can add 50 ms to a measurement."""
+SLOW_AFTER_TIMEOUTS = 3
+"""For how many election timeouts a delay must be an outlier. After one timeout without, the node is healthy again."""
+LAG_FACTOR = 8
+"""A sync or a round trip waits for a few iterations of the event loop, and a timer for half of one."""
+DISK_FULL = "its disk is full; it resumes when space is freed"
+
+log = structlog.get_logger("health")
+
+
+class HealthMonitor:
+    """Judges this node's health. The tick loop calls `check`, so a request pays nothing for it."""
+
+    def __init__(
+        self,
+        *,
+        shards: LocalShards,
+        ready_loop: ReadyLoop,
+        peers: Peers,
+        events: PeerEvents,
+        round_trips: RoundTrips,
+        clock: Clock,
+        limits: Limits,
+    ) -> None:
+        self.report = HealthReport()
+        """What the heartbeats say. It is replaced, never changed."""
+        self.is_stalled = False
+        self.has_withdrawn = False
+        self.resignations = 0  # How many leaderships it has given up because it was stalled.
+        self._shards = shards
+        self._ready_loop = ready_loop
+        self._peers = peers
+        self._events = events
+        self._round_trips = round_trips
+        self._clock = clock
+        self._limits = limits
+        self._timeout_s = limits.tick_ms * limits.election_ticks_min / 1000
+        self._sample_interval_s = limits.node_heartbeat_ms / 1000
+        self._slow_storage = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
+        self._slow_network = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
+        self._backoffs: dict[str, FlapBackoff] = {}
+        self._slowest_peer_s = 0.0  # The longest storage delay among the peers, at the last sample.
+        self._slowness = ""  # The last outlier, in words.
+        self._checked_at = self._sampled_at = clock.monotonic()
+        self._lags_s: list[float] = []  # Since the last sample.
+        # Waits for the disk, without the time in which this process did not run.
+        self._present_wait_s = 0.0
+        self._last_wait_s = 0.0
+        self._waits_at_check = self._waits_at_sample = self._waits_at_watch = 0
+
+    # -- this node -----------------------------------------------------------------------------------------------------
+
+    @property
+    def is_slow(self) -> bool:
+        return self._slow_storage.is_set or self._slow_network.is_set
+
+    @property
+    def should_not_lead(self) -> bool:
+        """Whether this node is unhealthy, and healthy ones can lead instead."""
+        return self.has_withdrawn or self.is_slow
+
+    @property
+    def trouble(self) -> str:
+        """What is wrong with this node, for `tenfold status` and for errors, or "" if it is healthy."""
+        if self._ready_loop.disk_full:
+            return DISK_FULL
+        if self.is_stalled:
+            waited_s = max(self._present_wait_s, self._last_wait_s)
+            return f"its disk hangs: it has waited {waited_s:.0f} s for one sync"
+        return self._slowness if self.is_slow else ""
+
+    @property
+    def hang(self) -> str:
+        """The trouble if this node has withdrawn because its disk hangs, and otherwise ""."""
+        return self.trouble if self.has_withdrawn and not self._ready_loop.disk_full else ""
+
+    def note_lag(self, lag_s: float) -> None:
+        """Record by how much a timer was late."""
+        self._lags_s.append(max(0.0, lag_s))
+
+    def progress_while_waiting(self) -> float | None:
+        """Return the time of the last check if the ready loop waits for the disk. `HangWatchdog`'s thread calls it."""
+        return None if self._ready_loop.disk_timer.waiting_since is None else self._checked_at
+
+    def watch_disk(self) -> None:
+        """Probe the disk unless the log has used it since the last call. This is for Postgres, which has its own."""
+        finished_waits = self._ready_loop.disk_timer.finished_waits
+        if finished_waits == self._waits_at_watch:
+            self._ready_loop.probe_disk()
+            finished_waits += 1
+        self._waits_at_watch = finished_waits
+
+    def check(self, now: float) -> None:
+        """Act on a stall at once, and compare this node with its peers once per heartbeat."""
+        before = (self.is_stalled, self.has_withdrawn, self.is_slow)
+        self._time_disk_waits(now)
+        self._check_stall(now)
+        # The margin keeps an idle node, which wakes once per heartbeat, from skipping every other sample.
+        if now - self._sampled_at >= 0.75 * self._sample_interval_s or self.has_withdrawn != self.report.withdrawn:
+            self._sample(now)
+        if before == (self.is_stalled, self.has_withdrawn, self.is_slow):
+            return
+        if self.trouble:
+            log.warning("unhealthy", category=Category.NODE, cause=self.trouble, withdrawn=self.has_withdrawn)
+        else:
+            log.info("healthy again", category=Category.NODE)
+
+    def _time_disk_waits(self, now: float) -> None:
+        """Update the present and the last wait for the disk. A pause of this process says nothing about its disk."""
+        timer = self._ready_loop.disk_timer
+        running_s = min(now - self._checked_at, self._sample_interval_s)
+        self._checked_at = now
+        if timer.finished_waits != self._waits_at_check:
+            self._waits_at_check = timer.finished_waits
+            self._last_wait_s = min(timer.last_wait_s, self._present_wait_s + running_s)
+            self._present_wait_s = 0.0
+        if timer.waiting_since is not None:
+            self._present_wait_s = min(now - timer.waiting_since, self._present_wait_s + running_s)
+
+    def _check_stall(self, now: float) -> None:
+        """Decide whether this node is stalled, and give up each leadership that other nodes can take."""
+        # A node that has withdrawn returns only after a sync that was quick enough.
+        waited_s = max(self._present_wait_s, self._last_wait_s if self.has_withdrawn else 0.0)
+        self.is_stalled = waited_s >= self._timeout_s
+        if not self.is_stalled:
+            self.has_withdrawn = False
+            return
+        # A peer of an older release reports no delay, which counts as fast.
+        delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in self._reports(now).items()}
+        faster = much_faster(waited_s, delays_s)
+        hanging_too = {self._shards.node, *(delays_s.keys() - faster)}
+        self.has_withdrawn = False
+        for replica in self._shards.replicas.values():
+            voters = _voter_nodes(replica)
+            can_be_replaced = bool(voters) and len(faster.intersection(voters)) >= majority(len(voters))
+            self.has_withdrawn |= can_be_replaced
+            # A leader without a quorum has stepped down by itself. Nodes that it cannot hear may have elected another.
+            may_have_successor = (
+                replica.leading
+                and replica.core.role is not Role.LEADER
+                and sum(voter not in hanging_too for voter in voters) >= majority(len(voters))
+            )
+            if may_have_successor or (replica.leading and can_be_replaced):
+                self.resignations += 1
+                replica.resign(self.trouble, now)
+
+    def _sample(self, now: float) -> None:
+        """Measure this node's delays, compare them with its peers', and renew its report."""
+        self._sampled_at = now
+        lag_s = sum(self._lags_s) / len(self._lags_s) if self._lags_s else 0.0
+        self._lags_s = []
+        reports = self._reports(now)
+        # A peer of an older release may be just as slow as this node.
+        comparable = {peer: report for peer, report in reports.items() if self._events.reports_health(peer)}
+        storage_s = self._sample_storage(comparable, lag_s, now)
+        round_trip_s = self._sample_network(comparable, lag_s, now)
+        connected = self._peers.up()
+        self.report = HealthReport(
+            withdrawn=self.has_withdrawn,
+            slow=self.is_slow,
+            storage_us=int(storage_s * MICROSECONDS_PER_S),
+            round_trip_us=int(round_trip_s * MICROSECONDS_PER_S),
+            unheard=sorted(set(self._peers.members()) - (reports.keys() & connected)),
+        )
+        self._update_backoffs(reports, now)
+
+    def _sample_storage(self, reports: dict[str, HealthReport], lag_s: float, now: float) -> float:
+        """Judge and return the delay of the storage.
+
+        An idle disk is probed while it is suspect, to notice its recovery. It is also probed when a peer reports a new
+        and much longer delay, because it may have become just as slow since its last sync.
+        """
+        timer = self._ready_loop.disk_timer
+        state_stall_s = 0.0 if timer.state_stalled_since is None else now - timer.state_stalled_since
+        delay_s = max(self._present_wait_s, self._last_wait_s, state_stall_s)
+        delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in reports.items()}
+        is_suspect = is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_STORAGE_S_MIN, delays_s, self._node_count)
+        self._slow_storage.observe(is_suspect, now)
+        if is_suspect and self._slow_storage.is_set:
+            self._slowness = f"its disk is slow: a write takes {_compare(delay_s, delays_s.values())}"
+        is_idle = timer.waiting_since is None and timer.finished_waits == self._waits_at_sample
+        slowest_peer_s = max(delays_s.values(), default=0.0)
+        is_news = slowest_peer_s != self._slowest_peer_s
+        self._slowest_peer_s = slowest_peer_s
+        may_be_outdated = is_news and slowest_peer_s >= max(SLOW_STORAGE_S_MIN, SLOWER_FACTOR * delay_s)
+        if is_idle and (is_suspect or self.has_withdrawn or may_be_outdated):
+            self._ready_loop.probe_disk()
+        self._waits_at_sample = timer.finished_waits
+        return delay_s
+
+    def _sample_network(self, reports: dict[str, HealthReport], lag_s: float, now: float) -> float:
+        """Judge and return the round trip to a majority, beyond the declared distances between zones."""
+        measured_s = self._round_trips.recent_s(within_s=2 * self._timeout_s)
+        declared_s = round_trips_from(self._shards.map.current, self._shards.node)
+        excess_s = [max(0.0, seconds - declared_s.get(peer, 0.0)) for peer, seconds in measured_s.items()]
+        delay_s = majority_round_trip_s(excess_s)
+        delays_s = {peer: report.round_trip_us / MICROSECONDS_PER_S for peer, report in reports.items()}
+        is_suspect = (
+            is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_ROUND_TRIP_S_MIN, delays_s, self._node_count)
+            and not self._ready_loop.is_sending_large_appends  # Heartbeats queue behind them.
+        )
+        self._slow_network.observe(is_suspect, now)
+        if is_suspect and self._slow_network.is_set:
+            self._slowness = f"its network is slow: a round trip is delayed by {_compare(delay_s, delays_s.values())}"
+        return delay_s
+
+    @property
+    def _node_count(self) -> int:
+        return len(self._peers.members()) + 1
+
+    # -- the peers -----------------------------------------------------------------------------------------------------
+
+    def _reports(self, now: float) -> dict[str, HealthReport]:
+        """Return the report of each peer that was heard within an election timeout."""
+        return {
+            peer: heartbeat.health
+            for peer, heartbeat in self._events.heartbeats.items()
+            if now - self._peers.last_contact_at(peer) < self._timeout_s
+        }
+
+    def _update_backoffs(self, reports: dict[str, HealthReport], now: float) -> None:
+        """Record which peers are failing. A node that hears no majority blames nobody, as the fault may be its own."""
+        interruptions = self._events.take_interruptions()
+        members = self._peers.members()
+        unheard_max = len(members) + 1 - majority(len(members) + 1)
+        is_isolated = len(self.report.unheard) > unheard_max
+        wait_s = self._limits.prefer_after_ms / 1000
+        self._backoffs = {peer: self._backoffs.get(peer) or FlapBackoff(wait_s) for peer in members}
+        for peer, backoff in self._backoffs.items():
+            report = reports.get(peer)
+            is_unwell = report is None or report.withdrawn or report.slow or len(report.unheard) > unheard_max
+            is_failing = is_unwell or peer in interruptions or self._events.is_stopping(peer)
+            was_planned = interruptions.get(peer, False)
+            backoff.observe(now, is_failing=is_failing, is_excused=is_isolated or was_planned)
+
+    def can_lead(self, replica: Replica, target: int) -> bool:
+        """Return whether the replica `target` of a local replica's shard could win an election and make progress."""
+        node = replica.node_of.get(target, "")
+        reports = self._reports(self._clock.monotonic())
+        if node not in reports or reports[node].withdrawn:
+            return False
+        voters = _voter_nodes(replica)
+        unheard: dict[str, Collection[str]] = {peer: report.unheard for peer, report in reports.items()}
+        unheard |= {peer: [node] for peer, report in reports.items() if report.withdrawn}  # It cannot vote.
+        return reaches_majority(node, voters, unheard)
+
+    def is_fit_to_lead(self, replica: Replica, target: int) -> bool:
+        """Return whether the replica `target` can lead, and its node is not slow."""
+        return self.can_lead(replica, target) and not self._events.heartbeats[replica.node_of[target]].health.slow
+
+    def successors(self, replica: Replica, up: Set[str]) -> set[str]:
+        """Return the healthiest nodes of `up` to take over from a leader that has to go, even if none is healthy."""
+        voters = [voter for voter in replica.core.configuration.voters if replica.node_of.get(voter) in up]
+        able = [voter for voter in voters if self.can_lead(replica, voter)]
+        fit = [voter for voter in able if self.is_fit_to_lead(replica, voter)]
+        stable = [voter for voter in fit if self.is_stable(replica.node_of[voter])]
+        return {replica.node_of[voter] for voter in stable or fit or able or voters}
+
+    def is_stable(self, node: str) -> bool:
+        """Return whether a peer has been healthy for long enough, if it has failed repeatedly."""
+        backoff = self._backoffs.get(node)
+        return backoff is None or backoff.is_over(self._clock.monotonic())
+
+
+def _voter_nodes(replica: Replica) -> list[str]:
+    """Return the node of each voter of the replica's shard, with "" for one that the shard map does not list."""
+    return [replica.node_of.get(voter, "") for voter in replica.core.configuration.voters]
+
+
+def _compare(delay_s: float, peer_delays_s: Collection[float]) -> str:
+    """Describe a delay beside the median of its peers'."""
+    median_s = sorted(peer_delays_s)[(len(peer_delays_s) - 1) // 2]
+    return f"{delay_s * 1000:,.0f} ms, against {median_s * 1000:,.0f} ms on other nodes"
