@@ -19,6 +19,7 @@ each key separately. The search is iterative and has limits. Beyond them the ver
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
+from enum import Enum, auto
 from heapq import heappop, heappush
 from typing import NamedTuple, TypeAlias
 
@@ -32,6 +33,8 @@ STEPS_PER_POLL = 256
 """How often the search asks whether it must stop."""
 SETBACK = 4
 """The search takes back this many required operations before it resorts to an optional one."""
+SPECULATION_SETBACK = 8
+"""The further setback of an unlikely choice, such as an optional operation after which no rejected one fits yet."""
 
 
 class Interval(NamedTuple):
@@ -100,11 +103,21 @@ bit set of the linearized optional operations.
 """
 
 
+class _Visit(Enum):
+    """What to try from a configuration. Each visit queues the next with a lower priority, if it is needed."""
+
+    HASTY = auto()
+    """The required operations. If one of them leaves the state as it is, only that: it is probably a read."""
+    THOROUGH = auto()
+    """All required operations."""
+    OPTIONAL = auto()
+
+
 class _Search:
     """A best-first search over configurations.
 
-    A configuration is taken from the queue twice. The first visit tries the required operations. The second, which has
-    a lower priority, tries the optional ones, and knows which required operations were `rejected`.
+    An entry of the queue has a cost, a number that puts the newest first, a configuration, the kind of visit, and the
+    required operations that its state has rejected. Each required operation lowers the cost by 1.
     """
 
     def __init__(self, intervals: Sequence[Interval], step: Step, enablers: Enablers | None) -> None:
@@ -114,7 +127,7 @@ class _Search:
         self._enablers = enablers
         self._steps = 0
         self._tried: dict[tuple[int, int, Hashable], list[int]] = {}  # the values of `used` of each configuration
-        self._queue: list[tuple[int, int, _Configuration, list[int] | None]] = []  # cost, tie-breaker, ..., rejected
+        self._queue: list[tuple[int, int, _Configuration, _Visit, Sequence[int]]] = []
         self._pushes = 0
 
     def run(self, initial: Hashable, steps_max: int, must_stop: Callable[[], bool]) -> SearchResult:
@@ -122,15 +135,15 @@ class _Search:
         self._add(0, furthest)
         next_poll = min(STEPS_PER_POLL, steps_max + 1)
         while self._queue:
-            cost, _, configuration, rejected = heappop(self._queue)
+            cost, _, configuration, visit, rejected = heappop(self._queue)
             if configuration[0] == len(self._required.by_rank):
                 return SearchResult(Verdict.OK, self._steps)
             if configuration[0] > furthest[0]:
                 furthest = configuration
-            if rejected is None:
-                self._try_required(cost, configuration)
-            else:
+            if visit is _Visit.OPTIONAL:
                 self._try_optional(cost, configuration, rejected)
+            else:
+                self._try_required(cost, configuration, is_hasty=visit is _Visit.HASTY)
             if self._steps >= next_poll:
                 if self._steps > steps_max or must_stop():
                     steps = min(self._steps, steps_max + 1)
@@ -138,8 +151,8 @@ class _Search:
                 next_poll = min(self._steps + STEPS_PER_POLL, steps_max + 1)
         return SearchResult(Verdict.VIOLATION, self._steps, self._required.by_rank[furthest[0]], _to_list(furthest[4]))
 
-    def _try_required(self, cost: int, configuration: _Configuration) -> None:
-        """Queue the configurations that follow by one required operation, and the second visit of this one."""
+    def _try_required(self, cost: int, configuration: _Configuration, *, is_hasty: bool) -> None:
+        """Queue the configurations that follow by one required operation, and the next visit of this one."""
         first, ahead, state, used, order = configuration
         accepted, rejected = [], []
         for bit, operation, is_read in self._required.candidates(first):
@@ -149,20 +162,22 @@ class _Search:
             following = self._step(state, operation)
             if following is None:
                 rejected.append(operation)
-            elif is_read:
+            elif is_read or (is_hasty and following == state):
                 accepted = [(bit, operation, following)]
+                if not is_read:
+                    self._push(cost + SPECULATION_SETBACK, configuration, _Visit.THOROUGH)
                 break
             else:
                 accepted.append((bit, operation, following))
         else:
             if self._optional.chains and (rejected or self._enablers is None):
-                self._push(cost + SETBACK, configuration, rejected)
+                self._push(cost + SETBACK, configuration, _Visit.OPTIONAL, rejected)
         for bit, operation, following in reversed(accepted):  # The one that returns first is then taken first.
             linearized = ahead | bit
             gapless = (~linearized & (linearized + 1)).bit_length() - 1  # the number of trailing ones
             self._add(cost - 1, (first + gapless, linearized >> gapless, following, used, (operation, order)))
 
-    def _try_optional(self, cost: int, configuration: _Configuration, rejected: list[int]) -> None:
+    def _try_optional(self, cost: int, configuration: _Configuration, rejected: Sequence[int]) -> None:
         """Queue the configurations that follow by one optional operation."""
         first, ahead, state, used, order = configuration
         if used not in self._tried[first, ahead, state]:  # It has since been reached with fewer optional operations.
@@ -175,7 +190,13 @@ class _Search:
             self._steps += 1
             following = self._step(state, operation)
             if following is not None:
-                self._add(cost, (first, ahead, following, used | bit, (operation, order)))
+                is_promising = self._enablers is not None or self._enables_any(following, rejected)
+                setback = 0 if is_promising else SPECULATION_SETBACK
+                self._add(cost + setback, (first, ahead, following, used | bit, (operation, order)))
+
+    def _enables_any(self, state: Hashable, rejected: Sequence[int]) -> bool:
+        self._steps += len(rejected)
+        return any(self._step(state, operation) is not None for operation in rejected)
 
     def _add(self, cost: int, configuration: _Configuration) -> None:
         """Queue a configuration, unless it was reached before with a subset of its optional operations."""
@@ -188,11 +209,11 @@ class _Search:
                     return
             earlier[:] = [other for other in earlier if other & used != used]
         earlier.append(used)
-        self._push(cost, configuration, None)
+        self._push(cost, configuration, _Visit.HASTY)
 
-    def _push(self, cost: int, configuration: _Configuration, rejected: list[int] | None) -> None:
+    def _push(self, cost: int, configuration: _Configuration, visit: _Visit, rejected: Sequence[int] = ()) -> None:
         self._pushes += 1
-        heappush(self._queue, (cost, -self._pushes, configuration, rejected))
+        heappush(self._queue, (cost, -self._pushes, configuration, visit, rejected))
 
 
 class _RequiredOperations:

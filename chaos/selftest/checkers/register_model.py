@@ -208,7 +208,7 @@ class _Register:
         last_alike: dict[str, int] = {}  # Unobserved puts are interchangeable, as are deletes and creations.
         for index, operation in enumerate(self.operations):
             if operation.type != "info":
-                yield Interval(operation.invoked, operation.completed)
+                yield Interval(operation.invoked, operation.completed, is_read=operation.f == "get")
             elif operation.expected or operation.value in self._version_by_value:  # Its version never returns.
                 yield Interval(operation.invoked, None, is_repeatable=True)
             else:

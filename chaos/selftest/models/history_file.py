@@ -24,8 +24,8 @@ from tenfold.chaos.selftest.models.operation import Operation, Outcome, show, sh
 OUTCOMES: dict[str, Outcome] = {"ok": "ok", "fail": "failed", "info": "unknown"}
 REQUIRED_FIELDS = ("process", "type", "f")
 NESTING_MAX = 50
-BETWEEN_EVENTS = re.compile(r"(?:[\s,\ufeff\x1e\x1a]|(?:#|//)[^\n]*)*")
-"""White space, commas, comments, byte order marks of joined files, and the separators of RFC 7464 and of DOS."""
+BETWEEN_EVENTS = re.compile(r"(?:[\s,\ufeff\x1e\x1a]|(?:#|//|```)[^\n]*)*")
+"""White space, commas, comments, code fences, byte order marks, and the separators of RFC 7464 and of DOS."""
 
 
 @dataclass
@@ -138,14 +138,14 @@ def _syntax_error(text: str, start: int, line: int, error: json.JSONDecodeError)
 def _required_fields(line: int, event: dict[str, Any]) -> tuple[int | str, str, str]:
     """Return the process, the type and the name of an event."""
     for name in REQUIRED_FIELDS:
-        if event.get(name) is None:
+        if event.get(name) in (None, ""):
             raise HistoryError(line, f"the field {name!r} is missing; an event has process, type, f and value")
     process, kind = event["process"], _keyword(event["type"]).lower()
-    if isinstance(process, bool | list | dict):
+    if isinstance(process, bool | list | dict) or (isinstance(process, float) and not process.is_integer()):
         raise HistoryError(line, f"process must be a number or a name, not {show(process)}")
     if kind != "invoke" and kind not in OUTCOMES:
         raise HistoryError(line, describe_unknown(show_name(kind), "a type", ["invoke", *OUTCOMES]))
-    name = _keyword(int(process) if isinstance(process, float) and process.is_integer() else process)
+    name = _keyword(int(process) if isinstance(process, float) else process)
     return int(name) if re.fullmatch(r"0|[1-9][0-9]{0,18}", name) else name, kind, _keyword(event["f"])
 
 

@@ -199,7 +199,7 @@ def _tell(run: Run, scene: _Scene) -> list[str]:
         unknown = "begins, and never ends" if operation.completed is None else "ends with an unknown outcome"
         ending = {"ok": returns, "failed": "fails", "unknown": unknown}[operation.outcome]
         events.append((_end(operation), f"{mention(operation)} {ending}"))
-    return [f"{run.show_moment(moment)}: {text}" for moment, text in sorted(events, key=lambda event: event[0])]
+    return [f"At {run.show_moment(moment)}, {text}." for moment, text in sorted(events, key=lambda event: event[0])]
 
 
 def _participle(fault: Fault) -> str:
@@ -298,7 +298,7 @@ class _Rows:
 
     def add_periods(self, faults: Sequence[Fault], leases: Sequence[Lease], place: Callable[[int], float]) -> None:
         for lease in leases:
-            label = f"holds {show_name(lease.name)}" + (" until the lease runs out" if lease.expired else "")
+            label = f"holds {show_name(lease.name)}" + (", then expires" if lease.expired else "")
             self._add(lease.client, "lease", place(lease.start_ns), place(lease.end_ns), label, LEASE)
         for fault in faults:
             label = f"{_participle(fault)} for {(fault.end_ns - fault.start_ns) / 1e9:.1f} s"

@@ -1,4 +1,4 @@
-"""The register checker gives the same verdicts as Porcupine, the linearizability checker that etcd's tests use."""
+"""The register checker and the models give the same verdicts as Porcupine, the checker that etcd's tests use."""
 
 import random
 import subprocess
@@ -9,7 +9,9 @@ import pytest
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.register_model import check_key, group_by_key
 from tenfold.chaos.selftest.history import read_history
+from tenfold.chaos.selftest.models.check import check_model
 from tests.chaos.selftest.checkers.register_histories import corrupt_response, generate_history
+from tests.chaos.selftest.models.histories import MODELS, small_histories
 from tests.languages.programs import go
 from tests.process.command import start_command
 
@@ -51,6 +53,18 @@ def test_generated_histories(count, size, unknown):
         for _ in range(rng.randrange(3)):
             damage(operations, rng)
     assert agreed_verdicts(histories) == {Verdict.OK, Verdict.VIOLATION}
+
+
+@pytest.mark.parametrize("kind", MODELS)
+def test_models_without_versions(kind):
+    rng = random.Random(1)
+    histories = [*small_histories(rng, kind, 3000, length_max=12), *small_histories(rng, kind, 1000, length_max=30)]
+    lines = [msgspec.json.encode({"model": kind, "operations": operations}) for operations in histories]
+    output = subprocess.check_output(go("porcupine", "models"), input=b"\n".join(lines))
+    verdicts = [VERDICTS[word] for word in output.split()]
+    for operations, verdict, line in zip(histories, verdicts, lines, strict=True):
+        assert check_model(MODELS[kind](), operations, needs_result=False).verdict is verdict, line.decode()
+    assert set(verdicts) == {Verdict.OK, Verdict.VIOLATION}
 
 
 def test_the_history_of_a_real_run(tmp_path):

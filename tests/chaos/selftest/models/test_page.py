@@ -30,13 +30,13 @@ def paused_holder():
 def test_the_story_has_the_pause_the_end_of_the_lease_and_both_operations():
     run = paused_holder()
     assert story(run, run.violations[0]) == [
-        "11.000 s: client 1 acquires the lock invoices",
-        "12.000 s: client 1 is paused for 3.5 s",
-        "13.000 s: the lease of client 1 on invoices runs out",
-        "14.000 s: client 2 acquires the lock invoices",
-        "15.000 s: add(1) by client 2 returns 1",
-        "15.500 s: client 1 resumes",
-        "16.000 s: add(1) by client 1 returns 1",
+        "At 11.000 s, client 1 acquires the lock invoices.",
+        "At 12.000 s, client 1 is paused for 3.5 s.",
+        "At 13.000 s, the lease of client 1 on invoices runs out.",
+        "At 14.000 s, client 2 acquires the lock invoices.",
+        "At 15.000 s, add(1) by client 2 returns 1.",
+        "At 15.500 s, client 1 resumes.",
+        "At 16.000 s, add(1) by client 1 returns 1.",
     ]
     assert story(run, None) == story(run, run.violations[0])
     assert story(run._replace(leases=[]), None) == []
