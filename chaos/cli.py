@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 from importlib import import_module
 from pathlib import Path
@@ -29,7 +29,14 @@ from tenfold.chaos.nemesis.catalog import FAULTS, fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
 from tenfold.chaos.selftest.duration import parse_duration
-from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules, workloads_with
+from tenfold.chaos.selftest.workloads.registry import (
+    DEFAULT_WORKLOAD,
+    FILE_FAULTS,
+    find_workload_file,
+    is_workload_file,
+    load_modules,
+    workloads_with,
+)
 from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import Group, command, was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
@@ -57,6 +64,7 @@ ALL_SERVICES = ",".join(workloads_with("workload"))
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 PROGRAM_COMMANDS = "tenfold.chaos.programs.commands"
 DEFAULT_REPLICAS = 3
+FILE_STEPS_PER_S = 200
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
 
@@ -73,7 +81,9 @@ class PresetGroup(Group):
         first = arguments[0] if arguments else ""
         if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
             arguments = ["any", *arguments]
-        elif first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE):
+        elif is_workload_file(first) or (
+            first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE)
+        ):
             arguments = ["any", "--workload", *arguments]
         return super().parse_args(context, arguments)
 
@@ -114,13 +124,19 @@ File = Annotated[
     typer.Argument(help="An experiment file in YAML, with a timeline of faults. Options replace its values."),
 ]
 Workloads = Annotated[
-    str, typer.Option("--workload", metavar="NAMES", help=f"Run these comma-separated workloads: {WORKLOAD_NAMES}.")
+    str,
+    typer.Option(
+        "--workload",
+        metavar="NAMES",
+        help=f"Run your own workload file, FILE.py, or these comma-separated workloads: {WORKLOAD_NAMES}.",
+    ),
 ]
 Faults = Annotated[
     str,
     typer.Option(
         help=f"Inject these comma-separated faults: {_list_faults(in_rounds=False)}. These run in rounds after the "
-        f"others: {_list_faults(in_rounds=True)}. `tenfold docs reference/faults` describes them."
+        f"others: {_list_faults(in_rounds=True)}. `tenfold docs reference/faults` describes them. A workload file "
+        "gets kill, pause and partition by default, of nodes and of clients."
     ),
 ]
 Seed = Annotated[
@@ -190,7 +206,7 @@ Rate = Annotated[
     int | None,
     typer.Option(
         help="Share this many operations per second among the workloads. Those with their own processes or large "
-        "objects keep their own pace. Default: 800, and in `all` 60 for each workload.",
+        "objects keep their own pace. Default: 800, in `all` 60 for each workload, and 200 steps for a workload file.",
         min=1,
     ),
 ]
@@ -239,8 +255,11 @@ def _check_cluster(
 
 def _parse_workloads(text: str) -> tuple[str, ...]:
     """Parse `--workload`. Raises InvalidArgument for an unknown name, or if libraries are missing."""
-    from tenfold.chaos.selftest.workloads.requirements import require_libraries
+    from tenfold.chaos.selftest.workloads.requirements import load_model, require_libraries
 
+    if path := find_workload_file(text):
+        load_model(path)  # Its mistakes are reported before anything starts.
+        return (text,)
     names = (WORKLOADS_BY_SERVICE.get(name.strip(), name) for name in text.split(","))
     workloads = parse_names("load", ",".join(names), workloads_with("workload"))
     require_libraries(workloads)
@@ -328,14 +347,20 @@ async def run(
     workloads are used. `load` is the value of --workload; the parameter keeps the option's old name, --load.
     """
     from tenfold.chaos.selftest import experiment
-    from tenfold.chaos.selftest.workloads.requirements import require_postgres
+    from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
 
     replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
     zone_names = parse_zones(zones)
-    kinds = () if file and faults in ("", "none") else _parse_faults(faults)
+    if is_workload_file(load):
+        name = name or to_directory_name(Path(load).stem)
+        rate = rate or FILE_STEPS_PER_S
+        if file is None and faults == "kill" and not was_passed(context, "faults"):
+            faults = FILE_FAULTS
+    kinds = () if (file or is_workload_file(load)) and faults in ("", "none") else _parse_faults(faults)
     topology = parse_topology(zone_names, zone_rtt, leaders, election_timeout)
     _check_cluster(nodes, replicas, shards, zone_names, topology, kinds)
     workloads = _parse_workloads(load)
+    require_file_for_client_faults(workloads, kinds)
     if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
         raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
     options = experiment.Options(
@@ -360,16 +385,35 @@ async def run(
         small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
+    return await _run_and_report(
+        options, directory, partial(create_run_directory, out, run_name), context, output, in_groups=in_groups
+    )
+
+
+async def _run_and_report(
+    options: Options,
+    directory: Path | None,
+    create_results: Callable[[], Path],
+    context: typer.Context,
+    output: Output,
+    *,
+    in_groups: bool,
+) -> int:
+    """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
+    from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest.workloads.requirements import require_postgres
+
     if directory is None and not target_in_environment():
-        options = _with_timeline(options, [f"n{number}" for number in range(1, nodes + 1)], zone_names[:nodes])
-        results = create_run_directory(out, run_name)
-        require_postgres(workloads, results)
+        nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
+        options = _with_timeline(options, nodes, options.zones[: options.nodes])
+        results = create_results()
+        require_postgres(options.workloads, results)
         outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
         advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
         async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
             options = await _prepare_running_cluster(cluster, options, context)
-            results = create_run_directory(out, run_name)
+            results = create_results()
             outcome = await _perform(partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups)
         advice = "see `tenfold status`"
     code = _print_verdict(outcome.check, output, results / experiment.REPORT)
@@ -406,12 +450,19 @@ def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> 
 
     from tenfold.chaos.selftest.experiment_file import ExperimentFile
 
-    if not options.file:
-        return options
-    file = ExperimentFile(Path(options.file), RUN)
-    if not options.has_faults_of_file:
-        file.replace_faults(options.faults)
-    return msgspec.structs.replace(options, timeline=file.timeline(nodes, zones, options.duration_s, options.seed))
+    if options.file:
+        file = ExperimentFile(Path(options.file), RUN)
+        if not options.has_faults_of_file:
+            file.replace_faults(options.faults)
+        timeline = file.timeline(nodes, zones, options.duration_s, options.seed)
+        options = msgspec.structs.replace(options, timeline=timeline)
+    if any(map(is_workload_file, options.workloads)) and "client-partition" in map(
+        standard_fault_name, options.all_faults
+    ):
+        raise invalid(
+            "faults", "client-partition does not reach the processes of a workload file; use partition:client"
+        )
+    return options
 
 
 async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, context: typer.Context) -> Options:

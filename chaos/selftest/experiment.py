@@ -69,13 +69,14 @@ from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.stalled_watch import check_stalled_watch
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.report.experiment_page import repeat_command, write_experiment_report
-from tenfold.chaos.selftest.verdict import check_history, probes_by_workload
+from tenfold.chaos.selftest.verdict import check_history, probes_by_workload, workload_names
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.generic.register import RegisterWorkload
 from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
-from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, is_workload_file, load_spec
+from tenfold.chaos.selftest.workloads.requirements import load_model
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import TenfoldError
@@ -318,11 +319,12 @@ class _Experiment:
     async def _open_workload(self, name: str, recorder: Recorder, slots: Sequence[ClientSlot]) -> BaseWorkload:
         """Create and open the workload `name`, with its share of the request rate."""
         options = self._options
-        (self._worker_histories / name).mkdir(parents=True)
+        history_directory = self._worker_histories / Path(name).name  # The name of a workload file is its path.
+        history_directory.mkdir(parents=True)
         intensity = 1.0 if len(options.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
         processes = ProcessContext(
             addresses=self._cluster.addresses,
-            history_directory=self._worker_histories / name,
+            history_directory=history_directory,
             start_ns=self._start_ns,
             faults=options.faults,
             fencing=options.fencing,
@@ -334,7 +336,7 @@ class _Experiment:
         context = WorkloadContext(
             recorder.for_workload(name), slots, options.shards, options.seed, rate_per_s, processes
         )
-        workload: BaseWorkload = load_modules("workload")[name].WORKLOAD.create(context)
+        workload: BaseWorkload = load_spec(name).create(context)
         self._open_workloads.push_async_callback(workload.close)
         await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
         return workload
@@ -506,9 +508,10 @@ async def _run_until_faults_end(
     try:
         await fault_task
     except asyncio.CancelledError:
-        if workload_task.done() and not workload_task.cancelled():
-            workload_task.result()  # raises the error that caused the cancellation
-        raise
+        this_task = asyncio.current_task()
+        if not workload_task.done() or workload_task.cancelled() or (this_task and this_task.cancelling()):
+            raise
+        workload_task.result()  # This raises the workload's error. A workload file has recorded its own instead.
     finally:
         fault_task.cancel()
         progress_task.cancel()
@@ -563,6 +566,9 @@ def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) ->
     path = directory / HISTORY
     progress("checking the history")
     history = read_history(path)
+    for name in filter(is_workload_file, workload_names(history.header)):
+        with suppress(TenfoldError):  # The checker then reports that it lacks the model.
+            history.model = load_model(Path(name))
     check = check_history(history, path)
     with counting_from(check.zero_s):
         summary.write_report(directory / REPORT, history, check, progress)

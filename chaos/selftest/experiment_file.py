@@ -1,4 +1,4 @@
-"""Reads the experiment files of `chaos run` and `sim run`, which name built-in workloads instead of commands."""
+"""Reads the experiment files of `chaos run` and `sim run`, which name workloads instead of commands."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from tenfold.chaos.base.yaml_fields import Value, read_yaml
 from tenfold.chaos.nemesis.aiming import check_entry
 from tenfold.chaos.nemesis.catalog import FAULTS, NODE_FAULTS
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.file_format import (
     TIMING_KEYS,
     WORKLOAD_KEYS,
@@ -23,7 +24,8 @@ from tenfold.chaos.nemesis.file_format import (
     read_timing,
 )
 from tenfold.chaos.nemesis.schedules.timeline import draw_times
-from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, find_workload_file, is_workload_file
+from tenfold.chaos.selftest.workloads.requirements import load_model
 from tenfold.cluster.faults.commands import describe_other_commands
 from tenfold.cluster.faults.rule import INTEGER_MAX
 from tenfold.cluster.renamed import standard_fault_name
@@ -37,6 +39,7 @@ class ExperimentFile:
 
     def __init__(self, path: Path, command: str, fault_names: Collection[str] = FAULTS) -> None:
         """Read the file for a command, such as `tenfold sim run`, whose `--faults` accepts `fault_names`."""
+        self._directory = path.parent
         self._command = command
         self._fault_names = fault_names
         self._sources: dict[Entry, Value] = {}
@@ -66,6 +69,12 @@ class ExperimentFile:
         values = [value for key in keys for value in self.fields[key].words()]
         if not values:
             raise self.fields[keys[0]].error("the list is empty; name a workload, such as kv")
+        if files := [value for value in values if is_workload_file(value.text())]:
+            path = self._directory / files[0].text()
+            with files[0].locating_errors():
+                find_workload_file(",".join(value.text() for value in values) if values[1:] else str(path))
+                load_model(path)
+            return [str(path)]
         for value in values:
             name = value.text()
             with value.locating_errors():
@@ -98,7 +107,9 @@ class ExperimentFile:
             self.detailed_faults += self._read_timed_entry(value)
             return
         name, _, target = (name_of_fault(value) if value.is_mapping else value).text().partition(":")
-        if target:
+        if (of_client := f"{name}:{target.strip()}") in FAULTS_OF_CLIENTS:
+            self.faults.append(of_client)
+        elif target:
             entry = Entry(self._check_name(name, value, NODE_FAULTS), target.strip())
             self._sources[entry] = value
             self.detailed_faults.append(entry)
@@ -110,6 +121,8 @@ class ExperimentFile:
         entry = Entry(kind, **read_parameters(value, NODE_FAULTS[kind].parameters, TIMING_KEYS))
         fields = value.entries()
         entry = read_timing(fields, entry.aimed_at(read_targets(fields["target"])) if "target" in fields else entry)
+        if "client" in entry.targets:
+            raise value.error("a client's fault chooses its own time; list it under `faults`, as in [pause:client]")
         self._sources[entry] = value
         return [entry]
 

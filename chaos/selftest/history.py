@@ -44,6 +44,8 @@ PROBE = "probe"
 """The process that records what the probes observed. `workloads/probes/findings.py` describes its events."""
 CLUSTER = "cluster"
 """The process that records how the nodes recovered. `checkers/cluster.py` describes its events."""
+PROGRAM = "program"
+"""The process that records the steps of a workload file. `workloads/user/program.py` describes its events."""
 
 ABORTED_BY_CALLER = "ABORTED_BY_CALLER"
 """The error of an operation whose transaction the workload aborted on purpose."""
@@ -174,6 +176,13 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     lists: list[list[int]] | None = None
     """In the completion of a list-append transaction: the result of each of its reads."""
 
+    # Events of a workload file.
+    client: int = 0
+    """The number of the client, from 1, which stays the same after a restart."""
+    argument: Json = None
+    result: Json = None
+    assertions: int = 0
+
     # Events of `NEMESIS`.
     joint_fault: str | None = None
     """The fault of several nodes, such as a power cut, of which this step is a part."""
@@ -235,6 +244,9 @@ class Operation(msgspec.Struct, gc=False):
     tries: int = 1
     held: bool | None = None
     lists: list[list[int]] | None = None
+    client: int = 0
+    argument: Json = None
+    result: Json = None
 
     @property
     def done_ns(self) -> int:
@@ -269,6 +281,10 @@ class History(msgspec.Struct):
     """The events of `PROBE`."""
     cluster_events: list[Event] = []
     """The events of `CLUSTER`."""
+    program: list[Event] = []
+    """The events of `PROGRAM`."""
+    model: Any = None
+    """The model of a workload file. A caller sets it, because reading a history must not run the user's code."""
 
     @property
     def has_only_rolling_restarts(self) -> bool:
@@ -374,10 +390,23 @@ def merge_worker_histories(path: Path, workloads_by_file: Mapping[Path, str]) ->
     merged_path = path.with_suffix(".merged")
     with path.open("rb") as original, merged_path.open("xb") as merged:
         merged.write(original.readline())
-        for index, event in enumerate(heapq.merge(*streams, key=lambda event: event.time)):
-            event.index = index
+        for event in _merge_by_time(streams):
             merged.write(encoder.encode(event) + b"\n")
     merged_path.replace(path)
+
+
+def read_worker_histories(files: Iterable[Path]) -> History:
+    """Return the histories of worker processes as one, while the run's own file is still open."""
+    builder = _HistoryBuilder()
+    for event in _merge_by_time(_read_events(file, default_workload="") for file in files):
+        builder.add(event, line_of_event(event.index))
+    return builder.build(make_header(0, {}, {}))
+
+
+def _merge_by_time(streams: Iterable[Iterator[Event]]) -> Iterator[Event]:
+    for index, event in enumerate(heapq.merge(*streams, key=lambda event: event.time)):
+        event.index = index
+        yield event
 
 
 def _read_events(path: Path, default_workload: str) -> Iterator[Event]:
@@ -453,7 +482,8 @@ class _HistoryBuilder:
     """Joins invocations with their completions, and enforces the rules of the format."""
 
     def __init__(self) -> None:
-        self._named_events: dict[str, list[Event]] = {NEMESIS: [], FEED: [], WATCH: [], PROBE: [], CLUSTER: []}
+        names = (NEMESIS, FEED, WATCH, PROBE, CLUSTER, PROGRAM)
+        self._named_events: dict[str, list[Event]] = {name: [] for name in names}
         self._operations: list[Operation] = []
         self._pending: dict[_ProcessKey, _Invocation] = {}
         self._retired: set[_ProcessKey] = set()  # processes whose last operation ended in `info`
@@ -489,6 +519,7 @@ class _HistoryBuilder:
             watch=events[WATCH],
             probes=events[PROBE],
             cluster_events=events[CLUSTER],
+            program=events[PROGRAM],
         )
 
     def _add_named_event(self, event: Event, process: str, line: int) -> None:
@@ -546,6 +577,8 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
         lock_request=invocation.lock or LockFacts(),
         workload=invocation.workload,
         hidden_ms=invocation.hidden_ms,
+        client=invocation.client,
+        argument=invocation.argument,
     )
     if completion is None:
         return operation
@@ -556,6 +589,7 @@ def _make_operation(invocation: Event, completion: Event | None) -> Operation:
     operation.version = completion.version
     operation.found = completion.found
     operation.lists = completion.lists
+    operation.result = completion.result
     operation.held = completion.held
     operation.tries = completion.tries
     operation.open_at_ns = completion.open_at_ns

@@ -47,7 +47,7 @@ from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, H
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
-from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, load_modules
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, is_workload_file, load_modules, load_spec
 from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
@@ -96,6 +96,10 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
     check = add_cluster_findings(_check_workloads(history, path), history)
     violations, undecided = _rolling_restart_problems(history, check.result)
     undecided += recovery_problems(history)
+    if check.ended_early:  # A workload file has failed, which explains why the remaining faults never ran.
+        verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
+        result = msgspec.structs.replace(check.result, verdict=verdict)
+        return replace(check, result=result, undecided=[*check.undecided, *undecided])
     not_run = faults_not_run(history)
     undecided += [f"fault {standard_fault_name(kind)} never ran: {reason}" for kind, reason in not_run.items()]
     entries = entries_of(history)
@@ -133,7 +137,7 @@ def workload_names(header: Header) -> list[str]:
 def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     """Return the guarantees that these workloads check, by their full names. An unknown workload has none."""
     modules = load_modules("workload")
-    specs = {name: modules[name].WORKLOAD for name in workloads if name in modules}
+    specs = {name: load_spec(name) for name in workloads if name in modules or is_workload_file(name)}
     guarantees: dict[str, Guarantee] = {}
     for name, spec in specs.items():
         guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
@@ -150,10 +154,9 @@ def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
 
     A shared probe runs once. It belongs to the workload that is named after its service, or else to the first.
     """
-    modules = load_modules("workload")
     owners: dict[Probe, str] = {}
     for name in workloads:
-        for probe in modules[name].WORKLOAD.probes:
+        for probe in load_spec(name).probes:
             if probe not in owners or name == probe.guarantee.service:
                 owners[probe] = name
     return {name: [probe for probe, owner in owners.items() if owner == name] for name in workloads}
@@ -191,13 +194,13 @@ def _rolling_restart_problems(history: History, result: Result) -> _Problems:
     A failed operation is a violation, and an unknown outcome leaves the run undecided. So does a timeout, if the test
     process itself got no CPU for most of the run. Other runs have no findings.
     """
-    if not history.has_only_rolling_restarts:
+    if not history.has_only_rolling_restarts or history.program:  # A user's operation may fail by design.
         return _Problems([], [])
     violations = []
     undecided = []
     calls = (operation for operation in history.operations if operation.f not in _BACKGROUND_REQUESTS)
     if not history.header.options.get("strict_timing", True):
-        specs = [load_modules("workload")[name].WORKLOAD for name in workload_names(history.header)]
+        specs = [load_spec(name) for name in workload_names(history.header)]
         calls = (call for call in calls if not any(spec.missed_short_deadline(call) for spec in specs))
     errors = [call.error for call in calls if counts_as_failed(call)]
     failed = sum(error not in _INTENDED_FAILURES for error in errors)
@@ -219,12 +222,12 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     """
     modules = load_modules("workload")
     names = workload_names(history.header)
-    if unknown := [name for name in names if name not in modules]:
+    if unknown := [name for name in names if name not in modules and not is_workload_file(name)]:
         raise HistoryError(1, f"workload: {unknown[0]!r} is not one of {', '.join(modules)}")
     checks = {}
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
-        checks[name] = add_probe_findings(check_workload(name, modules[name].WORKLOAD, part, path), history, probes)
+        checks[name] = add_probe_findings(check_workload(name, load_spec(name), part, path), history, probes)
     return claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
 
 

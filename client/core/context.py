@@ -15,6 +15,7 @@ from dataclasses import dataclass
 
 from tenfold.client.core.arguments import as_seconds
 from tenfold.client.core.batch import Batcher
+from tenfold.client.core.observer import ClientObserver
 from tenfold.client.core.request import Outcome, Payload, Request, RequestKind, fences_size, raise_if_error
 from tenfold.client.core.router import Router
 from tenfold.client.core.tasks import ClientClock, Tasks
@@ -45,12 +46,15 @@ class ClientContext:
     """The cluster's directory, if the client was created from one."""
     remote_variables: Callable[[], Mapping[str, str]] | None = None
     """Returns what `tenfold env` prints, if a tool has created the client for a remote cluster."""
+    observer: ClientObserver | None = None
 
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.
 
         Raises DeadlinePassed if the limit is not positive, and InvalidArgument if it is not a valid number.
         """
+        if self.observer is not None:
+            self.observer.before_request()
         remaining_s = self.deadline_s if deadline_s is None else as_seconds(deadline_s, "deadline_s", self.limits)
         if not remaining_s > 0:
             raise TenfoldError(

@@ -15,6 +15,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 
+from tenfold.client.core.observer import ClientObserver
 from tenfold.client.core.tasks import call_guarded
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Entry, TransactionResult
@@ -71,6 +72,15 @@ class Held:
         lease.holder_count += 1
         for attempt in attempts:
             attempt.on_lost = self._on_attempt_lost
+        self._report_end = None if lease.context.observer is None else self._report_to(lease.context.observer)
+
+    def _report_to(self, observer: ClientObserver) -> Callable[[], None]:
+        shard_leases = list(self._lease.shards.values())  # A lease forgets them when it is lost.
+
+        def renewed_at() -> float:
+            return min((shard_lease.renewed_at for shard_lease in shard_leases), default=self._lease.now())
+
+        return observer.on_hold(self.names, self._lease.ttl_ms / 1000, renewed_at)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.tokens}>"
@@ -179,6 +189,8 @@ class Held:
             return
         self.lost.lease = None
         self._lease.holder_count -= 1
+        if self._report_end is not None:
+            self._report_end()
         if self._lease.single_use:
             self._lease.auto_renew = False
         for attempt in self._attempts:

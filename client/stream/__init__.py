@@ -85,6 +85,8 @@ class Stream(EventMethods):
         """
         # This runs for every record, so the usual types skip the calls that check and convert them.
         context = self._context
+        if context.observer is not None:  # A background task sets the deadline.
+            context.observer.before_request()
         if value is not None and type(value) is not bytes:
             value = as_bytes(value, "value")
         if key is not None and type(key) is not bytes:

@@ -43,6 +43,11 @@ TOPICS = {
         "guides/faults",
         {"cluster.local.local_faults": "LocalFaults", "cluster.faults.handles": "Injection Handle RuleHandle"},
     ),
+    "workloads": Topic(
+        "Workload files",
+        "guides/simulator",
+        {"experiment": "History Operation Model Register Counter Set"},
+    ),
     "keys": Topic(
         "Keys",
         "services/keys",
@@ -163,7 +168,7 @@ def _index() -> Iterator[str]:
     yield paragraph(
         """These pages come from the docstrings. [The Python client](../services/python-client.md) is the introduction,
         and [Error codes](errors.md) lists the exceptions. Import the clients, the local clusters, `Record` and the
-        exceptions from `tenfold` itself."""
+        exceptions from `tenfold` itself, and the classes for workload files from `tenfold.experiment`."""
     )
     yield paragraph(
         """The signatures are those for asyncio. With `SyncClient` and `SyncLocalCluster`, leave out `await`, and write

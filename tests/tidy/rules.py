@@ -51,6 +51,7 @@ ADAPTERS = (
     "bench/suite/",
     "chaos/selftest/workloads/cache/memcached/",
     "chaos/selftest/workloads/items/cassandra/",
+    "chaos/selftest/sim/runtime/sandbox.py",
     "chaos/selftest/workloads/generic/aws.py",
     "chaos/selftest/workloads/cache/jobs/",
     "chaos/selftest/workloads/zookeeper/session.py",

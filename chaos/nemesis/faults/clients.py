@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import StrEnum
+from typing import ClassVar
 
 from tenfold.chaos.nemesis.fault import Fault
 
@@ -13,6 +14,11 @@ class ClientFault(StrEnum):
     LEAVE = "leave"
     PAUSE = "pause"
     PARTITION = "partition"
+
+    @property
+    def step_of_client(self) -> str:
+        """The name under which a history records this fault of a workload file's client."""
+        return f"{self}-client"
 
 
 CLIENT_FAULT_MEANINGS: dict[str, str] = {
@@ -34,3 +40,40 @@ class Holder(Fault):
     @classmethod
     def evidence(cls) -> Sequence[str]:
         return ["kill-holder"]
+
+
+class _FaultOfClient(Fault):
+    """Hits a client of a workload file, at a moment that `selftest/workloads/user/aiming.py` chooses."""
+
+    action: ClassVar[ClientFault]
+    advice = "raise --duration"
+
+    @classmethod
+    def evidence(cls) -> Sequence[str]:
+        return [cls.action.step_of_client]
+
+
+class KillClient(_FaultOfClient):
+    """Kill a client of a workload file between two requests, and start it again."""
+
+    name = "kill:client"
+    action = ClientFault.KILL
+
+
+class PauseClient(_FaultOfClient):
+    """Freeze a client of a workload file between two requests, often for longer than the lease of its lock."""
+
+    name = "pause:client"
+    action = ClientFault.PAUSE
+
+
+class PartitionClient(_FaultOfClient):
+    """Partition a client of a workload file from all nodes. Third-party clients in its process stay connected."""
+
+    name = "partition:client"
+    action = ClientFault.PARTITION
+    advice = "raise --duration; it hits only a step that uses its `client` argument"
+
+
+FAULTS_OF_CLIENTS = {fault.name: fault.action for fault in (KillClient, PauseClient, PartitionClient)}
+FAULTS_BY_STEP_OF_CLIENT = {fault.step_of_client: fault for fault in FAULTS_OF_CLIENTS.values()}

@@ -80,6 +80,8 @@ def completed_requests(history: History) -> list[Operation]:
 
 def find_outages(history: History) -> list[FaultOutage]:
     """Return the outage around each fault of a history."""
+    if history.program:  # The operations of a workload file may sleep or wait, so they show no outage.
+        return []
     return find_fault_outages(completed_requests(history), find_reported_faults(history), history.end_ns)
 
 
@@ -105,6 +107,8 @@ def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeri
 
 def find_unexplained_outages(history: History) -> list[UnexplainedOutage]:
     """Return the outages of `LONG_OUTAGE_MS` or more during which there was no fault, longest first."""
+    if history.program:
+        return []
     faults = [replace(fault, end_ns=max(fault.end_ns, fault.recovered_ns)) for fault in find_reported_faults(history)]
     requests = [request for request in completed_requests(history) if _expects_prompt_answer(request)]
     outages = [

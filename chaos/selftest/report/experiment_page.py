@@ -70,7 +70,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     """Write the report of a checked history to `path`. `timeline` has the shards' leaders and the cluster's events."""
     faults = find_reported_faults(history)
     requests = completed_requests(history)
-    outages = find_fault_outages(requests, faults, history.end_ns)
+    outages = [] if history.program else find_fault_outages(requests, faults, history.end_ns)
     throughput, latency = throughput_and_latency(requests, history.end_ns)
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
     witnesses = _one_of_each_kind(check.witnesses())
@@ -93,7 +93,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         ),
         leaders_section(page, timeline),
         None if check.violations else recoveries,
-        _outages_section(outages),
+        None if history.program else _outages_section(outages),
         _unexplained_outages_section(history),
         _run_section(history.header, check),
     ]

@@ -44,7 +44,7 @@ def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
             "",
             *timeline_lines(check.timeline),
             *([f"  {check.explanation}"] if check.explanation else []),
-            *(f"  {line}" for line in _story_lines(check)),
+            *(f"  {line}" for line in story_lines(check)),
             *(f"  {label:<23} {value}" for label, value in check.figures),
             *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
             *(f"  {label:<23} {path}" for label, path in files),
@@ -66,7 +66,7 @@ def _explain_verdict(check: CheckResult) -> str:
     return "no violation was found, but the run is inconclusive"
 
 
-def _story_lines(check: CheckResult) -> list[str]:
+def story_lines(check: CheckResult) -> list[str]:
     """Return the headline and the numbered steps of the first violation that has a story, if one has."""
     with counting_from(check.zero_s):
         witnesses = check.witnesses() if check.violations else ()
@@ -108,7 +108,7 @@ def verdict_section(check: CheckResult) -> Iterator[str]:
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if check.explanation:
         yield from [check.explanation, ""]
-    if story := _story_lines(check):
+    if story := story_lines(check):
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)
     yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]

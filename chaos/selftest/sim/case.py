@@ -10,6 +10,7 @@ format is rejected.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
@@ -24,6 +25,7 @@ from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kin
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -171,10 +173,10 @@ def reproduce_command(case: Case) -> str:
     if options.nodes:
         arguments.append(f"--nodes {options.nodes}")
     if options.workload != "kv":
-        arguments.append(f"--workload {options.workload}")
+        arguments.append(f"--workload {shlex.quote(options.workload)}")
     if options.shards:
         arguments.append(f"--data-shards {options.shards}")
-    if options.clients != CLIENTS:
+    if options.clients != CLIENTS or is_workload_file(options.workload):
         arguments.append(f"--clients {options.clients}")
     if options.zones:
         arguments.append(f"--zones {','.join(options.zones)}")

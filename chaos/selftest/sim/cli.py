@@ -25,6 +25,7 @@ from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
+from tenfold.chaos.selftest.workloads.registry import FILE_CLIENTS, FILE_FAULTS, find_workload_file, is_workload_file
 from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
 
 MINUTES_MIN = 0.05
 MINUTES_MAX = 600.0
+FILE_MINUTES = 0.5
 SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
 NODES_MIN = 3
@@ -55,21 +57,26 @@ File = Annotated[
     typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
 ]
 Minutes = Annotated[
-    float, typer.Option(parser=float, help="Inject faults for this many simulated minutes for each seed.")
+    float,
+    typer.Option(
+        parser=float,
+        help="Inject faults for this many simulated minutes for each seed. A workload file gets 0.5 by default.",
+    ),
 ]
 Faults = Annotated[
     str,
     typer.Option(
         help=f"Inject these comma-separated faults: {', '.join(NODE_FAULTS)}, the simulator's own in "
         "`tenfold docs reference/faults`, or the groups all, usual, damage, members or none. "
-        "Default: usual, plus damage and members for two in five seeds each."
+        "Default: usual, plus damage and members for two in five seeds each. "
+        "A workload file gets kill, pause and partition, and kill:client, pause:client and partition:client."
     ),
 ]
 Workload = Annotated[
     str,
     typer.Option(
-        help="Run these comma-separated workloads: kv, append, bank, blob, items, kafka, lock, queue, search, sql, "
-        "stream or all."
+        help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, append, bank, blob, items, "
+        "kafka, lock, queue, search, sql, stream or all."
     ),
 ]
 Nodes = Annotated[
@@ -82,7 +89,13 @@ Shards = Annotated[
     ),
 ]
 Clients = Annotated[
-    int, typer.Option(help="Simulate this many clients, in addition to two that send raw requests.", min=1, max=64)
+    int,
+    typer.Option(
+        help="Simulate this many clients, in addition to two that send raw requests. "
+        "A workload file gets 4 by default.",
+        min=1,
+        max=64,
+    ),
 ]
 Bug = Annotated[str, typer.Option(help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")]
 
@@ -106,6 +119,7 @@ class _Settings(NamedTuple):
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
         from tenfold.chaos.selftest.sim.run import Options
         from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+        from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
         from tenfold.cluster.local.cluster_file import check_settings
         from tenfold.cluster.topology import parse_topology
 
@@ -122,17 +136,35 @@ class _Settings(NamedTuple):
         topology = parse_topology(zones, self.zone_rtt, self.leaders, self.election_timeout)
         check_settings(self.nodes or NODES_MIN, replicas=1, shards=1, zones=zones, topology=topology)
         has_stated_times = self.zone_rtt is not None or self.election_timeout is not None
+        require_file_for_client_faults([self.workload], kinds)
+        is_file = is_workload_file(self.workload)
         return Options(
             seed,
             self.duration_s,
-            self.nodes,
+            self.nodes or (NODES_MIN if is_file else 0),
             self.data_shards,
             self.clients,
             kinds=kinds,
             workload=self.workload,
             zones=zones,
             topology=topology,
-            shipped_limits=has_stated_times,  # Drawn limits would have another election timeout.
+            shipped_limits=has_stated_times or is_file,  # Drawn limits would have another election timeout.
+            assesses_guarantees=is_file,
+        )
+
+    def with_defaults_of_file(self, context: typer.Context, *, is_experiment: bool = False) -> _Settings:
+        """Check a workload file, if there is one, and apply its defaults. An experiment has a duration and faults."""
+        from tenfold.chaos.selftest.workloads.requirements import load_model
+
+        path = find_workload_file(self.workload)
+        if path is None:
+            return self
+        load_model(path)
+        has_duration = is_experiment or was_passed(context, "minutes")
+        return self._replace(
+            duration_s=self.duration_s if has_duration else FILE_MINUTES * 60,
+            faults=self.faults or FILE_FAULTS,
+            clients=self.clients if was_passed(context, "clients") else FILE_CLIENTS,
         )
 
 
@@ -177,15 +209,18 @@ def run(
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 
+    With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it.
+
     The exit code is 0 if all seeds pass, 1 for a violation, 2 if a verdict is unknown or a fault in --faults never ran,
     3 if the cluster did not recover, and 4 if the simulator crashed.
     """
     from tenfold.chaos.selftest.sim import case as cases
     from tenfold.chaos.selftest.sim.commands.report import RunReport
-    from tenfold.chaos.selftest.sim.jobs import run_cases
 
     if page is not None and (seeds or budget):
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
+    if file is not None and is_workload_file(str(file)):
+        raise invalid("file", f"{file} is a workload file; pass it as --workload {shlex.quote(str(file))}")
     settings = _Settings(
         minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
     )
@@ -197,21 +232,41 @@ def run(
         check_minutes(minutes)
         cases.check_bug_name(bug)  # check now, because in a worker it would crash every seed
         if file is None:
+            settings = settings.with_defaults_of_file(context)
             all_options = map(settings.to_options, parse_seeds(seed, seeds, endless=bool(budget)))
             to_run = (cases.Case(options, bug) for options in all_options)
             run_report = RunReport(quiet=bool(budget), requested_faults=_fault_names(faults))
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
     budget_s = parse_duration(budget, "for") if budget else None
-    if page is None:
-        run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report.add)
-    else:
-        _run_with_page(next(iter(to_run)), page, run_report)
-    output.result(run_report.document() | ({"page": str(page)} if page else {}), run_report.final_text())
+    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page)
+    document = run_report.document() | fields | ({"page": str(page)} if page else {})
+    output.result(document, "\n".join([run_report.final_text(), *(["", *lines] if lines else [])]))
     if run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
         for doubt in run_report.doubts():
             note(f"error: {doubt}")
     return run_report.exit_code()
+
+
+def _run_cases(
+    to_run: Iterator[Case], jobs: int, run_report: RunReport, page: Path | None
+) -> tuple[dict[str, object], list[str]]:
+    """Run the cases and add them to `run_report`. Return further fields for `--json`, and further lines of text."""
+    from tenfold.chaos.selftest.sim.case import check_writable
+    from tenfold.chaos.selftest.sim.jobs import run_cases
+
+    first = next(to_run)
+    if page is not None:
+        check_writable(page, "page")
+    if is_workload_file(first.options.workload):
+        from tenfold.chaos.selftest.sim.commands.workload_file import run_seeds
+
+        return run_seeds(chain([first], to_run), jobs, run_report, page)
+    if page is None:
+        run_cases(chain([first], to_run), jobs, run_report.add)
+    else:
+        _run_with_page(first, page, run_report)
+    return {}, []
 
 
 def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[ExperimentFile, _Settings]:
@@ -231,7 +286,7 @@ def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
         clients=typed.clients,
         zones=typed.zones or ",".join(file.cluster.zones) or None,
         **{name: getattr(typed, name) or value for name, value in file.cluster.topology.arguments().items()},
-    )
+    ).with_defaults_of_file(context, is_experiment=True)
 
 
 def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[Iterable[Case], RunReport]:
@@ -259,11 +314,9 @@ def _typed_options(context: typer.Context, except_for: Container[str]) -> dict[s
 
 def _run_with_page(case: Case, path: Path, run_report: RunReport) -> None:
     """Run and record one case in this process, add its result to `run_report`, and write its page to `path`."""
-    from tenfold.chaos.selftest.sim.case import check_writable
     from tenfold.chaos.selftest.sim.replay.page import write_page
     from tenfold.chaos.selftest.sim.replay.recorder import Recorder
 
-    check_writable(path, "page")
     recorder = Recorder()
     result = case.run(recorder.run)
     run_report.add(case, result)
@@ -300,6 +353,7 @@ def shrink(
     """
     from tenfold.chaos.selftest.sim import case as cases
     from tenfold.chaos.selftest.sim.commands.experiment import complete_options
+    from tenfold.chaos.selftest.sim.jobs import Worker
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
     check_minutes(minutes)
@@ -307,17 +361,19 @@ def shrink(
         minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
     )
     if file is None:
-        options = settings.to_options(seed)
+        options = settings.with_defaults_of_file(context).to_options(seed)
     else:
         experiment, settings = _read_experiment(context, file, settings)
         options = complete_options(settings.to_options(seed), experiment)
     path = out or Path("build/sim") / f"case-{seed}.json"
     cases.check_writable(path)  # before the search, whose result would be lost
-    shrinker = Shrinker(cases.Case(options, bug), note, tries)
-    try:
-        smallest = shrinker.run()
-    except NothingToShrink:
-        fail(Exit.USAGE, f"seed {seed} passes, so there is nothing to shrink")
+    with Worker() as worker:
+        simulate = worker.run if is_workload_file(options.workload) else cases.Case.run
+        shrinker = Shrinker(cases.Case(options, bug), note, tries, simulate)
+        try:
+            smallest = shrinker.run()
+        except NothingToShrink:
+            fail(Exit.USAGE, f"seed {seed} passes, so there is nothing to shrink")
     cases.write(smallest, path)
     output.result(cases.to_document(smallest, path, shrinker.tries), cases.format_case(smallest, path))
 

@@ -3,7 +3,8 @@
 A case holds the seed and the options of one simulated run.
 
 A worker is `python -m tenfold.chaos.selftest.sim.jobs`. It reads one JSON case per line from stdin and writes one JSON
-result per line to stdout. It exits when stdin closes, so it outlives its parent by at most one case.
+result per line to stdout. It exits when stdin closes, so it outlives its parent by at most one case. Its
+PYTHONHASHSEED is fixed, so that a user's workload file iterates over sets in the same order in every run.
 """
 
 from __future__ import annotations
@@ -21,20 +22,20 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.run import SeedResult
 
-WORKER_COMMAND = (sys.executable, "-m", "tenfold.chaos.selftest.sim.jobs")
-LINE_BYTES_MAX = 64 * 1024 * 1024
+WORKER_COMMAND = (sys.executable, "-P", "-m", "tenfold.chaos.selftest.sim.jobs")
+LINE_BYTES_MAX = 1024 * 1024 * 1024
 
 ResultHandler = Callable[[Case, SeedResult], None]
 
 
-def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> None:
+def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler, *, is_isolated: bool = False) -> None:
     """Run the cases, calling `on_result` for each as soon as all earlier ones have been reported.
 
-    `jobs` is the number of worker processes. With one job, the cases run in this process instead.
+    `jobs` is the number of worker processes. With one job, the cases run in this process unless `is_isolated`.
 
     A case is taken from the iterator only when it can start immediately, so the iterator may end on a time limit.
     """
-    if jobs > 1:
+    if jobs > 1 or is_isolated:
         asyncio.run(_run_in_parallel(cases, jobs, on_result))
         return
     for case in cases:
@@ -42,10 +43,47 @@ def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> Non
 
 
 def run_in_worker(case: Case) -> SeedResult:
-    """Run one case in a new worker and wait for it. Raises CalledProcessError if the worker dies."""
-    line = msgspec.json.encode(case) + b"\n"
-    output = subprocess.run(WORKER_COMMAND, input=line, stdout=subprocess.PIPE, check=True).stdout
-    return msgspec.json.decode(output, type=SeedResult)
+    """Run one case in a new worker and wait for it."""
+    with Worker() as worker:
+        return worker.run(case)
+
+
+def _worker_environment() -> dict[str, str]:
+    return {**os.environ, "PYTHONHASHSEED": "0"}
+
+
+class Worker:
+    """A worker process that runs one case after another. If it dies, its case counts as a crash and it is replaced."""
+
+    def __init__(self) -> None:
+        self._process: subprocess.Popen[bytes] | None = None
+
+    def __enter__(self) -> Worker:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stop()
+
+    def run(self, case: Case) -> SeedResult:
+        if self._process is None:
+            pipe = subprocess.PIPE
+            self._process = subprocess.Popen(WORKER_COMMAND, stdin=pipe, stdout=pipe, env=_worker_environment())
+        process = self._process
+        assert process.stdin is not None and process.stdout is not None
+        process.stdin.write(msgspec.json.encode(case) + b"\n")
+        process.stdin.flush()
+        line = process.stdout.readline()
+        if line.endswith(b"\n"):
+            return msgspec.json.decode(line, type=SeedResult)
+        code = process.wait()
+        self._stop()
+        return _crash_result(case, f"the worker process exited with code {code}")
+
+    def _stop(self) -> None:
+        if self._process is not None:
+            with self._process as process:
+                process.kill()
+            self._process = None
 
 
 class _OrderedQueue:
@@ -116,7 +154,9 @@ def _crash_result(case: Case, reason: str) -> SeedResult:
 
 async def _start_worker() -> asyncio.subprocess.Process:
     pipe = asyncio.subprocess.PIPE
-    return await asyncio.create_subprocess_exec(*WORKER_COMMAND, stdin=pipe, stdout=pipe, limit=LINE_BYTES_MAX)
+    return await asyncio.create_subprocess_exec(
+        *WORKER_COMMAND, stdin=pipe, stdout=pipe, env=_worker_environment(), limit=LINE_BYTES_MAX
+    )
 
 
 def main() -> None:
@@ -127,7 +167,9 @@ def main() -> None:
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
         for line in sys.stdin.buffer:
             case = msgspec.json.decode(line, type=Case)
-            results.write(msgspec.json.encode(case.run()) + b"\n")
+            result = case.run()
+            sys.stdout.flush()  # what a workload file has printed
+            results.write(msgspec.json.encode(result) + b"\n")
             results.flush()
 
 

@@ -22,10 +22,11 @@ from typing import NamedTuple, TypeVar
 
 import msgspec
 
-from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
@@ -34,7 +35,7 @@ from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faul
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
-from tenfold.chaos.selftest.sim.faults.profiles import MIXED, profile_for_seed
+from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants
@@ -44,6 +45,7 @@ from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placem
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.node.services.fingerprint import take_fingerprint
@@ -51,12 +53,11 @@ from tenfold.node.services.fingerprint import take_fingerprint
 CHECK_INTERVAL_S = 0.1
 THOROUGH_CHECK_EVERY = 20
 """One in this many oracle checks also compares digests and runs `check_invariants`."""
-HISTORY_CHECK_EVERY = 40
-"""One in this many oracle checks also checks the history so far."""
+FILE_CHECK_INTERVAL_S = 1.0
+"""A workload file tests a design and not the nodes, and may be idle for minutes."""
+HISTORY_CHECK_INTERVAL_S = 4.0
 CONVERGE_TIMEOUT_S = 60.0
 SETTLE_POLL_S = 0.02
-WORKLOAD_TIMEOUT_S = 120.0
-"""How long the workload may take to start, to stop, or to make its final reads."""
 NODE_COUNTS = (3, 3, 5)
 """A seed draws one of these. Repeated entries are more likely."""
 SHARD_COUNTS = (1, 2, 3)
@@ -90,6 +91,13 @@ class Options(msgspec.Struct, frozen=True):
     zones: tuple[str, ...] = ()
     topology: Topology = DEFAULT_TOPOLOGY
 
+    def faults(self) -> tuple[Fault, ...]:
+        """Return `schedule`, or else the faults that the seed draws."""
+        if self.schedule is not None:
+            return self.schedule
+        profile = CALM if is_workload_file(self.workload) else None
+        return tuple(draw_schedule(self.seed, self.duration_s, self.kinds, profile))
+
 
 class SeedResult(msgspec.Struct):
     """The outcome of a run.
@@ -115,6 +123,10 @@ class SeedResult(msgspec.Struct):
     guarantees: list[Assessment] = []
     timeline: list[TimedFault] = []
     failure_kind: FailureKind | None = None
+    failure_line: str = ""
+    """The line of a workload file at which the first failure occurred, if it has one."""
+    history: bytes = b""
+    """The history of a workload file."""
 
 
 class _Assessment(NamedTuple):
@@ -135,6 +147,10 @@ class NeverConverged(Exception):
 
 class ViolationFound(Exception):
     """Ends a run early because an oracle or a checker has found a violation."""
+
+
+class WorkloadFailed(Exception):
+    """Ends a run early because a workload file has failed an assertion or raised an exception."""
 
 
 class Run:
@@ -165,11 +181,7 @@ class Run:
             zones=options.zones,
             topology=options.topology,
         )
-        self.schedule: Sequence[Fault]
-        if options.schedule is None:
-            self.schedule = draw_schedule(options.seed, options.duration_s, options.kinds)
-        else:
-            self.schedule = options.schedule
+        self.schedule: Sequence[Fault] = options.faults()
         self.workload = workload_class(
             self.cluster,
             options.seed,
@@ -181,6 +193,7 @@ class Run:
         recorders = [part.recorder for part in self.workload.parts]
         self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
         self._final_reads_started = False
+        self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
 
     def execute(self) -> SeedResult:
         """Run the simulation and check its history. An exception in either gives the verdict "crash"."""
@@ -204,6 +217,8 @@ class Run:
             elections=self.cluster.oracles.election_count,
             reasons=[failure.text for failure in failures],
             failure_kind=deciding_kind(failures),
+            failure_line=failures[0].line if failures else "",
+            history=self.workload.file.getvalue() if is_workload_file(self.options.workload) else b"",
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
@@ -232,6 +247,8 @@ class Run:
                 run(self.loop, self._main())
         except ViolationFound:
             verdict = Verdict.VIOLATION
+        except WorkloadFailed:
+            verdict = Verdict.UNKNOWN  # The history says whether it is a violation.
         except NeverConverged as error:
             verdict = Verdict.NEVER_CONVERGED
             failures.append(Failure(FailureKind.NO_CONVERGENCE, str(error)))
@@ -259,8 +276,8 @@ class Run:
         stale_reads = self.workload.check_stale() if no_delays else []
         if history_verdict is Verdict.VIOLATION or stale_reads:
             return _Assessment(Verdict.VIOLATION, failures + stale_reads, unknown)
-        if verdict == Verdict.OK:
-            return _Assessment(history_verdict, failures, unknown)
+        if verdict in (Verdict.OK, Verdict.UNKNOWN):
+            return _Assessment(worst_verdict([verdict, history_verdict]), failures, unknown)
         # The run ended early, so the history's open questions, such as missing final reads, mean nothing.
         return _Assessment(verdict, [], unknown)
 
@@ -275,7 +292,7 @@ class Run:
             self.cluster.shard_map()  # remember a map, in case no node is serving when one is needed
             monitor = self.loop.create_task(self._monitor(), name="oracles")
             monitor.add_done_callback(lambda _: clients.cancel())  # a violation stops the clients at once
-            self.nemesis.run(self.schedule)
+            self._schedule_faults()
             if entries := self.options.timeline:
                 timeline = Timeline(self.nemesis.shared, entries, self.options.duration_s, self.options.seed)
                 self.nemesis.start_shared(timeline.run())
@@ -291,6 +308,12 @@ class Run:
             await self.workload.close()
             await self.cluster.close()
 
+    def _schedule_faults(self) -> None:
+        self.nemesis.run([fault for fault in self.schedule if fault.kind not in FAULTS_OF_CLIENTS])
+        for fault in self.schedule:
+            if fault.kind in FAULTS_OF_CLIENTS:
+                self.loop.schedule_at(self.loop.now + fault.at_s, self.workload.parts[0].inject, fault, self.nemesis)
+
     async def _monitor(self) -> None:
         """Run the periodic checks until one raises ViolationFound.
 
@@ -298,11 +321,12 @@ class Run:
         lost. `execute` checks the complete history.
         """
         checks = 0
+        history_check_every = round(HISTORY_CHECK_INTERVAL_S / self._check_interval_s)
         while True:
-            await asyncio.sleep(CHECK_INTERVAL_S)
+            await asyncio.sleep(self._check_interval_s)
             checks += 1
             self._check_oracles(thorough=checks % THOROUGH_CHECK_EVERY == 0)
-            is_history_check_due = checks % HISTORY_CHECK_EVERY == 0 and not self._final_reads_started
+            is_history_check_due = checks % history_check_every == 0 and not self._final_reads_started
             if is_history_check_due and self.workload.check_partial_history():
                 raise ViolationFound
 
@@ -311,21 +335,24 @@ class Run:
         self.cluster.oracles.check_all(thorough=thorough)
         if self.cluster.oracles.violations or self.loop.problems or self.workload.violations():
             raise ViolationFound
+        if self.workload.parts[0].has_failed:
+            raise WorkloadFailed
 
     async def _with_timeout(self, work: Awaitable[T], problem: str) -> T:
         """Await a step of the workload. Raises NeverConverged, describing `problem`, if it takes too long."""
+        timeout_s = self.workload.parts[0].timeout_s
         try:
-            async with asyncio.timeout(WORKLOAD_TIMEOUT_S) as timeout:
+            async with asyncio.timeout(timeout_s) as timeout:
                 return await work
         except TimeoutError:
             if not timeout.expired():
                 raise
-            raise NeverConverged(f"{problem} after {WORKLOAD_TIMEOUT_S:g} s") from None
+            raise NeverConverged(f"{problem} after {timeout_s:g} s") from None
 
     async def _sleep_until(self, when: float, monitor: asyncio.Task[None]) -> None:
         """Sleep until the virtual time `when`, but raise the monitor's exception if it fails first."""
         while self.loop.now < when:
-            await asyncio.sleep(min(CHECK_INTERVAL_S, when - self.loop.now))
+            await asyncio.sleep(min(self._check_interval_s, when - self.loop.now))
             if monitor.done():
                 monitor.result()
 
@@ -337,8 +364,9 @@ class Run:
         `clients` is the task that runs the workload, and `monitor` is the task that runs the periodic checks.
         """
         await self.nemesis.heal()
-        quorum = self._reduce_to_minimal_quorum()
-        await self._converge(str(quorum), lambda: describe_unconverged(self.cluster, quorum), monitor)
+        if not is_workload_file(self.options.workload):  # A user's steps get only the faults that were asked for.
+            quorum = self._reduce_to_minimal_quorum()
+            await self._converge(str(quorum), lambda: describe_unconverged(self.cluster, quorum), monitor)
         self.workload.stop()
         for name in self.cluster.hosts:
             if name not in self.cluster.running_nodes():

@@ -1,7 +1,8 @@
 """Shrinks a failing run to a small case that still fails in the same way.
 
 A case holds the seed and the options of a simulated run, including its schedule of faults. Two runs fail in the same
-way if they have the same verdict, and their first failures are of the same kind.
+way if they have the same verdict, and their first failures are of the same kind and at the same line of a
+workload file.
 
 The faults are reduced by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
 2002). Each fault carries its own random draws, so removing one changes no other. The duration and the number of clients
@@ -18,7 +19,6 @@ import msgspec
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.case import Case, expected_from
-from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
 
@@ -35,6 +35,10 @@ def _with_faults(options: Options, faults: Sequence[Fault | Entry]) -> Options:
     schedule = tuple(fault for fault in faults if isinstance(fault, Fault))
     timeline = tuple(fault for fault in faults if isinstance(fault, Entry))
     return msgspec.structs.replace(options, schedule=schedule, timeline=timeline)
+
+
+def _way_of_failing(result: SeedResult) -> tuple[object, ...]:
+    return result.verdict, result.failure_kind, result.failure_line
 
 
 class NothingToShrink(Exception):
@@ -55,9 +59,7 @@ class Shrinker:
         run: Callable[[Case], SeedResult] = Case.run,
     ) -> None:
         options = case.options
-        schedule = options.schedule
-        if schedule is None:
-            schedule = tuple(draw_schedule(options.seed, options.duration_s, options.kinds))
+        schedule = options.faults()
         self.tries = 0
         # The schedule is made explicit so that faults can be removed from it. No kinds of faults are drawn then.
         self._case = msgspec.structs.replace(
@@ -88,6 +90,11 @@ class Shrinker:
         return msgspec.structs.replace(self._case, expected=expected_from(self._result))
 
     @property
+    def result(self) -> SeedResult:
+        """The result of the case that `run` has returned."""
+        return self._result
+
+    @property
     def _faults(self) -> tuple[Fault | Entry, ...]:
         return self._case.faults
 
@@ -103,7 +110,7 @@ class Shrinker:
         case = msgspec.structs.replace(self._case, options=options)
         result = self._simulate(case)
         self._tried.add(key)
-        fails_alike = (result.verdict, result.failure_kind) == (self._result.verdict, self._result.failure_kind)
+        fails_alike = _way_of_failing(result) == _way_of_failing(self._result)
         if fails_alike:
             self._case = case
             self._result = result

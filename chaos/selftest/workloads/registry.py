@@ -8,7 +8,8 @@ as `queue/sqs`. A folder may contain any of these modules:
 workload.py    `WORKLOAD`: the workload and its checker
 experiment.py  the workload's command under `chaos run`: the help text, `DEFAULTS` and `HIDDEN_OPTIONS`
 
-The simulator's own workloads are found in the same way, in `sim/services`.
+The simulator's own workloads are found in the same way, in `sim/services`. A name that ends with `.py` is a user's
+workload file, which `user/` runs.
 """
 
 from __future__ import annotations
@@ -17,11 +18,20 @@ import importlib
 from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
+from typing import TYPE_CHECKING
 
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.lazy_mapping import LazyMapping
+
+if TYPE_CHECKING:
+    from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 
 DEFAULT_WORKLOAD = "kv"
 """The default workload. It creates the clients of a simulated cluster and checks histories that name no workload."""
+
+FILE_CLIENTS = 4
+FILE_FAULTS = "kill,pause,partition,kill:client,pause:client,partition:client"
+"""The default clients and faults of a workload file."""
 
 _ROOT = Path(__file__).parent.parent
 _SEARCHED_PACKAGES = ("workloads", "sim/services")
@@ -33,6 +43,30 @@ def _module_names(module_name: str) -> dict[str, str]:
     folders = [path.parent.relative_to(_ROOT) for path in paths]
     folders.sort(key=lambda folder: (folder.name != DEFAULT_WORKLOAD, folder.name))
     return {folder.name: ".".join(("tenfold.chaos.selftest", *folder.parts, module_name)) for folder in folders}
+
+
+def is_workload_file(name: str) -> bool:
+    return name.endswith(".py")
+
+
+def find_workload_file(names: str) -> Path | None:
+    """Return the file that a value of `--workload` names, if any. Raises InvalidArgument if it names more than that."""
+    parts = [part.strip() for part in names.split(",")]
+    if is_workload_file(names) and (len(parts) == 1 or Path(names).exists()):
+        return Path(names)
+    if any(map(is_workload_file, parts)):
+        raise invalid("workload", "a workload file runs alone; name only one file, and no other workload")
+    return None
+
+
+def load_spec(name: str) -> WorkloadSpec:
+    """Return a built-in workload, or that of a workload file, without running the file."""
+    spec: WorkloadSpec
+    if is_workload_file(name):
+        spec = importlib.import_module("tenfold.chaos.selftest.workloads.user.processes").create_spec(Path(name))
+    else:
+        spec = load_modules("workload")[name].WORKLOAD
+    return spec
 
 
 def workloads_with(module_name: str) -> list[str]:

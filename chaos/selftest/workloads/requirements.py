@@ -2,21 +2,23 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterable
+from contextlib import redirect_stdout
 from importlib.util import find_spec
 from pathlib import Path
 
-from tenfold.chaos.selftest.workloads.registry import load_modules
+from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
+from tenfold.chaos.selftest.workloads.registry import is_workload_file, load_spec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.installation import install_command
 
 
 def require_libraries(workloads: Iterable[str]) -> None:
     """Raise InvalidArgument, with one command that installs them all, if optional packages are missing."""
-    modules = load_modules("workload")
     users: dict[str, list[str]] = {}
     for workload in workloads:
-        for library in modules[workload].WORKLOAD.libraries:
+        for library in load_spec(workload).libraries:
             if find_spec(library.replace("-", "_")) is None:
                 users.setdefault(library, []).append(workload)
     if users:
@@ -26,10 +28,24 @@ def require_libraries(workloads: Iterable[str]) -> None:
         )
 
 
+def require_file_for_client_faults(workloads: Iterable[str], faults: Iterable[str]) -> None:
+    """Raise InvalidArgument if a fault hits the clients of a workload file, and there is none."""
+    of_clients = [fault for fault in faults if fault in FAULTS_OF_CLIENTS]
+    if of_clients and not any(map(is_workload_file, workloads)):
+        raise invalid("faults", f"{of_clients[0]} needs a workload file, as in --workload invoices.py")
+
+
+def load_model(path: Path) -> object:
+    """Run a workload file in this process, and return its model or None. Raises InvalidArgument for a bad file."""
+    from tenfold.chaos.selftest.workloads.user.file import load_workload_file
+
+    with redirect_stdout(sys.stderr):
+        return load_workload_file(path).model
+
+
 def require_postgres(workloads: Iterable[str], cluster_directory: Path) -> None:
     """Raise InvalidArgument if a workload needs Postgres, and a new cluster in this directory would have none."""
-    modules = load_modules("workload")
-    if users := [workload for workload in workloads if modules[workload].WORKLOAD.needs_postgres]:
+    if users := [workload for workload in workloads if load_spec(workload).needs_postgres]:
         from tenfold.node.engines.postgres import programs  # Other runs need not import it.
 
         try:

@@ -61,18 +61,18 @@ class ExperimentReport(RunReport):
         self._command = command
         self._ineffective: dict[Entry, str] = {}  # the entries that have had an effect in no seed
 
-    def add(self, case: Case, result: SeedResult) -> None:
+    def add(self, case: Case, result: SeedResult, *, is_explained_later: bool = False) -> None:
         ineffective = describe_ineffective(case.options.timeline, result.timeline)
         self._ineffective = {
             entry: line for entry, line in ineffective.items() if not self.results or entry in self._ineffective
         }
-        super().add(case, result)
+        super().add(case, result, is_explained_later=is_explained_later)
 
     def command_for(self, case: Case) -> str:
         return f"{self._command} --seed {case.options.seed}"
 
     def doubts(self) -> list[str]:
-        return [*super().doubts(), *self._ineffective.values()]
+        return [] if self.has_stopped else [*super().doubts(), *self._ineffective.values()]
 
     def document(self) -> JsonObject:
         tables = {"timeline": self._shown_seed().timeline}

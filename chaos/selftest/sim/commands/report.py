@@ -60,16 +60,18 @@ class RunReport:
     def __init__(self, case_file: str = "", *, quiet: bool = False, requested_faults: Sequence[str] = ()) -> None:
         self._requested_faults = requested_faults
         self.results: list[SeedResult] = []
+        self.has_stopped = False
+        """Whether the command has ended at a failing seed, so that later faults had no chance to run."""
         self._case_file = case_file
         self._quiet = quiet
         self._started = time.monotonic()
         self._last_summary = self._started
 
-    def add(self, case: Case, result: SeedResult) -> None:
+    def add(self, case: Case, result: SeedResult, *, is_explained_later: bool = False) -> None:
         """Record one result and print it to stderr, with a remark if the case expected another outcome."""
-        self.results.append(msgspec.structs.replace(result, tail=[]))  # A tail is large and is printed only once.
+        self.results.append(msgspec.structs.replace(result, tail=[], history=b""))  # Both are large.
         self._print_progress(result)
-        if result.verdict != Verdict.OK:
+        if result.verdict != Verdict.OK and not is_explained_later:
             self._print_failure(case, result)
         if case.expected is not None:
             _print_deviation(case.expected, result)
@@ -87,7 +89,9 @@ class RunReport:
 
     def _print_failure(self, case: Case, result: SeedResult) -> None:
         """Print the end of the transcript, the reasons, and the command that repeats the run."""
-        for line in _split_lines(result.tail)[-TAIL_LINES:] + _split_lines(result.reasons)[:REASON_LINES]:
+        is_undecided_file = bool(result.history) and result.verdict == Verdict.UNKNOWN  # The nodes did nothing wrong.
+        tail = [] if is_undecided_file else _split_lines(result.tail)[-TAIL_LINES:]
+        for line in tail + _split_lines(result.reasons)[:REASON_LINES]:
             note(f"  {line}")
         note(f"  reproduce with: {self.command_for(case)}")
 
@@ -114,6 +118,8 @@ class RunReport:
 
         A requested group counts as injected if any one of its kinds was, because seeds choose among them at random.
         """
+        if self.has_stopped:
+            return []
         injected = {kind for result in self.results for kind in result.fault_kinds}
         requested = (name for name in dict.fromkeys(self._requested_faults) if name != "none")
         return [name for name in requested if injected.isdisjoint(expand_groups([name]))]

@@ -48,6 +48,8 @@ class FaultProfile(NamedTuple):
 
 MIXED = FaultProfile("mixed", other_weight_factor=1.0)
 """The profile without a focus, in which every kind of fault has its default weight."""
+CALM = FaultProfile("calm", other_weight_factor=1.0, pause_factor=6.0)
+"""For workload files, which test a design and not the cluster, and so need a cluster that mostly works."""
 
 PROFILES = (
     # Frequent elections, with attacks on each new leader.

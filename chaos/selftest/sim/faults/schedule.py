@@ -19,6 +19,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.faults.clients import KillClient, PartitionClient, PauseClient
 from tenfold.chaos.selftest.sim.faults import (
     basic,
     damage,
@@ -28,7 +29,7 @@ from tenfold.chaos.selftest.sim.faults import (
     stopped_files,
     traps,
 )
-from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PROFILES, profile_for_seed
+from tenfold.chaos.selftest.sim.faults.profiles import MIXED_SEEDS_PER_CYCLE, PROFILES, FaultProfile, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit
 from tenfold.cluster.renamed import standard_fault_name
 
@@ -145,7 +146,14 @@ SHARED_KINDS = tuple(
 )
 """The remaining faults of `chaos/nemesis`. They are in no group, so a new one changes no seed."""
 SHARED_FAULTS = tuple(RareFaults((kind,), latest_first_s=2.0, mean_pause_s=2.0) for kind in SHARED_KINDS)
-ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS)})
+CLIENT_KINDS = (
+    FaultKind(KillClient.name, 1.0, (0.1, 2.0)),
+    FaultKind(PauseClient.name, 2.0, (0.3, 12.0)),
+    FaultKind(PartitionClient.name, 1.0, (0.3, 12.0)),
+)
+"""The faults of a workload file's clients, which that workload injects itself."""
+CLIENT_FAULTS = RareFaults(CLIENT_KINDS, latest_first_s=2.0, mean_pause_s=3.0)
+ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS, *CLIENT_KINDS)})
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
 GROUPS = MappingProxyType(
     {
@@ -210,7 +218,9 @@ def abbreviate_kinds(kinds: tuple[str, ...]) -> str:
     return ",".join([*names, *(kind for kind in kinds if kind not in covered)]) or "none"
 
 
-def draw_schedule(seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_KINDS) -> list[Fault]:
+def draw_schedule(
+    seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_KINDS, profile: FaultProfile | None = None
+) -> list[Fault]:
     """Draw the faults of a run, of the given `kinds` only, and return them in order of time.
 
     The intervals between faults are exponentially distributed, with a mean of roughly half a second to a second.
@@ -219,7 +229,7 @@ def draw_schedule(seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_K
     omits others (swarm testing). Membership changes and the other `RARE_FAULTS` are added at their own pace.
     """
     rng = random.Random(f"{seed}/faults")
-    profile = profile_for_seed(seed)
+    profile = profile or profile_for_seed(seed)
     weights = {
         kind: profile.weight(kind.name, kind.weight) * rng.choice(WEIGHT_FACTORS)
         for kind in (*COMMON_KINDS, *DAMAGE_KINDS)
@@ -229,7 +239,7 @@ def draw_schedule(seed: int, duration_s: float, kinds: tuple[str, ...] = USUAL_K
         weights = {kind: kind.weight for kind in weights}
     mean_pause_s = profile.pause_factor * 10 ** rng.uniform(*PAUSE_EXPONENTS)
     faults = _draw_faults(rng, weights, FIRST_FAULT_S, mean_pause_s, duration_s)
-    for rare in (*RARE_FAULTS, *SHARED_FAULTS):
+    for rare in (*RARE_FAULTS, *SHARED_FAULTS, CLIENT_FAULTS):
         faults += _draw_rare_faults(seed, rare, kinds, duration_s)
     return sorted(faults)
 

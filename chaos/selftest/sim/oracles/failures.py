@@ -49,6 +49,9 @@ class FailureKind(StrEnum):
     BROKEN_LOCK = "laws of locks"
     WRONG_DELIVERY = "handing over"
     NOT_EXACTLY_ONCE = "exactly once"
+    FAILED_ASSERTION = "assertions of the workload"
+    WORKLOAD_ERROR = "errors of the workload"
+    """A workload file raised an unexpected exception. The verdict is unknown."""
     UNDECIDED = "undecided"
     """A question that the history cannot answer."""
 
@@ -66,6 +69,8 @@ class FailureKind(StrEnum):
 class Failure(NamedTuple):
     kind: FailureKind
     text: str
+    line: str = ""
+    """The line of a workload file at which it occurred."""
 
 
 ReportViolation = Callable[[FailureKind, str], None]

@@ -26,6 +26,7 @@ from collections.abc import Callable, Coroutine
 from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from heapq import heapify, heappop, heappush
+from itertools import count
 from typing import Any, TypeVar
 
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
@@ -50,13 +51,25 @@ PROCESS: ContextVar[Process | None] = ContextVar("simulated process", default=No
 class Process:
     """One run of a simulated program, from its start to its death, on the machine named `host`.
 
-    Callbacks that become ready while the process is paused wait in `held_callbacks`.
+    Callbacks that become ready while the process is paused wait in `held_callbacks`. A process that runs a user's code
+    needs `hashes_in_order`; see `OrderedTask`.
     """
 
-    __slots__ = ("_prune_threshold", "clock", "context", "dead", "held_callbacks", "host", "paused", "tasks")
+    __slots__ = (
+        "_prune_threshold",
+        "clock",
+        "context",
+        "dead",
+        "hashes_in_order",
+        "held_callbacks",
+        "host",
+        "paused",
+        "tasks",
+    )
 
-    def __init__(self, host: str, clock: HostClock) -> None:
+    def __init__(self, host: str, clock: HostClock, *, hashes_in_order: bool = False) -> None:
         self.host = host
+        self.hashes_in_order = hashes_in_order
         self.clock = clock
         self.paused = False
         self.dead = False
@@ -76,6 +89,21 @@ class Process:
 
     def __repr__(self) -> str:
         return self.host
+
+
+class OrderedTask(asyncio.Task[T]):
+    """A task whose hash is its number, and not its address.
+
+    `asyncio.wait`, `as_completed` and `TaskGroup` keep their tasks in sets, whose order a seed must repeat.
+    """
+
+    def __init__(self, number: int, process: Process, coro: Coroutine[Any, Any, T], **options: Any) -> None:
+        self.number = number
+        self.process = process
+        super().__init__(coro, **options)
+
+    def __hash__(self) -> int:
+        return self.number
 
 
 class LoopStuckError(RuntimeError):
@@ -130,6 +158,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._batch: list[SimHandle] = []  # the callbacks of the current pass
         self._timers: list[tuple[float, int, SimHandle]] = []  # a heap of (due time, sequence number, handle)
         self._timer_sequence = 0
+        self._task_numbers = count()
         self._paused_processes = 0
         self._next_cleanup_step = CLEANUP_EVERY_STEPS
         self._next_gc_step = GC_EVERY_STEPS
@@ -237,8 +266,12 @@ class SimLoop(asyncio.BaseEventLoop):
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
     ) -> asyncio.Task[T]:
         """Create a task and attach it to the current process. A dead process's task is cancelled at once."""
-        task: asyncio.Task[T] = asyncio.Task(coro, loop=self, name=name, context=context)
         process = PROCESS.get() if context is None else context.get(PROCESS)
+        task: asyncio.Task[T]
+        if process is not None and process.hashes_in_order:
+            task = OrderedTask(next(self._task_numbers), process, coro, loop=self, name=name, context=context)
+        else:
+            task = asyncio.Task(coro, loop=self, name=name, context=context)
         if process is not None:
             process.adopt(task)
             if process.dead:

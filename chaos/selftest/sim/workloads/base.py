@@ -21,6 +21,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import PROBE, Event, History, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.verdict import check_workload
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
@@ -75,6 +76,8 @@ class SimulatedWorkload:
     ranges = DATABASE_RANGES
     """The limits that are always drawn for this workload, with their ranges; see `knobs.draw_limits`."""
     rate_per_s = 50
+    timeout_s = 120.0
+    """How long the workload may take to start, to stop, or to make its final reads."""
     scale_down_patches: Sequence[Patch] = ()
     """Patches that shrink production periods and sizes, so that a short run reaches them."""
 
@@ -114,11 +117,9 @@ class SimulatedWorkload:
         return self._driver.operations if self._driver is not None else 0
 
     async def start(self) -> asyncio.Task[None]:
-        """Start the workload and return its task. It shares the clients of any workload that started before it."""
+        """Start the workload and return its task."""
         cluster = self.cluster
-        if not cluster.clients:
-            cluster.add_client_processes(self._client_count)
-            await cluster.start_clients(CLIENT_DEADLINE_S)
+        await self.start_clients()
         # The processes that send raw requests come last and have no client, so `zip` leaves them out.
         slots = [
             ClientSlot(client, partial(cluster.loop.start, process))
@@ -128,6 +129,21 @@ class SimulatedWorkload:
         self._driver = self.create_clients(context)
         await self._driver.open()
         return cluster.loop.create_task(self._driver.run(), name="load")
+
+    async def start_clients(self) -> None:
+        """Start the cluster's clients, unless an earlier workload has. All workloads share them."""
+        if not self.cluster.clients:
+            self.cluster.add_client_processes(self._client_count)
+            await self.cluster.start_clients(CLIENT_DEADLINE_S)
+
+    def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
+        """Inject a fault of `CLIENT_KINDS`, which only a workload file has."""
+        raise NotImplementedError
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the workload has recorded a failure of its own, after which the run should end."""
+        return False
 
     def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
         """Create the object that issues the workload's operations."""
@@ -177,8 +193,7 @@ class SimulatedWorkload:
         `complete` says whether the run reached its final reads. It is for subclasses whose checks need those.
         """
         check = self._run_checker()
-        undecided = FailureKind.UNDECIDED.failures(self._prefix_with_name(check.undecided))
-        return check.result.verdict, check.result.unknown, self._violations_in(check) + undecided
+        return check.result.verdict, check.result.unknown, self._violations_in(check) + self._undecided_in(check)
 
     def assess_guarantees(self) -> Sequence[Assessment]:
         """Return the workload's rows for the table of guarantees."""
@@ -202,6 +217,9 @@ class SimulatedWorkload:
         else:
             kind = FailureKind.INVARIANT
         return kind.failures(self._prefix_with_name(check.violations))
+
+    def _undecided_in(self, check: CheckResult) -> list[Failure]:
+        return FailureKind.UNDECIDED.failures(self._prefix_with_name(check.undecided))
 
     def _prefix_with_name(self, reasons: Sequence[str]) -> list[str]:
         return [f"{self.name}, {reason}" for reason in reasons]

@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.oracles.failures import Failure
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.chaos.selftest.workloads.registry import load_modules
+from tenfold.chaos.selftest.workloads.registry import find_workload_file, load_modules
 from tenfold.cluster.errors import invalid
 
 ALL_RATE_PER_S = 36
@@ -121,7 +121,11 @@ class CombinedWorkload:
 
 
 def load_workload(names: str) -> type[SimulatedWorkload | CombinedWorkload]:
-    """Return the class of comma-separated workloads, or of "all". Raises InvalidArgument for an unknown name."""
+    """Return the class of a file, of comma-separated workloads, or of "all". Raises InvalidArgument."""
+    if path := find_workload_file(names):
+        from tenfold.chaos.selftest.sim.workloads.user_file import create_workload_class  # Other runs do not need it.
+
+        return create_workload_class(path)
     if names == "all":
         return _combine([*all_workloads().values()], ALL_RATE_PER_S)
     classes = []

@@ -59,6 +59,7 @@ class Worker:
         self.name = name
         self.process = process
         self.active_faults = 0  # A kill or a clean exit counts as a fault that stays active for good.
+        self.was_killed = False
         self.counted_bytes = 0  # how much of its history is included in the workload's outcome counts
         self.open_operations = 0  # how many operations in that part have no completion
 
@@ -70,6 +71,7 @@ class Worker:
         """Send a signal, unless the process has exited."""
         with suppress(ProcessLookupError):
             self.process.send_signal(number)
+            self.was_killed |= number is SIGKILL
 
     def ask_to_exit(self) -> None:
         """Close the worker's stdin, so that it finishes what it has started and exits."""
@@ -86,10 +88,10 @@ class Worker:
 
         The worker applies this to its own connections. Return the function that ends the partition.
         """
-        self._send_line(direction)
-        return partial(self._send_line, HEAL)
+        self.send_line(direction)
+        return partial(self.send_line, HEAL)
 
-    def _send_line(self, line: str) -> None:
+    def send_line(self, line: str) -> None:
         """Write a line to the worker's stdin, unless that is closed."""
         assert self.process.stdin is not None
         if not self.process.stdin.is_closing():
@@ -185,8 +187,9 @@ class WorkerPool(BaseWorkload):
             **fields,
         )
         # In the run's process group, Ctrl-C would end the worker behind the history's back, like an unrecorded fault.
+        # With -P, a file in the working directory, such as a user's `queue.py`, replaces no module.
         process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", module, stdin=PIPE, stdout=PIPE, start_new_session=True
+            sys.executable, "-P", "-m", module, stdin=PIPE, stdout=PIPE, start_new_session=True
         )
         assert process.stdin is not None
         process.stdin.write(msgspec.json.encode(config) + b"\n")

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import asdict, is_dataclass
+from decimal import Decimal
+from enum import Enum
 from math import isfinite
 from typing import Any
+from uuid import UUID
 
 from tenfold.chaos.selftest.models.operation import Operation
 
@@ -34,8 +37,7 @@ class History:
         """The operations in the order of their start: in `check` those of all clients, in `step` this process's."""
         return tuple(self._operations)
 
-    @contextmanager
-    def record(self, name: str, key: str = "", value: Any = None) -> Iterator[Operation]:
+    def record(self, name: str, key: str = "", value: Any = None) -> AbstractContextManager[Operation]:
         """Record a `with` block as one operation. Set the `result` of the operation inside the block.
 
         The outcome is `ok` if the block ends normally, and `failed` after `operation.fail()`. An exception or a kill
@@ -46,7 +48,10 @@ class History:
         """
         if not isinstance(name, str) or not isinstance(key, str):
             raise TypeError(f"the name and the key of an operation must be str, not {name!r} and {key!r}")
-        operation = Operation(name, key, to_json(value), client=self.client)
+        return self._recording(Operation(name, key, to_json(value), client=self.client))
+
+    @contextmanager
+    def _recording(self, operation: Operation) -> Iterator[Operation]:
         if self._log is None:
             yield operation
             return
@@ -68,10 +73,16 @@ class History:
 
 def to_json(value: Any) -> Any:
     """Return a copy of a value as a history stores it. Raises TypeError if it cannot."""
-    if value is None or isinstance(value, int) or (isinstance(value, float) and isfinite(value)):
-        return json.loads(json.dumps(value))  # without a subclass, such as that of an enum
-    if isinstance(value, str):
-        return value.encode(errors="backslashreplace").decode()
+    if isinstance(value, Enum):
+        return to_json(value.value)
+    if value is None or isinstance(value, bool):
+        return value
+    if isinstance(value, int):
+        return int(value)
+    if isinstance(value, float | Decimal) and isfinite(value):
+        return float(value)
+    if isinstance(value, str | UUID):
+        return str(value).encode(errors="backslashreplace").decode()
     if isinstance(value, bytes | bytearray):
         return value.decode(errors="backslashreplace")
     if isinstance(value, list | tuple):
@@ -86,5 +97,5 @@ def to_json(value: Any) -> Any:
         return {str(to_json(key)): to_json(element) for key, element in value.items()}
     if is_dataclass(value) and not isinstance(value, type):
         return to_json(asdict(value))
-    kind = repr(value) if isinstance(value, float) else f"a {type(value).__name__}"
+    kind = repr(value) if isinstance(value, float) else f"a value of type {type(value).__name__}"
     raise TypeError(f"a history cannot store {kind}; record numbers, text, bytes, None, or lists and dicts of those")

@@ -12,9 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import secrets
 import sys
-from collections.abc import Callable
 from contextlib import suppress
 
 import structlog
@@ -25,22 +23,13 @@ from tenfold.chaos.selftest.checkers.leaders import LeaderWatch, record_loop_lag
 from tenfold.chaos.selftest.workloads.generic import clients
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, open_worker_history, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
-from tenfold.chaos.selftest.workloads.generic.workers import HEAL, PARTITION_DIRECTIONS, Worker, WorkerPool
+from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork, dial_with
+from tenfold.chaos.selftest.workloads.generic.workers import HEAL, Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.lock.clients.observer import Observer
 from tenfold.chaos.selftest.workloads.lock.clients.pacing import keep_fitting_to_host
 from tenfold.chaos.selftest.workloads.lock.clients.turns import LockClients, Options
 from tenfold.chaos.selftest.workloads.lock.holds import HOLDER_FAULTS
-from tenfold.client.client import Client
-from tenfold.cluster.errors import DeadlinePassed, Unreachable
-from tenfold.cluster.faults.kinds import Kind
-from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.ports import Dial
-from tenfold.cluster.wire import channel
-from tenfold.cluster.wire.secure import TokenDial
-from tenfold.node.faults.channels import faulty_dial
-from tenfold.node.faults.network import Network
-from tenfold.node.faults.table import FaultTable
 
 HOLDER_COUNT = 4
 KILLS = ClientSchedule([ClientFault.KILL], interval_s=(1.4, 2.2))
@@ -72,7 +61,7 @@ class HolderProcesses(Observer, WorkerPool):
         assert context.processes is not None
         turns_per_s = context.processes.intensity * Options().turns_per_s
         super().__init__(context, Options(fencing=context.processes.fencing, turns_per_s=turns_per_s))
-        nodes = NodeClient(_dial_with(context.processes.token))
+        nodes = NodeClient(dial_with(context.processes.token))
         self._leader_watch = LeaderWatch(context.recorder, self._process_context.addresses, nodes)
 
     async def open(self) -> None:
@@ -102,11 +91,6 @@ class HolderProcesses(Observer, WorkerPool):
         return await self.start_worker("holder", __name__, HolderConfig, token=self._process_context.token, **settings)
 
 
-def _dial_with(token: str) -> Dial:
-    """Return a function that connects to a node, and authenticates with `token` unless that is empty."""
-    return TokenDial(token) if token else channel.dial
-
-
 async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     """Run turns in this process until stdin is closed. Meanwhile, apply the partitions that its lines name.
 
@@ -115,25 +99,20 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
     ended = asyncio.Event()
     loop = asyncio.get_running_loop()
 
-    faults = FaultTable(config.name)
-    network = Network(faults)
-    network.node_at = lambda address: address  # A partition covers all nodes, so their names do not matter.
+    network = WorkerNetwork(config.name, config.addresses, config.token)
 
     def read_stdin() -> None:
         """Apply the lines that have arrived. At the end of the input, end the partition and set `ended`."""
         lines = os.read(sys.stdin.fileno(), STDIN_BYTES).decode().split()  # short writes to a pipe are atomic
         for line in lines:
-            set_partition(faults, line)
+            network.set_partition(line)
         if not lines:
-            set_partition(faults, HEAL)
+            network.set_partition(HEAL)
             loop.remove_reader(sys.stdin)
             ended.set()
 
-    def new_client() -> Client:
-        return Client(config.addresses, dial=faulty_dial(network, _dial_with(config.token)))
-
     loop.add_reader(sys.stdin, read_stdin)
-    client = await connect_when_reachable(new_client, ended)
+    client = await network.connect(ended)
     if client is None:
         return
     print("serves", flush=True)  # any line shows the parent that this process is ready
@@ -156,29 +135,6 @@ async def run_holder(config: HolderConfig, workload: BaseWorkload) -> None:
         pacing.cancel()
         await lock_clients.close()
         await client.close()
-
-
-def set_partition(faults: FaultTable, line: str) -> None:
-    """End the holder's partition, and begin the one that `line` names unless it is HEAL."""
-    for rule_id in list(faults.entries):
-        faults.remove(rule_id)
-    if line != HEAL:
-        faults.add(Rule(Kind.PARTITION, (faults.node,), direction=PARTITION_DIRECTIONS[line], id=secrets.token_hex(4)))
-
-
-async def connect_when_reachable(new_client: Callable[[], Client], ended: asyncio.Event) -> Client | None:
-    """Return a started client, or None if `ended` is set first.
-
-    It retries without a limit, because the nodes may be down, this process partitioned, or the machine overloaded.
-    """
-    while not ended.is_set():
-        client = new_client()
-        try:
-            await client.start()
-        except (Unreachable, DeadlinePassed):
-            continue
-        return client
-    return None
 
 
 if __name__ == "__main__":

@@ -1,0 +1,139 @@
+"""`tenfold sim run --workload FILE.py`: finds the first failing seed, repeats it, shrinks it, and explains it.
+
+The file runs only in worker processes. They have a fixed PYTHONHASHSEED, so that a step may iterate over a set.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from itertools import chain, takewhile
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.base.report.markup import element, format_count, section
+from tenfold.chaos.base.run_directory import to_directory_name
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import History, parse_history
+from tenfold.chaos.selftest.models.page import write_history_page
+from tenfold.chaos.selftest.report.experiment_page import verdict_heading
+from tenfold.chaos.selftest.report.summary import story_lines
+from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim.case import Case, JsonObject
+from tenfold.chaos.selftest.sim.commands.report import RunReport
+from tenfold.chaos.selftest.sim.jobs import Worker, run_cases
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
+from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.chaos.selftest.sim.shrink import Shrinker
+from tenfold.chaos.selftest.workloads.requirements import load_model
+from tenfold.chaos.selftest.workloads.user.checker import check_and_draw
+from tenfold.client.cli.output import note
+
+RESULTS = Path("build/sim")
+SHRINK_TRIES = 40
+FAILURES_OF_FILE = (FailureKind.FAILED_ASSERTION, FailureKind.NOT_LINEARIZABLE, FailureKind.WORKLOAD_ERROR)
+"""Any other failure is one of the cluster, or of the simulator."""
+DOES_NOT_REPEAT = (
+    "it did not repeat in a new process, so it was not shrunk; the file depends on something outside the simulation, "
+    "such as another file, id(), or a library's state"
+)
+
+
+class Finding(NamedTuple):
+    """What a command adds to its `--json` output and to its text."""
+
+    fields: JsonObject
+    lines: list[str]
+
+
+def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path | None) -> Finding:
+    """Run cases until one fails, and add them to `report`. `page` is where the page of a single case goes."""
+    first = next(to_run)
+    load_model(Path(first.options.workload))  # The file of a saved case may have moved.
+    to_run = chain([first], to_run)
+    last: list[tuple[Case, SeedResult]] = []
+
+    def add(case: Case, result: SeedResult) -> None:
+        if not report.has_stopped:  # With several jobs, later seeds may have started already.
+            report.has_stopped = _is_failure(result)
+            report.add(case, result, is_explained_later=result.failure_kind in FAILURES_OF_FILE)
+            last[:] = [(case, result)]
+
+    run_cases(takewhile(lambda _: not report.has_stopped, to_run), jobs, add, is_isolated=True)
+    case, result = last[0]
+    if not result.history:  # The worker has died.
+        return Finding({}, [])
+    if page is not None:
+        _draw(page, case, result, report.command_for(case))
+        note(f"wrote {page}; open it in a browser")
+    if not report.has_stopped:
+        return Finding({}, [])
+    if case.options.schedule is not None:  # It is a saved case.
+        return Finding({}, _explain(case, result))
+    return _shrink_and_save(case, result)
+
+
+def _is_failure(result: SeedResult) -> bool:
+    """Return whether the search ends here. After a seed that was merely undecided, the next may find a violation."""
+    return result.failure_kind is not None or result.verdict not in (Verdict.OK, Verdict.UNKNOWN)
+
+
+def _shrink_and_save(case: Case, result: SeedResult) -> Finding:
+    with Worker() as worker:
+        repeats = worker.run(case).trace_hash == result.trace_hash
+        if repeats:
+            note(f"seed {result.seed} repeats in a new process; shrinking it")
+            shrinker = Shrinker(case, lambda line: None, SHRINK_TRIES, worker.run)
+            case, result = shrinker.run(), shrinker.result
+        else:
+            note(f"warning: seed {result.seed} failed, but {DOES_NOT_REPEAT}")
+            options = msgspec.structs.replace(case.options, schedule=case.options.faults())
+            case = msgspec.structs.replace(case, options=options, expected=cases.expected_from(result))
+    directory = RESULTS / f"{to_directory_name(Path(case.options.workload).stem)}-{result.seed}"
+    files = {"case": directory / "case.json", "history": directory / "history.jsonl", "page": directory / "report.html"}
+    replay = shlex.join(["tenfold", "sim", "run", "--case", str(files["case"])])
+    lines = _explain(case, result)
+    try:
+        cases.write(case, files["case"])
+        files["history"].write_bytes(result.history)
+        _draw(files["page"], case, result, replay)
+    except OSError as error:  # The finding matters more than its files.
+        note(f"warning: cannot save the case: {error.filename}: {error.strerror}")
+        return Finding({"repeats": repeats}, lines)
+    lines += [f"history: {files['history']}", f"page: {files['page']}", f"replay with: {replay}"]
+    return Finding({**{name: str(path) for name, path in files.items()}, "replay": replay, "repeats": repeats}, lines)
+
+
+def _read_history(case: Case, result: SeedResult) -> History:
+    history = parse_history(result.history.split(b"\n"))
+    history.model = load_model(Path(case.options.workload))
+    return history
+
+
+def _check(case: Case, result: SeedResult) -> CheckResult:
+    return check_and_draw(_read_history(case, result), Path(case.options.workload))[0]
+
+
+def _explain(case: Case, result: SeedResult) -> list[str]:
+    """Return the failure, the size of the case, and how the failure came about."""
+    lines = [f"{result.verdict}: {reason.splitlines()[0]}" for reason in result.reasons[:1]]
+    size = f"{format_count(case.options.clients, 'client')} and {format_count(result.faults, 'fault')}"
+    lines.append(f"seed {result.seed} fails with {size}")
+    if result.failure_kind not in FAILURES_OF_FILE:
+        return [*lines, "this is a failure of Tenfold, and not of the workload file"]
+    return [*lines, *story_lines(_check(case, result))]
+
+
+def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
+    check, run = check_and_draw(_read_history(case, result), path)
+    if check.result.verdict != result.verdict:  # The cluster has failed, which the history does not show.
+        check = check.with_findings([], result.reasons[:1], lost=0)
+    subject = f"Simulation · workload {Path(case.options.workload).name} · seed {result.seed}"
+    figures = [(label.capitalize(), str(value)) for label, value in check.figures if label != "seed"]
+    heading = verdict_heading(subject, check, list(check.witnesses()), figures)
+    findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
+    replay = section("Replay this run", "The same file gives the same history.", element("pre", command))
+    write_history_page(path, heading, run, [findings, replay] if check.violations else [replay])

@@ -1,0 +1,310 @@
+"""A workload file in the simulator: one simulated process for `setup`, one for each client, and one for `check`.
+
+`workloads/user` has everything that is the same on real processes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from contextvars import Context
+from pathlib import Path
+from typing import Any, NoReturn
+
+from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS, ClientFault
+from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.history import PROGRAM, History
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, both_ways, rng_for
+from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
+from tenfold.chaos.selftest.sim.runtime.loop import Process
+from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX, Sandbox, sandbox_patches
+from tenfold.chaos.selftest.sim.runtime.watchdog import watching_for_endless_loops
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.chaos.selftest.workloads.user.aiming import GIVE_UP_S, OUTLASTING_S_MAX, Aim, Point, client_name
+from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, failures, line_of, to_operations
+from tenfold.chaos.selftest.workloads.user.file import load_workload_file
+from tenfold.chaos.selftest.workloads.user.processes import create_spec
+from tenfold.chaos.selftest.workloads.user.program import Program
+from tenfold.client.client import Client
+from tenfold.cluster.errors import DeadlinePassed, TenfoldError, Unreachable
+
+STEPS_PER_S = 24
+FUNCTION_TIMEOUT_S = 3600.0
+"""The limit for `setup` and for `check`, which may wait for a long TTL."""
+CANCELLATIONS_MAX = 100
+
+
+def create_workload_class(path: Path) -> type[SimulatedWorkload]:
+    # Only the file's name enters the history, so that the trace hash is the same wherever the file is.
+    attributes = {"name": path.name, "path": path, "adapter": create_spec(path)}
+    return type("file_workload", (FileWorkload,), attributes)
+
+
+class FileWorkload(SimulatedWorkload):
+    path: Path
+    rate_per_s = STEPS_PER_S
+    timeout_s = FUNCTION_TIMEOUT_S + OUTLASTING_S_MAX
+    _driver: SimulatedClients | None
+
+    @property
+    def patches(self) -> list[Patch]:
+        """No constant of the product is changed, so that the cluster behaves like a real one."""
+        return list(sandbox_patches())
+
+    async def start_clients(self) -> None:
+        """Do nothing, because each process of the file starts its own client."""
+
+    def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
+        return SimulatedClients(self.cluster, context, self.path, self._client_count, self.history)
+
+    def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
+        assert self._driver is not None
+        self._driver.aim(fault, toolkit)
+
+    @property
+    def has_failed(self) -> bool:
+        return self._driver is not None and self._driver.has_failed
+
+    def history(self) -> History:
+        history = super().history()
+        history.model = None if self._driver is None else self._driver.model
+        return history
+
+    def _violations_in(self, check: CheckResult) -> list[Failure]:
+        history = self.history() if check.violations else None
+        lines = iter(map(line_of, failures(history, "assertion")) if history else ())
+        return [
+            Failure(FailureKind.FAILED_ASSERTION, witness.text, next(lines))
+            if witness.guarantee == ASSERTIONS.name
+            else Failure(FailureKind.NOT_LINEARIZABLE, witness.text)
+            for witness in check.witnesses()
+        ]
+
+    def _undecided_in(self, check: CheckResult) -> list[Failure]:
+        errors = failures(self.history(), "error") if check.undecided else []
+        if not errors:
+            return FailureKind.UNDECIDED.failures(check.undecided)
+        pairs = zip(check.undecided, errors, strict=True)
+        return [Failure(FailureKind.WORKLOAD_ERROR, text, line_of(error)) for text, error in pairs]
+
+
+def _refused_service(name: str) -> Any:
+    def refuse(client: Client) -> NoReturn:
+        sandbox = SANDBOX.get()
+        assert sandbox is not None
+        sandbox.refuse(f"`client.{name}`, only kv, lock, queue, stream and items")
+
+    return property(refuse)
+
+
+class _SimulatedClient(Client):
+    """A client without the services that need sockets or files."""
+
+    blob = _refused_service("blob")
+    cache = _refused_service("cache")
+    edge = _refused_service("edge")
+    search = _refused_service("search")
+
+
+async def _cancel_until_ended(process: Process) -> None:
+    """Keep cancelling the tasks of a dead process, whose `finally` blocks would wait for replies that never come."""
+    for _ in range(CANCELLATIONS_MAX):
+        await asyncio.sleep(0)
+        if not [task for task in process.tasks if task.cancel()]:
+            return
+
+
+class SimulatedClients(BaseWorkload):
+    """Starts the processes and injects their faults. The number 0 stands for the process of `setup` or `check`."""
+
+    def __init__(
+        self, cluster: SimCluster, context: WorkloadContext, path: Path, count: int, history: Callable[[], History]
+    ) -> None:
+        super().__init__(context.recorder)
+        self.has_failed = False
+        self.model: object = None
+        self._cluster = cluster
+        self._loop = cluster.loop
+        self._context = context
+        self._path = path
+        self._numbers = range(1, count + 1)
+        self._history = history
+        self._processes_started = 0
+        self._sandboxes: dict[int, Sandbox] = {}  # of the processes that are alive
+        self._programs: dict[int, Program] = {}  # of those that have connected too
+        self._tasks: list[asyncio.Task[Any]] = []
+        self._aims: dict[Aim, tuple[Fault, FaultToolkit]] = {}
+        self._faulty: set[int] = set()
+        self._watchdog = ExitStack()
+        self._report_problem = self._loop.get_exception_handler()
+        self._loop.set_exception_handler(self._handle_error)
+
+    async def open(self) -> None:
+        self._watchdog.enter_context(watching_for_endless_loops(self._loop))
+        await self._start(0, lambda program: program.run_setup(FUNCTION_TIMEOUT_S))
+        if not self.has_failed:
+            for number in self._numbers:
+                self._start_client(number)
+
+    async def run(self) -> None:
+        await self.stopping.wait()
+        await self._wait_for_tasks()
+
+    async def read_back(self) -> None:
+        if not self.has_failed:
+            operations = to_operations(self._history())
+            await self._start(0, lambda program: program.run_check(operations, FUNCTION_TIMEOUT_S))
+
+    async def close(self) -> None:
+        for number in list(self._sandboxes):
+            self._kill(number)
+        await self._wait_for_tasks()
+        self._watchdog.close()
+
+    async def _wait_for_tasks(self) -> None:
+        for task in self._tasks:  # The list may grow meanwhile.
+            if not task.done():
+                await asyncio.gather(asyncio.shield(task), return_exceptions=True)
+
+    # -- processes -----------------------------------------------------------------------------------------------------
+
+    def _start_client(self, number: int) -> None:
+        rng = random.Random(f"{self._context.seed}/steps/{self._processes_started}")
+        rate_per_s = self._context.rate_per_s / len(self._numbers)
+        self._start(number, lambda program: program.run_steps(rate_per_s, rng))
+
+    def _start(self, number: int, work: Callable[[Program], Awaitable[None]]) -> asyncio.Task[None]:
+        self._processes_started += 1
+        seed = f"{self._context.seed}/process/{self._processes_started}"
+        sandbox = self._sandboxes[number] = Sandbox(self._loop, client_name(number), seed)
+        if number:  # Faults of the network hit the hosts of these processes.
+            others = [process for process in self._cluster.client_processes if process.host != sandbox.process.host]
+            self._cluster.client_processes = [*others, sandbox.process]
+        task = self._loop.start(sandbox.process, self._run_process(number, sandbox, seed, work), "program")
+        task.add_done_callback(lambda _: task.cancelled() or task.result())
+        self._tasks.append(task)
+        return task
+
+    async def _run_process(
+        self, number: int, sandbox: Sandbox, seed: str, work: Callable[[Program], Awaitable[None]]
+    ) -> None:
+        """Load the file, connect, and do the work. Then exit, which ends the tasks that the user's code has left."""
+        try:
+            file = load_workload_file(self._path)
+        except TenfoldError as error:
+            self.recorder.record(PROGRAM, "fail", "error", note=error.message.removeprefix("workload: "), client=number)
+            self._fail()
+            return
+        self.model = self.model or file.model
+        client = await self._connect(sandbox, random.Random(seed))
+        program = self._programs[number] = Program(file, client, self, number, self._offer, self._fail)
+        sandbox.on_refusal = lambda refusal: program.fail(
+            "error", f"{program.find_line() or file.path.name}: {refusal}"
+        )
+        await work(program)
+        await program.close()
+        if not sandbox.process.dead:
+            self._exit(number)
+
+    async def _connect(self, sandbox: Sandbox, rng: random.Random) -> Client:
+        network = self._cluster.network
+        while True:
+            client = _SimulatedClient(
+                list(network.names),
+                dial=lambda address: SimChannel(network, address),
+                clock=sandbox.process.clock,
+                random=rng,
+            )
+            with suppress(Unreachable, DeadlinePassed):
+                await client.start()
+                return client
+
+    def _exit(self, number: int) -> None:
+        """End the calling process, after reporting the exceptions of its tasks that nothing has awaited."""
+        process = self._sandboxes[number].process
+        for task in process.tasks:
+            if getattr(task, "_log_traceback", False):  # asyncio would report it only when the task is collected.
+                self._loop.call_exception_handler({"message": "a task failed", "exception": task.exception()})
+        process.tasks = [task for task in process.tasks if task is not asyncio.current_task()]
+        self._kill(number)
+
+    def _kill(self, number: int) -> None:
+        process = self._sandboxes.pop(number).process
+        self._cluster.network.process_ended(process, silent=False)
+        self._loop.kill(process)
+        if program := self._programs.pop(number, None):
+            program.is_muted = True
+            program.client._batcher.close()  # It would replace each of its cancelled tasks, for ever.
+        self._tasks.append(self._loop.create_task(_cancel_until_ended(process), context=Context()))
+
+    def _fail(self) -> None:
+        self.has_failed = True
+        self.stop()
+
+    def _handle_error(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        """Keep the mistakes of the user's code, and the end of a killed process, from counting against the cluster."""
+        task = context.get("task") or context.get("future")
+        process = getattr(task, "process", None) or getattr(SANDBOX.get(), "process", None)
+        if process is not None and process.dead:
+            return
+        programs = sorted(self._programs.items(), key=lambda item: self._sandboxes[item[0]].process is not process)
+        if not (process is not None and programs and programs[0][1].handle_background_error(context)):
+            assert self._report_problem is not None
+            self._report_problem(loop, context)
+
+    # -- faults --------------------------------------------------------------------------------------------------------
+
+    def aim(self, fault: Fault, toolkit: FaultToolkit) -> None:
+        """Make a fault that is due wait for a point."""
+        aim = Aim(FAULTS_OF_CLIENTS[fault.kind], fault.for_s, rng_for(fault), self._loop.now)
+        self._aims[aim] = (fault, toolkit)
+        self._loop.schedule_at(self._loop.now + GIVE_UP_S, self._give_up, aim)
+
+    def _offer(self, point: Point) -> None:
+        for aim in list(self._aims):
+            if self._can_hit(point.client) and aim.accepts(point, self._loop.now):
+                self._hit(aim, point)
+
+    def _give_up(self, aim: Aim) -> None:
+        candidates = [number for number in self._numbers if self._can_hit(number)]
+        if aim in self._aims and candidates:
+            fault, _ = self._aims[aim]
+            self._hit(aim, self._programs[candidates[int(fault.draws[0] * len(candidates))]].point())
+
+    def _can_hit(self, number: int) -> bool:
+        """Return whether a client is running without a fault. One client is always spared, to meet the consequences."""
+        is_last = len(self._faulty) >= max(1, len(self._numbers) - 1)
+        return number in self._programs and number not in self._faulty and not is_last and not self.stopping.is_set()
+
+    def _hit(self, aim: Aim, point: Point) -> None:
+        """Inject a fault. Healing does not shorten a pause, because the process's clock has moved."""
+        fault, toolkit = self._aims.pop(aim)
+        if toolkit.healed:
+            return
+        number, for_s = point.client, aim.duration_s(point)
+        toolkit.injected += 1
+        toolkit.injected_kinds.add(fault.kind)
+        self._cluster.transcript.note("nemesis", f"  {aim.fault} {client_name(number)} {point.describe()}")
+        aim.record_start(self.recorder, point)
+        self._faulty.add(number)
+        ending = ExitStack()
+        ending.callback(self._faulty.remove, number)
+        ending.callback(aim.record_end, self.recorder, point)
+        if aim.fault is ClientFault.PAUSE:
+            self._loop.schedule_at(self._sandboxes[number].now + for_s, ending.close)
+            self._sandboxes[number].block(for_s)
+            return
+        if aim.fault is ClientFault.KILL:
+            self._kill(number)
+            ending.callback(lambda: self.stopping.is_set() or self._start_client(number))
+        else:
+            for link in both_ways(client_name(number), self._cluster.hosts):
+                ending.enter_context(self._cluster.network.partitioned(*link))
+        toolkit.undo_after(for_s, ending.close)

@@ -1,0 +1,149 @@
+"""The main module of a real process of a workload file. `processes.py` starts it.
+
+After its configuration, stdin has one word a line: `AIM` and `REST` turn the offering of points on and off, and the
+words of `worker_network.py` begin and end a partition. While it offers points, the process prints each as JSON and
+blocks until it reads `GO`, so that a signal hits it exactly there. It prints `READY` at first, `FAILED` if the run
+should end, and `DONE` at last. Whatever the user's code prints goes to stderr. A client ends when stdin is closed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import random
+import sys
+from pathlib import Path
+from typing import Any, Literal
+
+import msgspec
+import structlog
+
+from tenfold.chaos.selftest.history import PROGRAM, read_worker_histories
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, WorkerConfig, open_worker_history
+from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork
+from tenfold.chaos.selftest.workloads.generic.workers import HEAL
+from tenfold.chaos.selftest.workloads.user.aiming import Point
+from tenfold.chaos.selftest.workloads.user.checker import to_operations
+from tenfold.chaos.selftest.workloads.user.file import load_workload_file
+from tenfold.chaos.selftest.workloads.user.program import Program
+from tenfold.cluster.errors import TenfoldError
+
+AIM, REST, GO = "aim", "rest", "go"
+READY, FAILED, DONE = b"ready", b"failed", b"done"
+STDIN_BYTES = 65_536
+SETUP_TIMEOUT_S = 120.0
+CHECK_TIMEOUT_S = 540.0
+"""Both are below the experiment's limits for opening a workload and for its final reads."""
+
+Role = Literal["setup", "client", "check"]
+
+
+class Config(WorkerConfig, kw_only=True):
+    path: str
+    role: Role
+    client: int
+    rate_per_s: float
+    addresses: list[str]
+    token: str
+    variables: dict[str, str]
+    """What `tenfold env` prints, for third-party clients."""
+
+
+class _Parent:
+    """The two pipes to the experiment. The user's code gets neither."""
+
+    def __init__(self, workload: BaseWorkload, network: WorkerNetwork) -> None:
+        self._workload = workload
+        self._network = network
+        self._is_aiming = False
+        self._input = os.dup(sys.stdin.fileno())
+        self._output = os.dup(sys.stdout.fileno())
+        with open(os.devnull, "rb") as nothing:
+            os.dup2(nothing.fileno(), sys.stdin.fileno())
+        os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
+        sys.stdout = sys.stderr
+        asyncio.get_running_loop().add_reader(self._input, self._read_if_ready)
+
+    def send(self, line: bytes) -> None:
+        os.write(self._output, line + b"\n")
+
+    def offer(self, point: Point) -> None:
+        if self._is_aiming:
+            self.send(msgspec.json.encode(point))
+            while self._read():
+                pass
+
+    def report_failure(self) -> None:
+        self.send(FAILED)
+        self._workload.stop()
+
+    def _read_if_ready(self) -> None:
+        """Read, unless `offer` has taken the input since the event loop saw it."""
+        os.set_blocking(self._input, False)
+        try:
+            self._read()
+        except BlockingIOError:
+            pass
+        finally:
+            os.set_blocking(self._input, True)
+
+    def _read(self) -> bool:
+        """Apply the next lines, and return whether an offer still has to wait for its answer."""
+        words = os.read(self._input, STDIN_BYTES).decode().split()  # Short writes to a pipe are atomic.
+        if not words:
+            asyncio.get_running_loop().remove_reader(self._input)
+            self._workload.stop()
+            words = [REST, HEAL, GO]
+        for word in words:
+            if word in (AIM, REST):
+                self._is_aiming = word == AIM
+            elif word != GO:
+                self._network.set_partition(word)
+        return GO not in words
+
+
+async def _run(config: Config, workload: BaseWorkload, network: WorkerNetwork, parent: _Parent) -> None:
+    try:
+        file = load_workload_file(Path(config.path))
+    except TenfoldError as error:
+        workload.recorder.record(
+            PROGRAM, "fail", "error", note=error.message.removeprefix("workload: "), client=config.client
+        )
+        parent.report_failure()
+        return
+    client = await network.connect(workload.stopping)
+    if client is None:
+        return
+    program = Program(file, client, workload, config.client, parent.offer, parent.report_failure)
+
+    def handle_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+        if not program.handle_background_error(context):
+            loop.default_exception_handler(context)
+
+    asyncio.get_running_loop().set_exception_handler(handle_error)
+    parent.send(READY)
+    if config.role == "setup":
+        await program.run_setup(SETUP_TIMEOUT_S)
+    elif config.role == "check":
+        history = read_worker_histories(sorted(Path(config.history).parent.glob("*.jsonl")))
+        await program.run_check(to_operations(history), CHECK_TIMEOUT_S)
+    else:
+        await program.run_steps(config.rate_per_s, random.Random(f"{config.seed}/steps/{config.number}"))
+    await program.close()
+
+
+async def _run_and_exit(config: Config, workload: BaseWorkload) -> None:
+    """Exit without waiting for the tasks and threads that the user's code has left behind."""
+    os.environ.update(config.variables)
+    network = WorkerNetwork(config.name, config.addresses, config.token)
+    parent = _Parent(workload, network)
+    await _run(config, workload, network, parent)
+    parent.send(DONE)
+    sys.stderr.flush()
+    os._exit(0)
+
+
+if __name__ == "__main__":
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # The fault table would log to stdout.
+    with open_worker_history(Config) as (config, workload):
+        asyncio.run(_run_and_exit(config, workload))

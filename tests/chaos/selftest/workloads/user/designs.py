@@ -1,0 +1,68 @@
+"""Workload files for the tests. Each design has a classic bug, which `fixed` turns off."""
+
+from pathlib import Path
+from textwrap import dedent
+
+INVOICES = """
+import asyncio
+
+from tenfold.experiment import Counter
+
+model = Counter()
+
+async def step(client, history):
+    with history.record("add", key="invoices", value=1) as operation:
+        async with client.lock.hold("invoices", ttl=2) as held:
+            fence = held if FIXED else None
+            last = await client.kv.get("last", if_fence=fence)
+            operation.result = int(last.value) + 1 if last else 1
+            await asyncio.sleep(0.2)
+            await client.kv.put("last", str(operation.result), if_fence=fence)
+"""
+
+TRANSFERS = """
+async def setup(client):
+    await client.items.create("accounts", partition="owner")
+    await client.items.table("accounts").batch([{"owner": "ann", "balance": 100}, {"owner": "bob", "balance": 0}])
+
+async def step(client, history):
+    if FIXED:
+        async with client.transaction() as transaction:
+            await transaction.table("accounts").update("ann", change="ADD balance :by", by=-1)
+            await transaction.table("accounts").update("bob", change="ADD balance :by", by=1)
+    else:
+        await client.items.table("accounts").update("ann", change="ADD balance :by", by=-1)
+        await client.items.table("accounts").update("bob", change="ADD balance :by", by=1)
+
+async def check(client, history):
+    ann, bob = [await client.items.table("accounts").get(owner) for owner in ("ann", "bob")]
+    assert ann["balance"] + bob["balance"] == 100
+"""
+
+CONSUMER = """
+import uuid
+
+async def step(client, history):
+    await client.queue.send("orders", str(uuid.uuid4()))
+    for message in await client.queue.receive("orders", count=2, visibility=2):
+        if not FIXED:
+            await client.queue.ack(message)
+        with history.record("ship", value=message.body):
+            await client.stream.produce("shipped", message.body)
+        if FIXED:
+            await client.queue.ack(message)
+
+async def check(client, history):
+    shipped = {record.value.decode() async for record in client.stream.consume("shipped", group="check", idle=2)}
+    waiting = {message.body.decode() async for message in client.queue.consume("orders", idle=5)}
+    assert history.operations
+    for operation in history.operations:
+        assert operation.value in shipped | waiting, "an order was lost"
+"""
+
+
+def write_workload(directory: Path, source: str, *, fixed: bool = False, name: str = "design.py") -> Path:
+    """Write a file whose first line sets FIXED, and whose second line is the first of `source`."""
+    path = directory / name
+    path.write_text(f"FIXED = {fixed}{dedent(source)}")
+    return path
