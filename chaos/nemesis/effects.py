@@ -26,8 +26,6 @@ class Effect(Flag):
     """So many links are cut that some shards may have no fully connected majority."""
     CUTS_CLIENTS = auto()
     """The experiment's native clients cannot reach the node."""
-    RECURS = auto()
-    """The fault ends and begins again while its step lasts."""
     BLOCKS_WRITES = auto()
     DELAYS = auto()
     LOSES_UNSYNCED_DATA = auto()
@@ -60,4 +58,4 @@ class Step(NamedTuple):
     aims_at_leader: bool = False
     """Whether a random schedule always chooses a leader for it."""
     needs_idle_shards: bool = False
-    """Whether the step first holds the clients back, and a random schedule prefers the leader of an idle shard."""
+    """Whether the step first holds the clients back, and random schedules aim it at the metadata shard's leader."""

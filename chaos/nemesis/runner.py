@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from typing import Any
 
 from tenfold.chaos.base.convergence import RecoveryError
@@ -34,6 +34,8 @@ class Nemesis:
         """How often each step was injected."""
         self.down: Counter[str] = Counter()
         """The nodes that a majority cannot count on, each with the number of its faults."""
+        self.resting_shards: Collection[int] = ()
+        """The shards that have to become idle for the fault that is being injected."""
         self._active: dict[NodeFault, int | None] = {}  # with the number of its entry in the timeline, if it has one
         self._timeline_ended_at = -math.inf
         self._tasks: list[asyncio.Task[None]] = []
@@ -50,12 +52,21 @@ class Nemesis:
         await self.steps.run_on_all(
             fault.step.name,
             fault.nodes,
-            fault.inject(),
+            self._inject_into_idle_shards(fault) if fault.step.needs_idle_shards else fault.inject(),
             within_s=STEP_TIMEOUT_S,
             note=note,
             entry=entry,
             delay_ms=fault.longest_delay_ms,
+            links=fault.cut_links,
         )
+
+    async def _inject_into_idle_shards(self, fault: NodeFault) -> None:
+        leaders = await self.target.leaders()
+        self.resting_shards = {shard for shard, leader in leaders.items() if leader in fault.nodes}
+        try:
+            await fault.inject()
+        finally:
+            self.resting_shards = ()
 
     async def _describe_leadership(self, fault: NodeFault) -> str:
         shards = sorted(shard for shard, leader in (await self.target.leaders()).items() if leader in fault.nodes)

@@ -50,6 +50,7 @@ class StepRunner:
         joint_fault: str | None = None,
         entry: int | None = None,
         delay_ms: float | None = None,
+        links: Sequence[tuple[str, str]] = (),
     ) -> R:
         """Await `work` as `step` on each of `nodes`, record that, and return its result.
 
@@ -59,7 +60,7 @@ class StepRunner:
         record = partial(self._log.record_fault, f=stored_fault_name(step), joint_fault=joint_fault, entry=entry)
         names = ", ".join(nodes)
         for node in nodes:
-            record("invoke", node=node, note=note or None, delay_ms=delay_ms)
+            record("invoke", node=node, note=note or None, delay_ms=delay_ms, links=list(links) or None)
         try:
             async with asyncio.timeout(within_s):
                 result = await work

@@ -40,7 +40,7 @@ from tenfold.chaos.base.running_cluster import with_stable_endpoints
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.ambush import Ambush
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
-from tenfold.chaos.nemesis.catalog import cuts_clients, fault_named, has_effect
+from tenfold.chaos.nemesis.catalog import cuts_clients, fault_named, has_effect, step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
@@ -48,7 +48,7 @@ from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.faults.outages import PowerCuts
 from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
-from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
+from tenfold.chaos.nemesis.schedules.random import PlannedFault, RandomSchedule, plan_faults
 from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
@@ -277,6 +277,7 @@ class _Experiment:
         self._logs = directory / "logs"
         self._probes: ProbeRunner | None = None
         self._monitor: RecoveryMonitor  # created with the history
+        self._canary_client = self._links.attach(create_client(cluster)) if self._links else create_client(cluster)
         self._open_workloads = AsyncExitStack()
         self._start_ns = time.monotonic_ns()
 
@@ -300,6 +301,8 @@ class _Experiment:
                 watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
                 await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster, self._links)
+                await stack.enter_async_context(self._canary_client)
+                await self._inject_while_idle(recorder)
                 await stack.enter_async_context(self._open_workloads)
                 workloads = [await self._open_workload(name, recorder, slots) for name in self._options.workloads]
                 self._probes = self._open_probes(stack, recorder)
@@ -315,6 +318,30 @@ class _Experiment:
         options = msgspec.to_builtins(self._options)
         options["lying_clocks"] = self._options.has_effect(Effect.SKEWS_CLOCK)
         return make_header(self._options.seed, options, await describe_cluster(self._cluster))
+
+    async def _create_nemesis(self, recorder: Recorder, worker_pools: Sequence[PausableWorkers] = ()) -> Nemesis:
+        timeout_s = Topology.of(await self._cluster.shard_map()).election_timeout_s
+        target = RealTarget(self._cluster, worker_pools, clients=self._links, election_timeout_s=timeout_s)
+        return Nemesis(target, recorder)
+
+    async def _inject_while_idle(self, recorder: Recorder) -> None:
+        """Inject each fault that needs idle shards once before the workloads start. Raises RecoveryError.
+
+        Leases keep a shard busy, and the failover of one busy shard wakes all others that have the same leader.
+        """
+        for name in self._options.faults:
+            if not step_named(name).needs_idle_shards:
+                continue
+            self._progress(f"injecting {name} once while all shards are idle")
+            nemesis = await self._create_nemesis(recorder)
+            schedule = RandomSchedule(nemesis)
+            try:
+                async with self._monitor.observing_service(self._canary_client, nemesis):
+                    await schedule.start()
+                    await schedule.run([PlannedFault(0.0, "leader", victim_draw=0.0, down_s=0.0, form=name)], 0.0)
+                    await schedule.settle()
+            finally:
+                await nemesis.heal()
 
     async def _open_workload(self, name: str, recorder: Recorder, slots: Sequence[ClientSlot]) -> BaseWorkload:
         """Create and open the workload `name`, with its share of the request rate."""
@@ -369,8 +396,8 @@ class _Experiment:
         `client` lists the stored objects. Raises RecoveryError, after recording in the history that healing failed.
         """
         worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
-        nemesis = Nemesis(RealTarget(self._cluster, worker_pools, clients=self._links), recorder)
-        faults = self._inject_faults(nemesis, recorder, workloads)
+        nemesis = await self._create_nemesis(recorder, worker_pools)
+        faults = self._observe_faults(nemesis, recorder, workloads)
         try:
             # A comparison blocks its nodes for a moment, and for long if their feeds have the shipped size.
             compares_under_load = self._options.small_limits and not self._options.strict_timing
@@ -395,6 +422,11 @@ class _Experiment:
             return None
         may_partition = options.has_effect(Effect.PARTITIONS)
         return Ambush(nemesis, self._cluster, options.seed, self._monitor.record_hit, may_partition=may_partition)
+
+    async def _observe_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
+        """Inject the faults, and observe meanwhile whether the cluster serves."""
+        async with self._monitor.observing_service(self._canary_client, nemesis):
+            await self._inject_faults(nemesis, recorder, workloads)
 
     async def _inject_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
@@ -554,11 +586,12 @@ async def _report_progress(workloads: Sequence[BaseWorkload], nemesis: Nemesis, 
 
 
 async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
-    """Return the nodes and the replicas of each shard, for the header of a history."""
+    """Return the nodes, the replicas of each shard and the election timeout, for the header of a history."""
     shard_map = await cluster.shard_map()
     replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
     data_shards = len(shard_map.shards) - 1  # without the metadata shard
-    return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas}
+    timeout_s = Topology.of(shard_map).election_timeout_s
+    return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
 
 
 def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:

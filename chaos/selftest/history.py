@@ -190,6 +190,12 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """In a step of a fault: the position of the timeline's entry that asked for it, counted from 0."""
     delay_ms: float | None = None
     """The longest delay that the fault adds to a message or a sync, jitter included."""
+    links: list[tuple[str, str]] | None = None
+    """The sources and destinations whose messages the fault blocks."""
+
+    # Events of `CLUSTER`.
+    voters: list[list[str]] | None = None
+    """The nodes of each set of voters in which the shard needs a majority."""
 
     # Events of `WATCH`.
     term: int = 0

@@ -21,6 +21,7 @@ from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
+from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
@@ -122,9 +123,12 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
 
 
 def has_only_failed_to_recover(check: CheckResult) -> bool:
-    """Return whether the cluster did not heal, and nothing else was violated. That has an exit code of its own."""
-    violated = [row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED]
-    return check.ended_early and violated == [RECOVERS.name]
+    """Return whether the cluster did not heal, and nothing else was violated. That has an exit code of its own.
+
+    A shard that never recovers may well stop answering, which is the same failure.
+    """
+    violated = {row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED}
+    return check.ended_early and violated - {AVAILABLE.name} == {RECOVERS.name}
 
 
 def workload_names(header: Header) -> list[str]:

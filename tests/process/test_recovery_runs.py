@@ -7,7 +7,9 @@ import signal
 import psutil
 import pytest
 
+from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
+from tenfold.chaos.selftest.checkers.stability import STABLE
 from tests.process.command import start_command, wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
@@ -42,6 +44,20 @@ def test_an_incomplete_snapshot_is_named_with_its_service_and_key(tmp_path):
 def test_a_node_that_cannot_recover_from_a_torn_write_violates_cluster_recovers(tmp_path):
     code, rows, _ = run_chaos(tmp_path, "--faults", RECOVERS.faults, "--bug", RECOVERS.bug, "--rounds", 3)
     assert code in (1, 3) and rows[RECOVERS.name]["result"] == "violated"
+
+
+def test_a_slow_failover_is_a_violation(tmp_path):
+    file = tmp_path / "pause.yaml"
+    file.write_text("duration: 14s\ntimeline: [{at: 0s, for: 14s, fault: pause, target: leader}]")
+    code, rows, _ = run_chaos(tmp_path / "run", file, "--bug", "slow-failover", "--rate", 50)
+    assert code == 1 and "a majority, had no fault" in rows[AVAILABLE.name]["evidence"]
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("guarantee", [AVAILABLE, STABLE], ids=lambda guarantee: guarantee.name)
+def test_a_bug_that_only_interrupts_the_service_violates_its_guarantee(guarantee, tmp_path):
+    code, rows, _ = run_chaos(tmp_path, "--faults", guarantee.faults, "--bug", guarantee.bug, "--duration", "2s")
+    assert code == 1 and [name for name, row in rows.items() if row["result"] == "violated"] == [guarantee.name]
 
 
 @pytest.mark.extended

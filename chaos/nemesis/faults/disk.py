@@ -20,9 +20,11 @@ from tenfold.cluster.faults.rule import BLOCKING_S_MAX, DELAY_MAX_S, Rule
 from tenfold.cluster.local.health import voters_by_shard
 from tenfold.cluster.types import META_SHARD
 
+DRAINING_S = 0.4
+"""The time for requests that are in flight, which would otherwise be repeated and wake their shards."""
 QUIESCING_S = 1.2
 """Without requests for this long, a shard becomes idle."""
-FIRST_SYNC_S = 0.4
+FIRST_SYNC_S = 0.8
 """The time in which a request to another node makes a follower sync its log."""
 LAG_S = 1.0
 """How long a node is down before another is corrupted, so that only a bare majority has the latest writes."""
@@ -59,6 +61,7 @@ class StalledDisk(NodeFault):
         if not (self.target.controls_clients and others):
             await self._stall()
             return
+        await asyncio.sleep(DRAINING_S)
         async with self.target.cut_clients(self.nodes):
             async with self.target.cut_clients(others):
                 await asyncio.sleep(QUIESCING_S)

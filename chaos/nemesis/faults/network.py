@@ -83,7 +83,7 @@ class Flapping(NodeFault):
 
     name = "flapping"
     meaning = "The node's links to the other nodes failed and returned repeatedly."
-    effects = Effect.ISOLATES | Effect.RECURS
+    effects = Effect.ISOLATES
     noun = "flapping node"
     undo_step = "join"
     is_long = True
@@ -179,7 +179,7 @@ class Star(_PartialPartition):
 
 
 class ClientPartition(NodeFault):
-    """Cut the experiment's native clients off from nodes that still reach their peers. Not for `chaos test`."""
+    """Cut the experiment's native clients off from nodes that still reach their peers. `chaos test` lacks this."""
 
     name = "client-partition"
     meaning = "The native clients could not reach the node, while the other nodes could."

@@ -30,6 +30,7 @@ from tenfold.chaos.nemesis.schedules.staged import StagedFault
 from tenfold.cluster.local.health import voters_by_shard
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.topology import Topology
+from tenfold.cluster.types import META_SHARD
 
 FIRST_FAULT_S = 1.0
 INTERVAL_S = (1.5, 2.1)
@@ -264,9 +265,8 @@ class RandomSchedule:
             if self._probes is not None and is_staged:
                 planned = planned._replace(target="leader")
                 leaders = {shard: leader for shard, leader in leaders.items() if shard in self._probes.wanted_shards}
-            if step_named(planned.form).needs_idle_shards:
-                idle = {replica.shard for reply in replies.values() for replica in reply.replicas if replica.idle}
-                leaders = {shard: leader for shard, leader in leaders.items() if shard in idle} or leaders
+            if step_named(planned.form).needs_idle_shards and META_SHARD in leaders:
+                leaders = {META_SHARD: leaders[META_SHARD]}  # Leases and worker processes may keep all others busy.
             node = choose_victim(planned, self._replica_sets, leaders, unavailable)
             if node is not None and not self._must_wait():
                 return node

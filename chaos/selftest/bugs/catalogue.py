@@ -11,6 +11,7 @@ from pkgutil import iter_modules
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs import (
+    failovers,
     isolation,
     log,
     members,
@@ -35,6 +36,7 @@ MODULES = (
     storage,
     time,
     members,
+    failovers,
     *_SERVICES,
     *load_modules("bugs").values(),
     pages,

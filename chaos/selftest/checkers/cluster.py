@@ -7,6 +7,8 @@ converged      `ok` if the cluster was healthy in the end, and `fail` if it was 
 lost-for-good  some shards can never have a leader again
 quarantined    a node has taken one of its replicas out of service
 crashed        a node has stopped by itself
+
+`availability.py` and `stability.py` check the guarantees that apply while the faults last.
 """
 
 from __future__ import annotations
@@ -20,14 +22,17 @@ from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.catalog import has_effect
 from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.availability import AVAILABLE, check_availability
 from tenfold.chaos.selftest.checkers.coverage import recovery_problems
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import was_starved
+from tenfold.chaos.selftest.checkers.node_health import NodeHealth
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.checkers.situations import count_situations, situation_figures
+from tenfold.chaos.selftest.checkers.stability import STABLE, check_stability
 from tenfold.chaos.selftest.history import Event, History
 
 COMPARED = "compared"
@@ -55,7 +60,7 @@ REPLICAS_AGREE = Guarantee(
     advice=f"use several replicas, and {ADD_KILLS}",
     bug="snapshot-without-sessions",
 )
-CLUSTER_GUARANTEES = {guarantee.name: guarantee for guarantee in (RECOVERS, REPLICAS_AGREE)}
+CLUSTER_GUARANTEES = {guarantee.name: guarantee for guarantee in (AVAILABLE, STABLE, RECOVERS, REPLICAS_AGREE)}
 
 
 def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
@@ -68,7 +73,13 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
     agreements = sum(event.type == "ok" and event.time > faults.first_ns for event in comparisons)
     has_converged = any((event.f, event.type) == (CONVERGED, "ok") for event in history.cluster_events)
     ended_early = recovery_problems(history)
+    health = NodeHealth(history)
+    available, silences = check_availability(history, health)
+    stable, depositions = check_stability(history, health)
+    violations += [*silences, *depositions]
     rows = [
+        available,
+        stable,
         RECOVERS.assess(
             len(faults) if has_converged else 0, f"every replica caught up after {faults}", violations, ended_early
         ),

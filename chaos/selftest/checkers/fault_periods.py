@@ -8,6 +8,7 @@ fault explains.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from tenfold.chaos.nemesis.catalog import explain_fault, step_named
@@ -36,6 +37,9 @@ class FaultPeriod:
     delay_ms: float | None = None
     joint_fault: str = ""
     """For a kill: the fault of several nodes, such as `power`, of which it is a part."""
+    injected_ns: int = 0
+    """When a lasting fault had taken effect, or 0 if it never did."""
+    cut_links: Sequence[tuple[str, str]] = ()
 
     @property
     def step(self) -> Step:
@@ -75,12 +79,15 @@ def find_fault_periods(history: History) -> list[FaultPeriod]:
         elif event.type != "invoke":  # A step has ended.
             if (event.f, subject) in by_final_step:
                 by_final_step.pop((event.f, subject)).end_ns = event.time
+            elif subject in lasting and lasting[subject].step == step:
+                lasting[subject].injected_ns = event.time
         elif subject in lasting and not step.noun:  # This step is no fault itself, so it undoes the node's fault.
             by_final_step[event.f, subject] = lasting.pop(subject)
         else:
             period = FaultPeriod(standard_fault_name(event.f), event.node, event.note or "", event.time, history.end_ns)
             period.joint_fault = event.joint_fault or ""
             period.delay_ms = event.delay_ms
+            period.cut_links = event.links or ()
             periods.append(period)
             if step.undo_step:
                 lasting[subject] = recovering[subject] = period

@@ -1,23 +1,29 @@
-"""Records in the history what `checkers/cluster.py` needs: how nodes recovered, and whether their replicas agree."""
+"""Records in the history what `checkers/cluster.py` needs: how the cluster served, recovered and agreed."""
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, nullcontext, suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.selftest.checkers.cluster import CONVERGED, CRASHED, LOST_FOR_GOOD, QUARANTINED
 from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
+from tenfold.chaos.selftest.recovery.canary import Canary
 from tenfold.chaos.selftest.recovery.comparison import ReplicaComparer
+from tenfold.chaos.selftest.recovery.node_watch import NodeWatch
 from tenfold.chaos.selftest.waiting import wait_with_progress
+from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -39,6 +45,17 @@ class _LogLine(msgspec.Struct):
     error: str = ""
 
 
+@asynccontextmanager
+async def _in_background(work: Coroutine[Any, Any, None], name: str) -> AsyncIterator[None]:
+    task = asyncio.create_task(work, name=name)
+    try:
+        yield
+    finally:
+        if task.done():
+            task.result()  # It ends only with an error.
+        await cancel_and_wait([task])
+
+
 class RecoveryMonitor:
     """Observes a cluster during an experiment. `timeline` supplies the events of the nodes."""
 
@@ -53,7 +70,8 @@ class RecoveryMonitor:
     async def observing(self, progress: Progress, *, compares_under_load: bool) -> AsyncIterator[None]:
         """Observe a block that injects faults and heals the cluster, or else raises RecoveryError."""
         try:
-            async with self._comparing() if compares_under_load else nullcontext():
+            comparing = self._comparer.compare_recovered
+            async with _in_background(comparing(), "compare replicas") if compares_under_load else nullcontext():
                 yield
         except RecoveryError:
             await self._record_if_unhealthy()
@@ -65,14 +83,14 @@ class RecoveryMonitor:
             self._record_crashes()
 
     @asynccontextmanager
-    async def _comparing(self) -> AsyncIterator[None]:
-        task = asyncio.create_task(self._comparer.compare_recovered(), name="compare replicas")
-        try:
+    async def observing_service(self, client: Client, nemesis: Nemesis) -> AsyncIterator[None]:
+        """Observe whether shards answer and keep their leaders during a block. The canary uses `client`."""
+        shard_map = await self._cluster.shard_map()
+        watch = NodeWatch(self._cluster, self._recorder, shard_map)
+        canary = Canary(client, len(shard_map.shards) - 1)
+        asking = canary.record(self._recorder, watch.voters_of, lambda shard: shard in nemesis.resting_shards)
+        async with _in_background(run_together([watch.run(), asking]), "observe the service"):
             yield
-        finally:
-            if task.done():
-                task.result()  # It ends only with an error.
-            await cancel_and_wait([task])
 
     def record_hit(self, situation: Situation, node: str, note: str) -> None:
         """Record that an aimed fault has found a node in a situation."""

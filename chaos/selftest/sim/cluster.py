@@ -138,6 +138,8 @@ class SimCluster:
         """Each node's address in the configuration files. A node that moves alone does not update these."""
         self.clients: list[Client] = []
         self.client_processes: list[Process] = []
+        self.canary_process = Process("canary", HostClock(loop))
+        """The process from which `service_oracle.py` asks a shard."""
         self.sidecar_factories: list[Callable[[SimCluster, Host], NodeSidecar]] = []
         """Create the sidecars of each new node process. Workloads add the ones that they need."""
         self.background_writers: list[asyncio.Task[Any] | None] = []
@@ -463,6 +465,11 @@ class SimCluster:
             )
             groups.append(VoterGroup(len(voters), nodes))
         return [group for group in groups if group.size]
+
+    def voter_nodes(self, shard: int) -> list[list[str]]:
+        """Return the nodes of each of the `voter_groups`. A made-up name stands for each replica that no node holds."""
+        groups = dict.fromkeys(self.voter_groups(shard))
+        return [[*sorted(nodes), *(f"lost {number}" for number in range(size - len(nodes)))] for size, nodes in groups]
 
     def leader(self, shard: int) -> str | None:
         """Return the node that leads the shard in the highest term, or None."""

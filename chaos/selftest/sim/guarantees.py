@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.checkers.stability import STABLE, describe_returns
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 
 INVARIANTS = Guarantee(
     "simulator-invariants",
@@ -16,6 +19,8 @@ INVARIANTS = Guarantee(
     "A replica applies an entry.",
 )
 GUARANTEE_BY_KIND = {
+    FailureKind.UNAVAILABLE: AVAILABLE,
+    FailureKind.DEPOSED_LEADER: STABLE,
     FailureKind.NO_CONVERGENCE: RECOVERS,
     FailureKind.NODE_EXITED: RECOVERS,
     FailureKind.FALSE_QUARANTINE: RECOVERS,
@@ -24,15 +29,21 @@ GUARANTEE_BY_KIND = {
 }
 
 
-def assess_cluster(failures: Sequence[Failure], restarts: int, *, has_finished: bool) -> list[Assessment]:
+def assess_cluster(
+    failures: Sequence[Failure], service: ServiceOracle, restarts: int, *, has_finished: bool
+) -> list[Assessment]:
     """Return the guarantees of the cluster. Only a run that `has_finished` has recovered and compared its replicas.
 
-    The occasions are the `restarts` of nodes, including those with which every run checks its recovery.
+    The occasions of those two are the `restarts` of nodes, including those with which every run checks its recovery.
     """
     faults = format_count(restarts, "restart")
     violations = _to_witnesses(failures)
     undecided = [] if has_finished else ["the run ended at its first failure"]
+    served = f"a shard served in time after {format_count(service.failures_served, 'failure')} of its nodes or links"
+    returned = describe_returns(service.followers_returned)
     return [
+        AVAILABLE.assess(service.failures_served, served, violations, undecided),
+        STABLE.assess(service.followers_returned, returned, violations, undecided),
         RECOVERS.assess(restarts, f"every replica caught up after {faults}", violations, undecided),
         REPLICAS_AGREE.assess(restarts, f"all replicas had the same state after {faults}", violations, undecided),
     ]

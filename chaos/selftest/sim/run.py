@@ -1,6 +1,6 @@
 """Runs one simulation of a cluster, from drawing its parameters from a random seed to its verdict.
 
-A run has two phases. While faults are injected, only safety is checked. Then liveness is checked: a random minimal
+A run has two phases. While faults are injected, safety and service are checked. Then a random minimal
 quorum is healed and must converge while the other nodes stay down, and after that all nodes must converge. Finally
 every key is read once more and the history is checked.
 
@@ -44,6 +44,7 @@ from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, de
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.limits import DEFAULT
@@ -192,6 +193,7 @@ class Run:
         )
         recorders = [part.recorder for part in self.workload.parts]
         self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
+        self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
 
@@ -224,6 +226,7 @@ class Run:
         )
         result.guarantees = assess_cluster(
             [*simulation.failures, *FailureKind.STATE_MISMATCH.failures(self.cluster.oracles.broken_states)],
+            self._service,
             restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
             has_finished=simulation.verdict == Verdict.OK,
         )
@@ -301,6 +304,7 @@ class Run:
                 await self._check_recovery(clients, monitor)
             finally:  # Both tasks use the cluster, so they must end before it is closed.
                 await self.nemesis.shared.stop()
+                await self._service.close()
                 monitor.cancel()
                 clients.cancel()
                 await asyncio.gather(clients, monitor, return_exceptions=True)
@@ -325,6 +329,7 @@ class Run:
         while True:
             await asyncio.sleep(self._check_interval_s)
             checks += 1
+            self._service.check()
             self._check_oracles(thorough=checks % THOROUGH_CHECK_EVERY == 0)
             is_history_check_due = checks % history_check_every == 0 and not self._final_reads_started
             if is_history_check_due and self.workload.check_partial_history():
@@ -363,6 +368,7 @@ class Run:
 
         `clients` is the task that runs the workload, and `monitor` is the task that runs the periodic checks.
         """
+        await self._service.close()
         await self.nemesis.heal()
         if not is_workload_file(self.options.workload):  # A user's steps get only the faults that were asked for.
             quorum = self._reduce_to_minimal_quorum()

@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 DURATION_S = 12.0
 """For how many simulated seconds each run injects faults."""
+LONG_DURATION_S = 20.0
+"""The same for a bug that needs a fault to outlast the time in which a shard must answer."""
 FAILING_VERDICTS = frozenset({Verdict.VIOLATION, Verdict.NEVER_CONVERGED})
 SECONDS_MAX = 3600.0
 JOBS_MAX = 64
@@ -205,12 +207,15 @@ def seeds_in_search_order(profile: str) -> Iterator[int]:
 
 def _case_for(seed: int, bug: Bug, *, with_bug: bool = True) -> Case:
     """Return the case that runs a seed with the bug's faults and workload."""
+    from tenfold.chaos.nemesis.catalog import FAULTS
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
     from tenfold.chaos.selftest.sim.run import Options
 
     kinds = expand_groups(bug.faults.split(","))
-    options = Options(seed=seed, duration_s=DURATION_S, kinds=kinds, workload=bug.workload)
+    has_long_fault = any(kind in FAULTS and FAULTS[kind].is_long for kind in kinds)
+    duration_s = LONG_DURATION_S if has_long_fault else DURATION_S
+    options = Options(seed=seed, duration_s=duration_s, kinds=kinds, workload=bug.workload)
     return Case(options, bug.name if with_bug else "")
 
 

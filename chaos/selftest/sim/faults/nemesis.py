@@ -12,13 +12,14 @@ from collections.abc import Coroutine, Sequence
 from typing import Any, NamedTuple
 
 from tenfold.chaos.nemesis import runner
-from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.catalog import NODE_FAULTS, step_named
 from tenfold.chaos.nemesis.schedules.timeline import susceptible_nodes
 from tenfold.chaos.selftest.history import EventType, Recorder
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
-from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget, rng_for
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultScript, FaultToolkit, NoTarget
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.types import META_SHARD
 
 
 class _AllHistories(NamedTuple):
@@ -96,17 +97,22 @@ class Nemesis(FaultToolkit):
         """
         kind = NODE_FAULTS[fault.kind]
         try:
-            (node,) = susceptible_nodes(self.target, kind.name, [self.pick_leader(fault)])
+            (node,) = susceptible_nodes(self.target, kind.name, [self._pick_victim(fault)])
         except (NoTarget, TenfoldError):
             return
         if not (self.shared.down if kind.is_long else node in self.shared.down):
-            form = rng_for(fault).choice(kind.forms() or [kind.plain_step()])
+            form = min(kind.forms() or [kind.plain_step()], key=lambda form: self.shared.injected[form.name])
             injection = kind.draw(self.target, node, form, fault.draws[2])
             self.injected_kinds.add(fault.kind)
             await self.shared.inject(injection)
             await asyncio.sleep(fault.for_s + (injection.long_length_s if kind.is_long else 0.0))
             await self.shared.undo(injection)
             await self.shared.recover(injection)
+
+    def _pick_victim(self, fault: Fault) -> str:
+        """Choose a leader. A fault that needs idle shards takes that of the metadata shard, which gets no requests."""
+        leader = self.cluster.leader(META_SHARD) if step_named(fault.kind).needs_idle_shards else None
+        return leader or self.pick_leader(fault)
 
     def _step(self, script: FaultScript) -> None:
         """Run the next step of a fault script, and schedule the one after it."""

@@ -91,7 +91,9 @@ class SimulatedTarget:
             host.storage.wipe()
 
     async def corrupt(self, node: str, rng: Random) -> str:
-        return damage_file(self._cluster, self._cluster.hosts[node], rng.choice(SUDDEN_DAMAGES), {}, rng)
+        host = self._cluster.hosts[node]
+        rng = Random(rng.random() + host.rng.random())  # Each seed tries another damage.
+        return damage_file(self._cluster, host, rng.choice(SUDDEN_DAMAGES), {}, rng)
 
     def check_damage(self, nodes: Sequence[str]) -> None:
         """Refuse what exceeds the budget, because the invariants of Raft assume that a majority keeps its data."""
@@ -140,7 +142,7 @@ class SimulatedTarget:
         return _apply_until_removed(changes)
 
     def cut_clients(self, nodes: Sequence[str]) -> Handle:
-        clients = [process.host for process in self._cluster.client_processes]
+        clients = [process.host for process in (*self._cluster.client_processes, self._cluster.canary_process)]
         links = [link for client in clients for node in nodes for link in ((client, node), (node, client))]
         return _apply_until_removed(self._cluster.network.partitioned(*link) for link in links)
 

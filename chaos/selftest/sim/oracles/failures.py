@@ -34,6 +34,8 @@ class FailureKind(StrEnum):
     TOO_FEW_CURRENT_COPIES = "good copies"
     DISRUPTIVE_REPLICA = "no disturbance"
     DIVERGED_STANDBY = "standbys have a prefix"
+    UNAVAILABLE = "a majority answers"
+    DEPOSED_LEADER = "healthy leaders stay"
 
     # Found in what the clients observed.
     LOST_WRITE = "durability"

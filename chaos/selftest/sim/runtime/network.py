@@ -66,6 +66,11 @@ class Link:
         self._jitter_s = jitter_s
         self._draw = random.Random(f"{seed}/link/{source}>{target}").random
 
+    @property
+    def is_sound(self) -> bool:
+        """Whether no fault blocks or delays it."""
+        return not self.blocked and not self.delay_rules and self.slowdown == 1
+
     def delay_s(self) -> float:
         """Draw the latency of one message."""
         jitter_s = -self._jitter_s * log(1.0 - self._draw())  # like `expovariate`, but cheaper
@@ -248,6 +253,10 @@ class Network:
             link.distance_s = self.round_trip_s(source, target) / 2
             self._links[source, target] = link
         return link
+
+    def used_link(self, source: str, target: str) -> Link | None:
+        """Return a link if it has been used. Creating it could change the order of a run's events."""
+        return self._links.get((source, target))
 
     def draw_delay_s(self, range_s: tuple[float, float]) -> float:
         return self._rng.uniform(*range_s)
