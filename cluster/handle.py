@@ -21,8 +21,7 @@ from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.ring.leaders import acceptable_leaders
-from tenfold.cluster.ring.zones import expand_zones, zones_of
-from tenfold.cluster.topology import require_zone
+from tenfold.cluster.ring.zones import expand_zones, require_zone, zones_of
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
 

@@ -22,7 +22,7 @@ import msgspec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.durations import Duration, to_seconds
 from tenfold.cluster.limits import DEFAULT, Limits
-from tenfold.cluster.ring.zones import zones_of
+from tenfold.cluster.ring.zones import require_zone, zones_of
 
 if TYPE_CHECKING:
     from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -230,21 +230,10 @@ def _to_milliseconds(field: str, duration: Duration) -> float:
     return round(to_seconds(field, duration) * 1000, 3)
 
 
-def require_zone(field: str, zone: str, zones: Iterable[str]) -> None:
-    """Raise InvalidArgument for `field` unless `zone` is one of `zones`."""
-    known = sorted(set(zones) - {""})
-    if zone not in known:
-        choices = f"choose from {', '.join(known)}" if known else "there are none, so create the cluster with --zones"
-        raise invalid(field, f"{zone!r} is not a zone of the cluster; {choices}")
-
-
 def round_trips_from(shard_map: ShardMap, node: str) -> dict[str, float]:
     """Return the declared round trip, in seconds, from `node` to each member that is at a distance."""
-    return round_trips_from_zone(shard_map, zones_of(shard_map).get(node, "")) if shard_map.round_trips else {}
-
-
-def round_trips_from_zone(shard_map: ShardMap, zone: str) -> dict[str, float]:
-    """Return the declared round trip, in seconds, from `zone` to each member that is at a distance."""
-    topology = Topology.of(shard_map)
-    round_trips = {member.node: topology.round_trip_s(zone, member.zone) for member in shard_map.members}
-    return {node: seconds for node, seconds in round_trips.items() if seconds}
+    if not shard_map.round_trips:
+        return {}
+    topology, zones = Topology.of(shard_map), zones_of(shard_map)
+    round_trips = {peer: topology.round_trip_s(zones.get(node, ""), zone) for peer, zone in zones.items()}
+    return {peer: seconds for peer, seconds in round_trips.items() if seconds}

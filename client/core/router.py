@@ -27,7 +27,8 @@ from tenfold.cluster.errors import TABLE, Code, Refresh, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Random
 from tenfold.cluster.ring import ring
-from tenfold.cluster.topology import ELECTION_TIMEOUT_MS, require_zone
+from tenfold.cluster.ring.zones import require_zone
+from tenfold.cluster.topology import ELECTION_TIMEOUT_MS
 
 AVOID_BROKEN_S = 0.1  # Short, because a broken connection is cheap to detect again.
 AVOID_HANGING_S = 1.0  # Longer, because detecting a hang again costs a timeout.

@@ -15,7 +15,8 @@ import msgspec
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import ProtocolSettings
-from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, require_zone
+from tenfold.cluster.ring.zones import require_zone
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import DEFAULTS_NEWEST, Transport, node_name
 
 FORMAT = 2  # the version of the file's schema

@@ -38,7 +38,8 @@ from tenfold.cluster.local.snapshot import Snapshot, discard_snapshot, restore_s
 from tenfold.cluster.local.sql_superuser import choose_sql_superuser, warn_about_bypassed_policies
 from tenfold.cluster.protocols import Login, ProtocolSettings, parse_service_names, update_settings
 from tenfold.cluster.renamed import resolve_argument
-from tenfold.cluster.topology import ZoneRtt, parse_election_timeout, parse_round_trips, parse_topology, require_zone
+from tenfold.cluster.ring.zones import require_zone
+from tenfold.cluster.topology import ZoneRtt, parse_election_timeout, parse_round_trips, parse_topology
 from tenfold.cluster.wire import channel
 from tenfold.proto.gen import node_pb2
 

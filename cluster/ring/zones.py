@@ -26,6 +26,14 @@ def zones_of(shard_map: ShardMap) -> dict[str, str]:
     return {member.node: member.zone for member in shard_map.members if member.zone}
 
 
+def require_zone(field: str, zone: str, zones: Iterable[str]) -> None:
+    """Raise InvalidArgument for `field` unless `zone` is one of `zones`."""
+    known = sorted(set(zones) - {""})
+    if zone not in known:
+        choices = f"choose from {', '.join(known)}" if known else "there are none, so create the cluster with --zones"
+        raise invalid(field, f"{zone!r} is not a zone of the cluster; {choices}")
+
+
 def failure_domain(node: str, zones: Mapping[str, str]) -> str:
     """Return `zone:NAME` for a node in a zone, and otherwise the node's name."""
     return ZONE_PREFIX + zones[node] if zones.get(node) else node

@@ -22,7 +22,7 @@ from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState, can_t
 from tenfold.cluster.ports import ReadView, View
 from tenfold.cluster.ring import shard_change
 from tenfold.cluster.ring.shard_map import LEARNER, LEAVING, VOTER, validate, validate_shard
-from tenfold.cluster.topology import require_zone
+from tenfold.cluster.ring.zones import require_zone
 from tenfold.cluster.types import INCARNATION_EPOCH_SHIFT
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.replication.state_machine.interface import Stamp
