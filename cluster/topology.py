@@ -97,6 +97,11 @@ class Topology(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_f
         """The zones that have a declared round trip. Some may hold only clients."""
         return {zone for trip in self.round_trips for zone in (trip.zone, trip.other)}
 
+    def client_zone(self, position: int) -> str:
+        """Return the zone of an experiment's client: the distant zones in turn, or "" if there are none."""
+        zones = sorted(self.distant_zones)
+        return zones[position % len(zones)] if zones else ""
+
     def or_unset(self) -> Topology | msgspec.UnsetType:
         """Return the value for a file. Earlier releases refuse the field, and so only clusters that they cannot run."""
         return msgspec.UNSET if self == DEFAULT_TOPOLOGY else self

@@ -82,7 +82,6 @@ from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local.cluster_file import zone_for
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
@@ -358,6 +357,7 @@ class _Experiment:
             variables=self._cluster.env(),
             logs=self._logs,
             intensity=intensity,
+            topology=options.topology,
         )
         rate_per_s = intensity * (options.rate or RATE_PER_S) / len(options.workloads)
         context = WorkloadContext(
@@ -488,8 +488,8 @@ async def open_client_slots(
     A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
     Faults can cut the clients off through `links`. If zones are at a distance, the clients are placed in them in turn.
     """
-    zones = sorted(Topology.of(await cluster.shard_map()).distant_zones)
-    clients = [create_client(cluster, zone=zone_for(position, zones)) for position in range(CLIENTS)]
+    topology = Topology.of(await cluster.shard_map())
+    clients = [create_client(cluster, zone=topology.client_zone(position)) for position in range(CLIENTS)]
     if links:
         clients = [links.attach(client) for client in clients]
     return [ClientSlot(await stack.enter_async_context(client), start_task) for client in clients]

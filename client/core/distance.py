@@ -91,7 +91,7 @@ class _InboundMessages:
 
     async def close(self) -> None:
         self._reader.cancel()
-        await asyncio.wait([self._reader])
+        await asyncio.gather(self._reader, return_exceptions=True)
 
 
 class _DistantStream:

@@ -507,7 +507,7 @@ class SimCluster:
         placed in them in turn.
         """
         for position, process in enumerate(self.client_processes):
-            zone = zone_for(position, sorted(self.topology.distant_zones))
+            zone = self.topology.client_zone(position)
             client = self.client(
                 process.host, list(self.network.names), process.clock, deadline_s=deadline_s, zone=zone
             )

@@ -191,16 +191,10 @@ async def up(
         # `tenfold.main` has started this process early, so that nodes can be forked from it with their imports done.
         cluster.launcher.fork_server = context.obj
         try:
-            is_new = not cluster.layout.exists()
-            if not is_new:
+            if cluster.layout.exists():
                 requested = {"nodes": nodes, "replicas": replicas, "shards": shards, "repair_after": repair_after}
                 _check_settings_unchanged(cluster, requested, zone_names if zones is not None else None)
-            started = await _start_nodes(cluster)
-            if is_new:
-                await _give_every_node_a_shard(cluster, timeout, foreground)
-            elif leaders is not None:
-                await _wait_for_leaders(cluster, timeout, foreground)
-                await cluster.set_leaders(leaders, wait=False)
+            started = await _start_and_place(cluster, leaders, timeout, foreground)
             # Only this last step stops nodes, so an option refused above leaves a running cluster alone. If the start
             # fails, the nodes that --foreground has started exit with this process.
             if foreground:
@@ -236,6 +230,18 @@ async def _run_in_foreground(cluster: LocalCluster, started: list[str], timeout_
     finally:
         if cluster.layout.exists():  # Another command may have deleted the cluster.
             await cluster.down()
+
+
+async def _start_and_place(cluster: LocalCluster, leaders: str | None, timeout_s: float, foreground: bool) -> list[str]:
+    """Start the nodes and return their names. Even out a new cluster, or give an existing one its leaders' zone."""
+    is_new = not cluster.layout.exists()
+    started = await _start_nodes(cluster)
+    if is_new:
+        await _give_every_node_a_shard(cluster, timeout_s, foreground)
+    elif leaders is not None:
+        await _wait_for_leaders(cluster, timeout_s, foreground)
+        await cluster.set_leaders(leaders, wait=False)
+    return started
 
 
 async def _start_nodes(cluster: LocalCluster) -> list[str]:

@@ -203,7 +203,7 @@ class SimulatedClients(BaseWorkload):
             self._fail()
             return
         self.model = self.model or file.model
-        client = await self._connect(sandbox, random.Random(seed))
+        client = await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
         program = self._programs[number] = Program(file, client, self, number, self._offer, self._fail)
         sandbox.on_refusal = lambda refusal: program.fail(
             "error", f"{program.find_line() or file.path.name}: {refusal}"
@@ -213,11 +213,12 @@ class SimulatedClients(BaseWorkload):
         if not sandbox.process.dead:
             self._exit(number)
 
-    async def _connect(self, sandbox: Sandbox, rng: random.Random) -> Client:
+    async def _connect(self, sandbox: Sandbox, rng: random.Random, zone: str) -> Client:
         network = self._cluster.network
         while True:
             client = _SimulatedClient(
                 list(network.names),
+                zone=zone,
                 dial=lambda address: SimChannel(network, address),
                 clock=sandbox.process.clock,
                 random=rng,

@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 
 class ClientSlot(NamedTuple):
@@ -48,6 +49,7 @@ class ProcessContext(NamedTuple):
     """The directory for the workers' logs, which is kept after the run. It may not exist yet."""
     intensity: float = 1.0
     """A workload that has a rate of its own multiplies it by this. It is below 1 if many workloads share the host."""
+    topology: Topology = DEFAULT_TOPOLOGY
 
     @property
     def token(self) -> str:

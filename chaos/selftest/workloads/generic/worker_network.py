@@ -43,13 +43,13 @@ class WorkerNetwork:
             direction = PARTITION_DIRECTIONS[line]
             faults.add(Rule(Kind.PARTITION, (faults.node,), direction=direction, id=secrets.token_hex(4)))
 
-    async def connect(self, ended: asyncio.Event) -> Client | None:
+    async def connect(self, ended: asyncio.Event, zone: str = "") -> Client | None:
         """Return a started client, or None if `ended` is set first.
 
         It retries without a limit, because the nodes may be down, this process partitioned, or the machine overloaded.
         """
         while not ended.is_set():
-            client = Client(self._addresses, dial=faulty_dial(self._network, dial_with(self._token)))
+            client = Client(self._addresses, zone=zone, dial=faulty_dial(self._network, dial_with(self._token)))
             try:
                 await client.start()
             except (Unreachable, DeadlinePassed):

@@ -92,6 +92,7 @@ class ClientProcesses(WorkerPool):
             rate_per_s=self._context.rate_per_s / FILE_CLIENTS,
             addresses=list(context.addresses.values()),
             token=context.token,
+            zone=context.topology.client_zone(client),
             variables=dict(context.variables),
         )
         self._ready[worker] = asyncio.Event()

@@ -45,6 +45,7 @@ class Config(WorkerConfig, kw_only=True):
     rate_per_s: float
     addresses: list[str]
     token: str
+    zone: str
     variables: dict[str, str]
     """What `tenfold env` prints, for third-party clients."""
 
@@ -111,7 +112,7 @@ async def _run(config: Config, workload: BaseWorkload, network: WorkerNetwork, p
         )
         parent.report_failure()
         return
-    client = await network.connect(workload.stopping)
+    client = await network.connect(workload.stopping, config.zone)
     if client is None:
         return
     program = Program(file, client, workload, config.client, parent.offer, parent.report_failure)

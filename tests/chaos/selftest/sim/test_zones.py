@@ -1,10 +1,11 @@
 """Distant zones, the zone of the leaders and the election timeout, on production nodes and clients in virtual time."""
 
-import asyncio
+import sys
 
 import pytest
 
 from tenfold.chaos.selftest.sim.cluster import Termination
+from tenfold.chaos.selftest.sim.run import Options, run_seed
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.topology import Topology, parse_topology
 from tests.chaos.selftest.sim.zone_world import ZONE_RTT, ZONES, World
@@ -27,7 +28,7 @@ def test_put_pays_the_way_to_the_leader_and_its_nearest_follower_and_a_stale_rea
 def test_events_of_a_distant_watch_are_delayed_together_and_not_one_after_another():
     async def scenario(world):
         async with world.client("us") as writer, world.client("ap") as watcher, watcher.kv.watch("k") as events:
-            await asyncio.sleep(0.5)
+            await world.advance_time(0.5)
             for number in range(10):
                 await writer.kv.put("k", str(number))
             written_at = world.loop.now
@@ -49,7 +50,7 @@ def test_client_in_an_unknown_zone_is_refused():
 def test_changed_preference_survives_a_restart_and_gives_way_while_its_zone_is_down():
     async def scenario(world):
         cluster = world.cluster
-        await asyncio.sleep(1)  # The metadata leader writes the first map.
+        await world.advance_time(1)  # The metadata leader writes the first map.
         with pytest.raises(InvalidArgument, match="'mars' is not a zone"):
             await world.set_leaders("mars")
         await world.set_leaders("eu")
@@ -109,7 +110,7 @@ def test_node_with_another_timeout_takes_no_part(other_timeout, monkeypatch):
     monkeypatch.setattr(world.cluster, "_node_config", config_of)
 
     async def scenario(world):
-        await asyncio.sleep(1)
+        await world.advance_time(1)
         peers = {name: list(host.node.peers.up()) for name, host in world.cluster.hosts.items()}
         assert peers == {"n1": ["n2"], "n2": ["n1"], "n3": []}
 
@@ -127,3 +128,30 @@ def test_joining_node_with_another_timeout_exits_with_the_reason(monkeypatch):
         assert "the election timeout is 1000ms, but the cluster has 2000ms" in cluster.oracles.violations.pop().text
 
     world.run(scenario)
+
+
+TIMED_PUTS = """
+import asyncio
+
+async def step(client, history):
+    loop = asyncio.get_running_loop()
+    with history.record("put", key="k") as operation:
+        started = loop.time()
+        await client.kv.put("k", "v")
+        operation.result = loop.time() - started
+
+async def check(client, history):
+    times = sorted(operation.result for operation in history.operations)
+    assert times[0] < 0.03 and sum(time > 0.08 for time in times) > 5
+"""
+
+
+@pytest.mark.long
+def test_clients_of_a_workload_file_are_in_the_zones(tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.path", [*sys.path])
+    path = tmp_path / "timed_puts.py"
+    path.write_text(TIMED_PUTS)
+    topology = parse_topology(ZONES, ZONE_RTT, "us")
+    sizes = {"nodes": 3, "shards": 1, "clients": 3, "shipped_limits": True, "assesses_guarantees": True}
+    result = run_seed(Options(1, 2.0, schedule=(), workload=str(path), zones=ZONES, topology=topology, **sizes))
+    assert result.verdict == "ok", result.reasons

@@ -60,6 +60,9 @@ class World:
         while not condition():
             await asyncio.sleep(0.01)
 
+    async def advance_time(self, seconds):
+        await asyncio.sleep(seconds)
+
     def leader_zones(self):
         return {self.cluster.zones.get(self.cluster.leader(shard)) for shard in range(3)}
 
