@@ -61,6 +61,7 @@ async def acquire_all(
         for shard, name in sorted([(shard_of(name.encode()), name) for name in names]):
             lease.check_alive()
             attempt = lease.new_attempt(shard, name, actor, _choose_owner(name, options, actor))
+            attempt.is_for_semaphore = "capacity" in options
             attempts.append(attempt)
             await _Acquisition(lease, attempt, options, wait_until).run()
             actor.grants[attempt] = None  # `grants` is a dict that is used as an ordered set.

@@ -40,6 +40,7 @@ class Attempt:
         self.name = name
         self.actor = actor
         self.owner = owner
+        self.is_for_semaphore = False
         self.token = 0
         self.error: TenfoldError | None = None
         self.accepted_at: float | None = None

@@ -100,6 +100,8 @@ class LockCalls:
         self._renewals = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
         self._hedges = BatchedLockRequests("lock", count_max=context.limits.lock_join_max)
         self._hedges.is_hedge = True
+        self.dead_ends: dict[str, float] = {}
+        """For each lock whose holders were lately found to wait for nothing, when that search for deadlocks began."""
 
     def send(self, shard: int, kind: str, fields: Fields, deadline_s: float | None = None) -> Request:
         """Queue an "acquire", "release" or "renew" request. Its future resolves to a Reply or a TenfoldError.

@@ -3,8 +3,10 @@
 An *attempt* is one try to acquire one lock, and its *actor* is the task or thread that makes it. The graph has an edge
 from each waiting actor to each actor that holds the lock it waits for. A *token* is the fencing token of one grant.
 
-A shard rejects the cycles that lie entirely within it. For the others, a waiting client queries all shards for the
-edges that start at its actor, then for the edges of the holders that it finds, and so on.
+A shard rejects the cycles that lie entirely within it. For the others, a waiting client queries the lock's shard for
+the holders that it waits for, then all shards for the edges of those holders, and so on. A waiter that holds nothing
+cannot be part of a cycle, and does not search. A lock whose holders wait for nothing is a *dead end*, and one search
+shows that for all of the client's waiters of that lock.
 
 Those queries are not a snapshot, so a cycle counts only if a second round, started after the first has ended, finds the
 same attempts waiting for the same tokens. A finished wait and a released token never come back, so all edges existed at
@@ -28,7 +30,7 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from tenfold.client.lock.attempt import Attempt
+from tenfold.client.lock.attempt import NEVER, Attempt
 from tenfold.client.lock.calls import LockCalls
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockEdges, LockQuery, LockRelease
@@ -105,6 +107,7 @@ class _Probe:
         self._lease_id = lease_id
         self._query_deadline_s = query_deadline_s
         self._actors_max = calls.context.limits.lock_list_max
+        self._dead_end_valid_s = calls.context.limits.deadlock_probe_ms / 1000
         self._unresponsive_shards: set[int] = set()
 
     async def break_deadlock(self, attempt: Attempt) -> None:
@@ -113,9 +116,14 @@ class _Probe:
         The shard reports the cycle to the waiter through the change feed. If it has granted the lock in the meantime,
         it ignores the cancellation.
         """
-        edges = await self._reachable_edges(attempt.actor.name)
+        if not attempt.actor.may_hold_locks or self._is_known_dead_end(attempt):
+            return
+        started_at = self._calls.context.clock.monotonic()
+        edges = await self._reachable_edges(attempt)
         cycle = self._shortest_cycle(edges, attempt)
         if not cycle:
+            if edges and not self._unresponsive_shards and all(self._starts_at(edge, attempt) for edge in edges):
+                self._record_dead_end(attempt.name, started_at)
             return
         second_round = await self._query_edges({edge.waiter for edge in cycle})
         is_confirmed = set(cycle) <= set(second_round) and attempt.is_waiting and _closes_cycle(cycle[-1], attempt)
@@ -130,14 +138,34 @@ class _Probe:
             release = LockRelease(name=attempt.name, lease=self._lease_id, attempt=attempt.number, reason=reason)
             await self._calls.command(attempt.shard, LockCommand(release=release))
 
-    async def _reachable_edges(self, actor: str) -> list[Edge]:
-        """Return the edges that can be reached from `actor`, by breadth-first search.
+    def _is_known_dead_end(self, attempt: Attempt) -> bool:
+        """Return whether a recent search, begun after `attempt` was queued, makes its own unnecessary.
+
+        The waiters of a semaphore may wait for different holders, and so do those that hold the lock themselves.
+        """
+        if attempt.is_for_semaphore or any(attempt.actor.grants_of(attempt.name)):
+            return False
+        now = self._calls.context.clock.monotonic()
+        age_s = now - self._calls.dead_ends.get(attempt.name, -NEVER)
+        return age_s < min(self._dead_end_valid_s, _waited_s(attempt, now))
+
+    def _record_dead_end(self, name: str, searched_at: float) -> None:
+        """Add a dead end, and forget the oldest ones if they have expired."""
+        dead_ends = self._calls.dead_ends
+        dead_ends.pop(name, None)
+        dead_ends[name] = searched_at
+        while searched_at - dead_ends[oldest := next(iter(dead_ends))] > self._dead_end_valid_s:
+            del dead_ends[oldest]
+
+    async def _reachable_edges(self, attempt: Attempt) -> list[Edge]:
+        """Return the edges that can be reached from `attempt`, by breadth-first search.
 
         The search stops early once it has found more actors than one query may list.
         """
-        edges: list[Edge] = []
-        visited = {actor}
-        frontier = {actor}
+        actor = attempt.actor.name
+        edges = await self._query_shard(attempt.shard, [actor])
+        frontier = {edge.holder for edge in edges} - {actor}
+        visited = {actor, *frontier}
         while frontier and len(visited) <= self._actors_max:
             new_edges = await self._query_edges(frontier)
             edges += new_edges

@@ -50,6 +50,11 @@ class Owner:
         self.grants: dict[Grant, None] = {}
         """The locks that the task holds and relies on, as an ordered set."""
 
+    @property
+    def may_hold_locks(self) -> bool:
+        """Whether another actor could be waiting for this one. Otherwise it is part of no deadlock."""
+        return self.named or any(owner.grants for owner in (self, *self.predecessors))
+
     def grants_of(self, lock_name: str) -> Iterator[Grant]:
         """Yield the task's grants of one lock, under this identity and earlier ones."""
         for owner in (*self.predecessors, self):

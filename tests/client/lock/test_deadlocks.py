@@ -228,3 +228,40 @@ def test_a_thread_is_an_owner_and_inherits_nothing_from_one_that_has_ended():
         thread.join()
     first, again, second, _ = seen
     assert first is again and second is not first
+
+
+async def count_requests_while_waiting(client, waiters):
+    """Return the requests per second of a client whose `waiters` have settled. No renewal is due meanwhile."""
+    await advance_time(4.0)
+    before = client.requests
+    await advance_time(8.0)
+    rate = (client.requests - before) / 8.0
+    assert not any(waiter.done() for waiter in waiters)
+    await cancel_all(*waiters)
+    return rate
+
+
+async def test_waiters_that_hold_nothing_do_not_search_for_deadlocks(cluster, first_client, other):
+    await other.lock.acquire("busy", TTL_MS)
+    waiters = [start_waiting(first_client, "busy", None) for _ in range(20)]
+    assert await count_requests_while_waiting(first_client, waiters) == 0
+
+
+async def test_the_waiters_of_one_lock_share_the_search_that_finds_its_holder_running(cluster, first_client, other):
+    await other.lock.acquire("busy", TTL_MS)
+    waiters = [start_waiting(first_client, "busy", f"actor{number}") for number in range(100)]
+    searches_per_s = 1000 / cluster.limits.deadlock_probe_ms
+    assert await count_requests_while_waiting(first_client, waiters) <= (searches_per_s + 1) * (1 + cluster.shards)
+
+
+async def test_a_deadlock_is_found_among_many_harmless_waiters(cluster, first_client, other):
+    a, b, _ = three_lock_names(cluster, in_one_shard=False)
+    await other.lock.acquire(a, TTL_MS, how=LockOptions(actor="x"))
+    await first_client.lock.acquire(b, TTL_MS, how=LockOptions(actor="y"))
+    waiters = [start_waiting(first_client, a, f"actor{number}") for number in range(20)]
+    await advance_time(1.0)
+    waiters.append(start_waiting(other, b, "x"))
+    await advance_time(0.1)
+    with pytest.raises(Deadlock):
+        await asyncio.wait_for(start_waiting(first_client, a, "y"), 1.0)
+    await cancel_all(*waiters)
