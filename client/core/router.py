@@ -9,7 +9,7 @@ next replica after a failure. The map may lag behind the shard's Raft group, so 
 that names a node outside the shard also triggers a fetch of the map.
 
 A node that has just failed is avoided for a while. Otherwise the hints of followers that have not yet noticed the
-failure would lead straight back to it.
+failure would lead straight back to it. If another node can still reach it, calls go through that one (see relays.py).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from functools import partial
 from typing import NoReturn, cast
 
 from tenfold.client.core.distance import ZONE_VARIABLE, DistantChannel, zone_in_environment
+from tenfold.client.core.relays import RelayedChannel, Relays
 from tenfold.client.core.retry import TRY_ANOTHER_NODE_CODES, classify_failure
 from tenfold.client.core.shard_map import MapFollower, Placement
 from tenfold.client.core.tasks import ClientClock, Tasks
@@ -73,6 +74,7 @@ class Router:
         self._bulk_channels: dict[str, Channel] = {}  # by address
         self._avoid_until: dict[str, float] = {}  # by node
         self._map = MapFollower(addresses, self._channel_to, self._on_new_map, tasks, clock, random, limits)
+        self.relays = Relays(lambda: self.placement.addresses, self._direct_channel, self._stop_avoiding, tasks)
         self.placement = cast("Placement", _NotConnected())
         self.leaders = cast("list[str]", _NotConnected())
         """The presumed leader of each shard."""
@@ -92,6 +94,7 @@ class Router:
 
     async def close(self) -> None:
         """Close all connections."""
+        self.relays.close()
         channels = [*self._channels.values(), *self._bulk_channels.values()]
         self._channels = {}
         self._bulk_channels = {}
@@ -150,10 +153,15 @@ class Router:
     # -- Connections ---------------------------------------------------------------------------------------------------
 
     def channel(self, node: str) -> Channel:
-        """Return the connection to `node`. Raises ChannelBroken if the node has left the cluster."""
+        """Return the connection to `node`, through its relay if it has one. Raises ChannelBroken if it has left."""
+        if node in self.relays.in_use:
+            return RelayedChannel(node, self._direct_channel(node), self._direct_channel(self.relays.in_use[node]))
         # The hot path, which finds an open connection without calling a helper. No connection has the address "".
         channel = self._channels.get(self.placement.addresses.get(node, ""))
-        return channel or self._channel_to(self._address(node))
+        return channel or self._direct_channel(node)
+
+    def _direct_channel(self, node: str) -> Channel:
+        return self._channel_to(self._address(node))
 
     def bulk_channel(self, node: str) -> Channel:
         """Return a second connection to `node`, for large transfers that would delay other requests."""
@@ -248,11 +256,14 @@ class Router:
     def note_call_failure(self, node: str, failure: Exception) -> tuple[TenfoldError, bool]:
         """Return the error for a failed call, and whether its requests may have been applied.
 
-        If the connection broke or the call timed out, `node` is avoided for a while.
+        If the connection broke or the call timed out, `node` is avoided for a while, and a relay to it is sought.
         """
         error, maybe_applied = classify_failure(failure)
         if error.code in (Code.UNAVAILABLE, Code.UNREACHABLE):
-            self._mark_avoided(node, AVOID_HANGING_S if isinstance(failure, TimeoutError) else AVOID_BROKEN_S)
+            # A call that began before the relay was found may still time out.
+            is_hanging = isinstance(failure, TimeoutError) and node not in self.relays.in_use
+            self._mark_avoided(node, AVOID_HANGING_S if is_hanging else AVOID_BROKEN_S)
+            self.relays.suspect(node)
         return error, maybe_applied
 
     def avoid(self, node: str, seconds: float) -> None:
@@ -269,6 +280,9 @@ class Router:
         """Avoid `node` for at least `seconds`. A longer avoidance that is still running stays."""
         until = self._clock.monotonic() + seconds
         self._avoid_until[node] = max(until, self._avoid_until.get(node, until))
+
+    def _stop_avoiding(self, node: str) -> None:
+        self._avoid_until.pop(node, None)
 
     def _is_avoided(self, node: str) -> bool:
         return self._clock.monotonic() < self._avoid_until.get(node, 0.0)

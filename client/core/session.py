@@ -364,23 +364,30 @@ class HedgeQueue(ShardQueue):
     """The hedged requests for one shard (Dean and Barroso, "The tail at scale", 2013).
 
     A client cannot tell a slow leader from one that hangs and has been replaced. The shard's `usual` queue keeps
-    waiting for the node that it has called, while this one tries the other replicas in turn.
+    waiting for the node that it has called, while this one tries the other replicas in turn. If they still name that
+    node as the leader, the fault may be in the connection, and this queue calls it through a relay.
     """
 
     def __init__(self, usual: ShardQueue) -> None:
         super().__init__(usual.shard, usual._router, usual._finish, usual._clock, stale=False)
         self._usual = usual
         self._rejections = 0
+        self._named_leader = ""  # by the last rejection
 
     @property
     def target(self) -> str:
         silent = self._usual.called_node
+        if silent == self._named_leader and silent in self._router.relays.in_use:
+            return silent
         others = [node for node in self._router.placement.candidates[self.shard] if node != silent]
         return others[self._rejections % len(others)] if others else silent
 
     def _choose_next_node(self, code: Code, node: str, leader_hint: str) -> bool:
         """Turn to the next replica, without a backoff if that is the leader that `node` has named."""
         self._rejections += 1
+        self._named_leader = leader_hint
+        if leader_hint and leader_hint == self._usual.called_node:
+            self._router.relays.suspect(leader_hint)
         if leader_hint == self.target and self.redirects < REDIRECTS_MAX:
             self.redirects += 1
             return True

@@ -38,6 +38,7 @@ from tenfold.node.replication.watches import PROGRESS_S
 from tenfold.node.services.admin import AdminService
 from tenfold.node.services.base import FencedService, LeaderRunService, ShardService, WatchableService
 from tenfold.node.services.native_hook import NativeHook
+from tenfold.node.services.relay import Relay
 from tenfold.proto.gen import entry_pb2, meta_pb2, node_pb2
 
 DEFAULT_WATCHED_SERVICE = "kv"
@@ -68,6 +69,7 @@ class NodeService:
     `outdated_nodes` maps a service to a node whose release lacks it. `stop` begins the node's graceful stop.
     `native_hook` counts calls in the metrics and applies injected faults to them. `guard` enforces the rights of
     callers that are not administrators. `trouble` says why the node is unhealthy, if it is.
+    `relay` forwards the requests that are meant for another node.
     """
 
     def __init__(
@@ -86,6 +88,7 @@ class NodeService:
         stop: Callable[[], None],
         native_hook: NativeHook,
         guard: NativeGuard,
+        relay: Relay,
     ) -> None:
         self.draining = False  # The node is stopping and rejects new requests.
         self._shards = shards
@@ -104,6 +107,7 @@ class NodeService:
         self._past_state = native_hook.past
         self._credentials = native_hook.hook.credentials
         self._guard = guard
+        self._relay = relay
         self._watch_count = 0
         self._watchable = {name: service for name, service in services.items() if isinstance(service, WatchableService)}
         self._leader_run_services = {
@@ -117,10 +121,22 @@ class NodeService:
 
     async def call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
         """Answer a call. The caller's rights are checked first, unless it may do everything."""
+        if request.relay_to:
+            if not request.requests:
+                return await self._relay.answer_probe(request)
+            if request.relay_to != self._relay.node:
+                return await self._relay_call(request, context)
         if (credential := self._credentials.restricting(context.identity)) is not None:
             self._check_call(request, context)  # `_serve_call` checks too, but only after the guard has done its work.
             return await self._guard.call(credential, request, partial(self._call_with_faults, context=context))
         return await self._call_with_faults(request, context)
+
+    async def _relay_call(self, request: node_pb2.CallRequest, context: CallContext) -> node_pb2.CallReply:
+        """Forward what the caller is allowed to do. Only the target counts the call and applies injected faults."""
+        forward = partial(self._relay.call, request.relay_to, self._check_call(request, context))
+        if (credential := self._credentials.restricting(context.identity)) is not None:
+            return await self._guard.call(credential, request, forward)
+        return await forward(request)
 
     def _call_with_faults(self, request: node_pb2.CallRequest, context: CallContext) -> Awaitable[node_pb2.CallReply]:
         """Serve an authorized call, through the native hook while there is a fault rule or an observer."""
@@ -319,20 +335,21 @@ class NodeService:
             self._admit_watch(request)
             if (credential := self._credentials.restricting(context.identity)) is not None:
                 check_watch(credential, request)
-            replica = self._shards.lookup(request.shard, request.shard_version)
-            latest_index = await self._confirm_latest_index(replica)
-            after_index = latest_index if request.from_now else request.after_index
-            if after_index > latest_index:
-                message = f"after_index: {after_index} is above the shard's latest index, {latest_index}"
-                raise TenfoldError(Code.INVALID_CURSOR, message)
-            replica.applier.feed.require(after_index)  # Raises COMPACTED if the feed has dropped later changes.
-            yield node_pb2.WatchReply(index=after_index)
-            async with aclosing(self._stream_changes(replica, request, after_index)) as replies:
+            if request.relay_to in ("", self._relay.node):
+                replica = self._shards.lookup(request.shard, request.shard_version)
+                after_index = await self._confirm_start(replica, request)
+                yield node_pb2.WatchReply(index=after_index)
+                replies = self._stream_changes(replica, request, after_index)
+            else:
+                replies = self._relay.watch(request)
+            async with aclosing(replies):
                 async for reply in replies:
                     credential = self._credentials.restricting(context.identity)  # It may have been revoked.
                     if credential is not None and request.capability == "kv":
                         filter_key_events(credential, reply)
                     yield reply
+                    if reply.code:  # The target of a relayed watch has ended it.
+                        return
             # The changes end only when the node is stopping or the replica no longer leads.
             raise TenfoldError(Code.SHUTTING_DOWN if self.draining else Code.NOT_LEADER)
         except TenfoldError as error:
@@ -357,6 +374,16 @@ class NodeService:
             raise TenfoldError(Code.WRONG_CLUSTER)
         if request.capability not in self._watchable:
             raise TenfoldError(Code.UNKNOWN_CAPABILITY, f"capability: {request.capability!r} does not support watches")
+
+    async def _confirm_start(self, replica: Replica, request: node_pb2.WatchRequest) -> int:
+        """Return the index after which a watch begins. Raises COMPACTED if the feed has dropped later changes."""
+        latest_index = await self._confirm_latest_index(replica)
+        after_index = latest_index if request.from_now else request.after_index
+        if after_index > latest_index:
+            message = f"after_index: {after_index} is above the shard's latest index, {latest_index}"
+            raise TenfoldError(Code.INVALID_CURSOR, message)
+        replica.applier.feed.require(after_index)
+        return after_index
 
     async def _confirm_latest_index(self, replica: Replica) -> int:
         """Confirm the replica's leadership with an empty linearizable read, and return its applied index."""

@@ -119,10 +119,15 @@ class CallRequest(_message.Message):
     PRINCIPAL_FIELD_NUMBER: _builtins.int
     DEADLINE_MS_FIELD_NUMBER: _builtins.int
     REQUESTS_FIELD_NUMBER: _builtins.int
+    RELAY_TO_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     principal: _builtins.str
     deadline_ms: _builtins.int
     """the time remaining when the call was sent"""
+    relay_to: _builtins.str
+    """The node that is to answer, if the client cannot reach it directly. With this field, a call without requests is a
+    probe of that node. Releases up to 0.7.0 ignore the field.
+    """
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubRequest]: ...
     def __init__(
@@ -132,10 +137,11 @@ class CallRequest(_message.Message):
         principal: _builtins.str = ...,
         deadline_ms: _builtins.int = ...,
         requests: _abc.Iterable[Global___SubRequest] | None = ...,
+        relay_to: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "deadline_ms", b"deadline_ms", "principal", b"principal", "requests", b"requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "deadline_ms", b"deadline_ms", "principal", b"principal", "relay_to", b"relay_to", "requests", b"requests"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -222,6 +228,7 @@ class WatchRequest(_message.Message):
     AFTER_INDEX_FIELD_NUMBER: _builtins.int
     FROM_NOW_FIELD_NUMBER: _builtins.int
     CAPABILITY_FIELD_NUMBER: _builtins.int
+    RELAY_TO_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     shard: _builtins.int
     shard_version: _builtins.int
@@ -233,6 +240,8 @@ class WatchRequest(_message.Message):
     from_now: _builtins.bool
     capability: _builtins.str
     """the service to watch; empty means kv"""
+    relay_to: _builtins.str
+    """as in CallRequest"""
     def __init__(
         self,
         *,
@@ -244,10 +253,11 @@ class WatchRequest(_message.Message):
         after_index: _builtins.int = ...,
         from_now: _builtins.bool = ...,
         capability: _builtins.str = ...,
+        relay_to: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "shard", b"shard", "shard_version", b"shard_version", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "relay_to", b"relay_to", "shard", b"shard", "shard_version", b"shard_version", "start", b"start"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -334,6 +334,8 @@ class FakeChannel:
 
     async def call(self, service, method, request, *, timeout_s):
         assert (service, method) == ("Node", "Call")
+        if request.relay_to:  # Relays are tested with real nodes, in tests/node/services/test_relay.py.
+            raise ChannelBroken("this cluster answers no probe", sent=False)
         return await self.cluster.call(self.node, request, timeout_s)
 
     def replies(self, service, method, request):

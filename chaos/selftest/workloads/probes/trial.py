@@ -281,7 +281,7 @@ class _InterceptedChannel:
 
     async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
         interceptor = self._current_interceptor()
-        if interceptor is not None and (service, method) == ("Node", "Call"):
+        if interceptor is not None and (service, method) == ("Node", "Call") and request.requests:
             return await interceptor(self.inner, request, timeout_s)
         return await self.inner.call(service, method, request, timeout_s=timeout_s)
 
