@@ -42,6 +42,7 @@ SWEEP_SLACK_S = 0.005
 queued together therefore expire together."""
 TIMER_RESOLUTION_S = 0.001  # The event loop cannot wait for less than this.
 TIMEOUT_DOUBLINGS_MAX = 2
+OVERLOAD_DOUBLINGS_MAX = 5  # how often the backoff may double beyond its usual limit; see `_start_backoff`
 SLOW_CALL_STEP_UP = 1.25  # the factors by which one call moves the slow-call threshold
 SLOW_CALL_STEP_DOWN = 0.8
 SLOW_CALL_FACTOR_MAX = 5  # The slow-call threshold grows to at most this multiple of `client_patience_ms`.
@@ -99,6 +100,7 @@ class NodeSender:
     workers: int = 0
     calls_in_flight: int = 0
     last_call_at: float = 0.0  # when the latest call started, on the client's clock
+    fastest_call_s: float | None = None  # of those that were answered, which shows the distance to the node
     wakeup: asyncio.Future[None] | None = None  # set while the only worker is idle
 
 
@@ -208,12 +210,24 @@ class Batcher:
                 self._make_ready(queue)
             elif budget.sub_requests_left > 0:
                 queue.called_node = sender.node
-                groups = self._take_groups(queue, budget)
+                take = self._take_one_group if queue.is_half_open else self._take_groups
+                groups = take(queue, budget)
                 if groups or not queue.has_unsent:  # A queue of which nothing fitted stays ready for the next call.
                     del sender.ready[queue]
                 for group in groups:
                     contents.append((queue, group))
         return contents
+
+    def _take_one_group(self, queue: ShardQueue, budget: CallBudget) -> list[RequestGroup]:
+        """Return only the first sub-request of a queue that keeps failing, as a half-open circuit breaker would.
+
+        Resending the whole backlog at every attempt would make the load grow for as long as the outage lasts.
+        """
+        withheld = budget.sub_requests_left - 1
+        budget.sub_requests_left -= withheld
+        groups = self._take_groups(queue, budget)
+        budget.sub_requests_left += withheld
+        return groups
 
     def _take_groups(self, queue: ShardQueue, budget: CallBudget) -> list[RequestGroup]:
         """Return one shard's sub-requests for the next call: retries first, then commands, then queries.
@@ -380,6 +394,8 @@ class Batcher:
 
         The step is small, so that a single outlier has little effect.
         """
+        if sender.fastest_call_s is None or call_s < sender.fastest_call_s:
+            sender.fastest_call_s = call_s
         minimum_s = self._limits.client_patience_ms / 1000
         step = SLOW_CALL_STEP_UP if 2 * call_s > sender.slow_after_s else SLOW_CALL_STEP_DOWN
         sender.slow_after_s = min(max(minimum_s, sender.slow_after_s * step), SLOW_CALL_FACTOR_MAX * minimum_s)
@@ -420,11 +436,11 @@ class Batcher:
                 router.note_newer_epoch(node)
             for (queue, group), sub_reply in zip(contents, reply.replies, strict=True):
                 if not queue.handle_reply(group, sub_reply, node):
-                    self._start_backoff(queue)
+                    self._start_backoff(queue, sender, started_at)
         except (ChannelBroken, TimeoutError, TenfoldError) as failure:
-            self._handle_call_failure(node, contents, failure)
+            self._handle_call_failure(sender, contents, failure, started_at)
         except Exception as bug:  # The requests are handled as after any failure, but the bug must not be hidden.
-            self._handle_call_failure(node, contents, bug)
+            self._handle_call_failure(sender, contents, bug, started_at)
             raise
         finally:
             # Release the queues however the call ended, even by cancellation. Otherwise they would never send again.
@@ -434,8 +450,11 @@ class Batcher:
                 if queue.has_unsent and queue.backoff_timer is None:
                     self._make_ready(queue)
 
-    def _handle_call_failure(self, node: str, contents: CallContents, failure: Exception) -> None:
+    def _handle_call_failure(
+        self, sender: NodeSender, contents: CallContents, failure: Exception, started_at: float
+    ) -> None:
         """Record a failed attempt for each unanswered sub-request of a call, and make all its queues back off."""
+        node = sender.node
         error, maybe_applied = self._router.note_call_failure(node, failure)
         for queue, group in contents:
             if group.kind.item_bytes and error.code in (Code.UNAVAILABLE, Code.INTERNAL):
@@ -443,17 +462,26 @@ class Batcher:
                 group.kind.item_bytes = self._limits.value_bytes_max
             if group in queue.in_flight:
                 queue.handle_failure(group, error, maybe_applied, node)
-            self._start_backoff(queue)
+            self._start_backoff(queue, sender, started_at)
 
     # -- Backoff and deadlines -----------------------------------------------------------------------------------------
 
-    def _start_backoff(self, queue: ShardQueue) -> None:
-        """Pause a shard's queue after a failure, unless it is already paused."""
+    def _start_backoff(self, queue: ShardQueue, sender: NodeSender, call_started_at: float) -> None:
+        """Pause a shard's queue after a failed call, unless it is already paused.
+
+        During a failover, the other replicas refuse at once, and the pause stays short. Calls that keep failing slowly
+        show that the nodes are overloaded. The pause then goes on doubling, or the retries alone would keep them so.
+        """
         if queue.backoff_timer is not None:
             return
         queue.failures += 1
         queue.redirects = 0
         pause_s = backoff_s(queue.failures, self._limits, self._random)
+        delay_s = self._clock.monotonic() - call_started_at - (sender.fastest_call_s or 0.0)
+        is_slow = delay_s > self._limits.client_backoff_ms_max / 1000
+        queue.slow_failures = min(OVERLOAD_DOUBLINGS_MAX + 1, max(0, queue.slow_failures + (1 if is_slow else -1)))
+        if queue.is_congested:
+            pause_s *= 2 ** (queue.slow_failures - 1)
         queue.backoff_timer = asyncio.get_running_loop().call_later(pause_s, self._end_backoff, queue)
 
     def _end_backoff(self, queue: ShardQueue) -> None:

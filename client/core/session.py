@@ -158,7 +158,9 @@ class ShardQueue:
         self.called_node = ""  # where the latest call went
         self.backoff_timer: asyncio.TimerHandle | None = None
         self.needs_new_map = False  # whether the last rejection blamed the shard map
+        self.is_half_open = False  # whether the next call carries only one sub-request, because it will probably fail
         self.failures = 0  # consecutive backoffs
+        self.slow_failures = 0  # those of them that followed a slow call, less those that followed a fast one
         self.redirects = 0  # leader hints followed since the last backoff or success
         # None until the current call has had a retriable error. Then, whether that error named a leader to try at once.
         self.redirected: bool | None = None
@@ -168,6 +170,11 @@ class ShardQueue:
         self._router = router
         self._finish = finish
         self._clock = clock
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether calls keep failing slowly. One such failure is usual when a leader hangs."""
+        return self.slow_failures > 1
 
     @property
     def has_unsent(self) -> bool:
@@ -191,8 +198,10 @@ class ShardQueue:
         outcomes = group.kind.outcomes(group.requests, reply) if group.requests else ()
         del self.in_flight[group]
         self.failures = 0
+        self.slow_failures = 0
         self.redirects = 0
         self.needs_new_map = False
+        self.is_half_open = False
         self._history = None
         if not group.requests:  # It opened a session.
             self.session = Session(reply.session)
@@ -222,6 +231,8 @@ class ShardQueue:
         """
         del self.in_flight[group]
         group.error = error
+        is_leaderless = self.failures > 0 and error.code in (Code.NOT_LEADER, Code.UNREACHABLE)
+        self.is_half_open = is_leaderless or self.is_congested
         if self._history is None:
             self._history = FailureHistory(self._clock.monotonic())
         self._history.add(error, leader_hint)
@@ -301,7 +312,7 @@ class ShardQueue:
             self.stale_node = self._router.any_replica(self.shard, excluding=node)
             return False
         hint_is_usable = self._router.note_not_leader(self.shard, node, leader_hint)
-        if hint_is_usable and self.redirects < REDIRECTS_MAX:
+        if hint_is_usable and self.redirects < REDIRECTS_MAX and not self.is_congested:
             self.redirects += 1
             return True
         return False
