@@ -14,7 +14,9 @@ failure would lead straight back to it. If another node can still reach it, call
 
 from __future__ import annotations
 
+import asyncio
 import math
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import NoReturn, cast
@@ -33,6 +35,8 @@ from tenfold.cluster.topology import ELECTION_TIMEOUT_MS
 
 AVOID_BROKEN_S = 0.1  # Short, because a broken connection is cheap to detect again.
 AVOID_HANGING_S = 1.0  # Longer, because detecting a hang again costs a timeout.
+WATCHES_OPENING_MAX = 32
+"""The watches of one shard that may wait for their first reply. A thousand at once would delay heartbeats."""
 
 
 class _NotConnected:
@@ -80,6 +84,7 @@ class Router:
         """The presumed leader of each shard."""
         self.on_moved: Callable[[frozenset[int]], None] | None = None
         """Called with the shards whose replicas a new map has changed."""
+        self.watch_openings = defaultdict[int, asyncio.Semaphore](lambda: asyncio.Semaphore(WATCHES_OPENING_MAX))
         self.cluster_id = b""
         self.epoch = 0
         self.first_attempt_s = math.inf

@@ -152,17 +152,27 @@ class LockCalls:
         key_range: tuple[bytes, bytes],
         position: FeedPosition,
         resync: Callable[[TenfoldError, FeedPosition], Awaitable[FeedPosition]],
+        *,
+        without_progress: bool = False,
     ) -> AsyncGenerator[LockEvent, None]:
         """Yield the shard's events in `key_range` after `position`, forever.
 
         If the stream fails or its history was compacted, `resync` is called with the error and the position reached.
         It must query the current state and return the position from which to continue, or raise to end the stream.
+        `without_progress` is as for `follow_changes`.
         """
         context = self.context
         failures = 0
         while True:
             changes = follow_changes(
-                context, "lock", parse_event, shard, key_range, position, failures_max=STREAM_FAILURES_MAX
+                context,
+                "lock",
+                parse_event,
+                shard,
+                key_range,
+                position,
+                failures_max=STREAM_FAILURES_MAX,
+                without_progress=without_progress,
             )
             try:
                 async with aclosing(changes):

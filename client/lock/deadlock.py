@@ -78,7 +78,7 @@ async def probe_while_waiting(calls: LockCalls, lease_id: int, attempts: Mapping
     context = calls.context
     interval_s = context.limits.deadlock_probe_ms / 1000
     slowdown = 1
-    while any(attempt.is_waiting for attempt in attempts.values()):
+    while any(attempt.is_waiting and attempt.actor.may_hold_locks for attempt in attempts.values()):
         probe = _Probe(calls, lease_id, QUERY_DEADLINE_S * slowdown)
         jitter_factor = 1 - JITTER + 2 * JITTER * context.random.random()
         await asyncio.sleep(interval_s * slowdown * jitter_factor)

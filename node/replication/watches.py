@@ -30,7 +30,7 @@ class Watch:
     It reports the changes of the log entries after `after_index`.
     """
 
-    __slots__ = ("end", "first_unread", "prefix", "progress_due", "service", "start", "waiter")
+    __slots__ = ("end", "first_unread", "prefix", "progress_due", "service", "start", "waiter", "wants_progress")
 
     def __init__(self, service: str, start: bytes, end: bytes, after_index: int) -> None:
         self.service = service
@@ -39,6 +39,7 @@ class Watch:
         self.prefix = common_prefix(start, end)
         self.first_unread = after_index + 1  # The first log index that may hold an unread change, or 0 if none does.
         self.progress_due = True  # Whether to report the feed's position even without a change.
+        self.wants_progress = True  # Otherwise it is woken only by its own changes.
         self.waiter: asyncio.Future[None] | None = None
 
     def covers(self, key: bytes) -> bool:
@@ -145,12 +146,13 @@ class Watches:
             watch.wake()
 
     def _notify_progress(self) -> None:
-        """Wake every watch so that it sends a progress notification."""
+        """Wake the watches that want a progress notification."""
         self._timer = None
         self._feed_advanced = False
         for watch in self._watches:
-            watch.progress_due = True
-            watch.wake()
+            if watch.wants_progress:
+                watch.progress_due = True
+                watch.wake()
 
 
 def common_prefix(start: bytes, end: bytes) -> bytes:

@@ -33,6 +33,7 @@ from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.rests import rest_after
 from tenfold.node.replication.tickets import Latch, Proposal, Read, Ticket
 from tenfold.node.replication.watches import PROGRESS_S
 from tenfold.node.services.admin import AdminService
@@ -45,6 +46,8 @@ DEFAULT_WATCHED_SERVICE = "kv"
 """The service of a watch request that names none."""
 NO_PROGRESS_CODES = frozenset((Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED))
 """The errors that an unhealthy node explains with its trouble. A code of its own would be fatal to older clients."""
+LARGE_CALL_BYTES = 32 * 1024
+"""A call with several sub-requests of at least this size in total is validated in time slices."""
 
 
 class CallContext(Protocol):
@@ -161,7 +164,12 @@ class NodeService:
         timeout_s = self._check_call(request, context)
         latch = Latch()
         latch.remaining = 1  # Keeps the latch closed until all tickets exist.
-        tickets = [self._start_or_reject(sub, request.principal, latch) for sub in request.requests]
+        subs = request.requests
+        if len(subs) > 1 and sum([len(sub.body) for sub in subs]) >= LARGE_CALL_BYTES:
+            tickets = await self._start_in_slices(request, latch)
+            timeout_s = max(0.0, timeout_s - (self._clock.monotonic() - started_at))
+        else:
+            tickets = [self._start_or_reject(sub, request.principal, latch) for sub in subs]
         latch.count_down()
         try:
             await latch.wait(timeout_s)
@@ -206,21 +214,42 @@ class NodeService:
             raise TenfoldError(Code.DEADLINE_PASSED)
         return min(deadline_ms / 1000, remaining_s)
 
-    def _start_or_reject(self, sub: node_pb2.SubRequest, principal: str, latch: Latch) -> Ticket:
+    async def _start_in_slices(self, request: node_pb2.CallRequest, latch: Latch) -> list[Ticket]:
+        """Start the sub-requests of a large call, and let other tasks run whenever validating them has taken long.
+
+        The commands are proposed together at the end, so that a later one cannot overtake one that was refused.
+        """
+        tickets = []
+        held: list[tuple[Replica, Proposal]] = []
+        rested_at = self._clock.monotonic()
+        for sub in request.requests:
+            tickets.append(self._start_or_reject(sub, request.principal, latch, held))
+            if rest_s := rest_after(self._clock.monotonic() - rested_at):
+                await asyncio.sleep(rest_s)
+                rested_at = self._clock.monotonic()
+        for replica, proposal in held:
+            replica.propose(proposal)
+        return tickets
+
+    def _start_or_reject(
+        self, sub: node_pb2.SubRequest, principal: str, latch: Latch, held: list[tuple[Replica, Proposal]] | None = None
+    ) -> Ticket:
         """Start a sub-request. If it is invalid, return a ticket that has already failed."""
         try:
-            return self._start(sub, principal, latch)
+            return self._start(sub, principal, latch, held)
         except TenfoldError as error:
             ticket = Ticket(latch)
             ticket.fail(error.code, error.message)
             return ticket
 
-    def _start(self, sub: node_pb2.SubRequest, principal: str, latch: Latch) -> Ticket:
+    def _start(
+        self, sub: node_pb2.SubRequest, principal: str, latch: Latch, held: list[tuple[Replica, Proposal]] | None
+    ) -> Ticket:
         """Validate a sub-request and hand it to its replica. Every request comes this way, so the checks are inline.
 
         A sub-request is a query, the opening of a session, or a command. `principal` is the caller's name, which goes
         into the log. Raises TenfoldError if it is invalid, the node is stopping, the disk is full (except for a stale
-        read), or some node's release lacks the service.
+        read), or some node's release lacks the service. With `held`, a proposal is added to that list instead.
         """
         if self.draining:
             raise TenfoldError(Code.SHUTTING_DOWN)
@@ -251,7 +280,10 @@ class NodeService:
             proposal = Proposal(latch, request, command=None, writes=frozenset())
         else:
             proposal = self._build_proposal(service, sub, principal, latch)
-        replica.propose(proposal)
+        if held is None:
+            replica.propose(proposal)
+        else:
+            held.append((replica, proposal))
         return proposal
 
     def _build_proposal(
@@ -409,6 +441,7 @@ class NodeService:
         feed = replica.applier.feed
         last_reply_at = self._clock.monotonic()
         watch = replica.watches.add(request.capability, request.start, request.end, after_index)
+        watch.wants_progress = not request.without_progress
         try:
             while replica.leading and replica.core.term == term and not self.draining:
                 if watch.first_unread:

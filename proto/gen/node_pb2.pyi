@@ -229,6 +229,7 @@ class WatchRequest(_message.Message):
     FROM_NOW_FIELD_NUMBER: _builtins.int
     CAPABILITY_FIELD_NUMBER: _builtins.int
     RELAY_TO_FIELD_NUMBER: _builtins.int
+    WITHOUT_PROGRESS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     shard: _builtins.int
     shard_version: _builtins.int
@@ -242,6 +243,8 @@ class WatchRequest(_message.Message):
     """the service to watch; empty means kv"""
     relay_to: _builtins.str
     """as in CallRequest"""
+    without_progress: _builtins.bool
+    """send no periodic replies without events; the client can recover from Compacted"""
     def __init__(
         self,
         *,
@@ -254,10 +257,11 @@ class WatchRequest(_message.Message):
         from_now: _builtins.bool = ...,
         capability: _builtins.str = ...,
         relay_to: _builtins.str = ...,
+        without_progress: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "relay_to", b"relay_to", "shard", b"shard", "shard_version", b"shard_version", "start", b"start"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_index", b"after_index", "capability", b"capability", "cluster_id", b"cluster_id", "end", b"end", "from_now", b"from_now", "relay_to", b"relay_to", "shard", b"shard", "shard_version", b"shard_version", "start", b"start", "without_progress", b"without_progress"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

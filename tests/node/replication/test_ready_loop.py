@@ -110,6 +110,7 @@ async def test_a_finished_sync_is_acknowledged_before_more_is_applied(monkeypatc
         def apply_slice():
             slices.append(len(slices))
             assert len(slices) < 10, "there is always more to apply"
+            return 0.0
 
         with no_ticks(world), monkeypatch.context() as patch:
             patch.setattr(leader.ready_loop, "_log", SlowLog())
