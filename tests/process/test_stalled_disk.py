@@ -105,7 +105,7 @@ async def test_redis_is_served_on_old_and_new_connections():
 @pytest.mark.extended
 @pytest.mark.usefixtures("postgres")
 async def test_the_postgres_primary_leaves_a_node_whose_disk_hangs():
-    async with LocalCluster(nodes=3, shards=1, protocols=["postgres"]) as cluster:
+    async with LocalCluster(nodes=3, shards=1, protocols=["sql"]) as cluster:
 
         async def execute(statement):
             async with await psycopg.AsyncConnection.connect(cluster.env()["DATABASE_URL"], autocommit=True) as session:

@@ -2,11 +2,21 @@
 
 import asyncio
 
+import pytest
+
+from tenfold.cluster.errors import Unavailable
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 
 CHUNK = "1-1-1.0"
+
+
+async def test_a_write_is_refused_without_touching_a_disk_that_hangs(tmp_path):
+    service = ChunkService(ChunkFiles(RealFolder(tmp_path / "chunks")), tmp_path / "master-keys", run_blocking=None)
+    service.hang = lambda: "its disk hangs"
+    with pytest.raises(Unavailable, match="its disk hangs"):
+        await service.write_file(CHUNK, blocks=None)
 
 
 async def test_a_file_that_is_finished_during_a_rescan_is_not_lost(tmp_path):

@@ -144,6 +144,16 @@ async def test_an_isolated_node_leaves_the_shared_port_to_the_others_until_they_
         assert await host.greeters() == {"n1"}
 
 
+async def test_a_node_that_has_withdrawn_leaves_the_shared_port_although_it_hears_all(host, lasting_reports):
+    async with time_limit():
+        await host.start("n1")
+        await host.start("n2")
+        host.nodes["n1"].shared.has_withdrawn = True
+        host.lose_contact("n1")
+        await wait_until(lambda: not host.shared_port("n1")._acceptors)
+        assert await host.greeters() == {"n2"}
+
+
 async def test_a_node_that_hears_the_others_but_is_not_heard_is_isolated(host, lasting_reports):
     async with time_limit():
         for name in NAMES:

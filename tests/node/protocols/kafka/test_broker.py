@@ -1,5 +1,6 @@
 """What a broker reports about the cluster, and how a deposed leader behaves before it learns of its successor."""
 
+import asyncio
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
@@ -45,6 +46,17 @@ async def test_every_broker_learns_the_leaders_and_never_names_a_dead_one(nodes)
                 actual = actual_leaders(world)
                 assert set(reported.values()) - {NO_BROKER} <= broker.live_broker_ids()
                 await world.advance_time(0.001)
+
+
+async def test_a_broker_that_cannot_write_names_the_new_leaders():
+    async with ClusterWorld(shards=5) as world, world.client() as client:
+        await world.until(lambda: all(map(world.leader, range(6))), "every shard has a leader")
+        node = world.nodes["n1"]
+        broker = Broker(Mock(node=node, responsive_peers=node.peers.up, port=lambda *_: 9092), client.stream)
+        world.disks["n1"].capacity = 0
+        await asyncio.gather(*(client.kv.put(key, "value") for key in KEYS))
+        assert node.health.has_withdrawn
+        assert await broker.leaders(KEYS) == actual_leaders(world)
 
 
 def actual_leaders(world):
