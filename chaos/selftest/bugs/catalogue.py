@@ -12,6 +12,7 @@ from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs import (
     failovers,
+    health,
     isolation,
     log,
     members,
@@ -37,6 +38,7 @@ MODULES = (
     time,
     members,
     failovers,
+    health,
     *_SERVICES,
     *load_modules("bugs").values(),
     pages,

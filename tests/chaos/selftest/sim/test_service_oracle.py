@@ -26,7 +26,11 @@ def simulate(*timeline, bug="", nodes=3):
 
 @pytest.mark.parametrize(
     ("fault", "bug", "guarantee"),
-    [("pause", "slow-failover", "cluster-available"), ("flapping", "no-pre-vote", "cluster-stable")],
+    [
+        ("pause", "slow-failover", "cluster-available"),
+        ("stalled-disk", "stalled-disk-unnoticed", "cluster-available"),
+        ("flapping", "no-pre-vote", "cluster-stable"),
+    ],
 )
 def test_a_planted_bug_violates_its_guarantee_which_otherwise_holds(fault, bug, guarantee):
     entry = Entry(fault, "n1", at_s=1, for_s=13)

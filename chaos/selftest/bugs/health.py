@@ -1,0 +1,14 @@
+"""Planted bugs in the way a node judges its own health."""
+
+from __future__ import annotations
+
+from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
+from tenfold.node.placement.health import HealthMonitor
+
+
+@plant(HealthMonitor, "check", Patch(HealthMonitor, "progress_while_waiting", lambda _: None), faults="stalled-disk")
+def stalled_disk_unnoticed(monitor: HealthMonitor, now: float) -> None:
+    """A node whose disk hangs keeps its idle shards, because its heartbeats go on."""
+
+
+BUGS = collect_bugs(vars())
