@@ -61,6 +61,13 @@ def test_a_bug_that_only_interrupts_the_service_violates_its_guarantee(guarantee
 
 
 @pytest.mark.extended
+@pytest.mark.parametrize("fault", ["stalled-disk", "flapping", "chain", "star", "client-partition", "corrupt"])
+def test_a_healthy_majority_serves_under_a_lasting_fault(fault, tmp_path):
+    options = "--faults", fault, "--duration", "2s", "--require", AVAILABLE.name
+    assert run_chaos(tmp_path, *options)[0] == 0
+
+
+@pytest.mark.extended
 def test_a_change_of_members_survives_a_partition(tmp_path):
     code, _, situations = run_chaos(tmp_path, "--faults", "partition,members", "--duration", "4s")
     assert code == 0 and situations["partitions_in_move"]

@@ -57,8 +57,10 @@ class _Wait(NamedTuple):
 def describe_silence(shard: int, seconds: float, majority: Sequence[str], promised_s: float) -> str:
     """Return the sentence for a shard that has broken the promise."""
     name = "the metadata shard" if shard == META_SHARD else f"shard {shard}"
+    *others, last = majority
+    nodes = f"{', '.join(others)} and {last}" if others else last
     return (
-        f"{name} left a request unanswered for {seconds:.1f} s while {' and '.join(majority)}, a majority, "
+        f"{name} left a request unanswered for {seconds:.1f} s while {nodes}, a majority, "
         f"had no fault; {promised_s:g} s are promised"
     )
 

@@ -20,7 +20,7 @@ from tenfold.chaos.selftest.checkers.node_health import STARVED
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED, Cause, cause_of
 from tenfold.chaos.selftest.history import CLUSTER, EventType, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.node_client import TIMEOUT_S, NodeClient
 from tenfold.cluster.ports import ChannelBroken
@@ -50,6 +50,7 @@ class NodeWatch:
         self._leaderships: dict[tuple[str, int], _Leadership] = {}  # by node and shard
         self._inspected: dict[tuple[str, int], tuple[int, str]] = {}  # by node and shard: the term and the role
         self._recorded_campaigns: set[tuple[str, int, int]] = set()  # each with its node, shard and term
+        self._has_old_node = False  # It reports no campaigns, so no leadership can be judged.
 
     def voters_of(self, shard: int) -> list[list[str]]:
         """Return a shard's voters, or those before and after a move that is in progress."""
@@ -126,6 +127,8 @@ class NodeWatch:
 
     def _end_leadership(self, node: str, shard: int, outcome: EventType) -> None:
         _, term, since_ns = self._leaderships.pop((node, shard))
+        if self._has_old_node:
+            return
         voters = self.voters_of(shard)
         self._recorder.record(
             CLUSTER, outcome, LED, node=node, shard=shard, term=term, occurred_ns=since_ns, voters=voters
@@ -139,13 +142,18 @@ class NodeWatch:
     async def _follow_campaigns(self, node: str, address: str, replica: node_pb2.ReplicaStatus) -> None:
         """Record a replica's new campaigns. A transfer waits until it is decided, since only its outcome excuses it."""
         request = explain_pb2.InspectRequest(shard=replica.shard, with_elections=True)
-        with suppress(ChannelBroken, TimeoutError, TenfoldError):
+        try:
             report = await self._client.call(address, "Inspect", request, TIMEOUT_S, service="Explain")
-            self._inspected[node, replica.shard] = (replica.term, replica.role)
-            for campaign in report.elections.campaigns:
-                is_open = campaign.term == report.term and report.role == "candidate"
-                if campaign.has_started and not (is_open and cause_of(campaign) is Cause.TRANSFER):
-                    self._record_campaign(node, replica.shard, campaign, report.elections.now_s)
+        except (ChannelBroken, TimeoutError):
+            return
+        except TenfoldError as error:
+            self._has_old_node |= error.code is Code.UNKNOWN_CAPABILITY
+            return
+        self._inspected[node, replica.shard] = (replica.term, replica.role)
+        for campaign in report.elections.campaigns:
+            is_open = campaign.term == report.term and report.role == "candidate"
+            if campaign.has_started and not (is_open and cause_of(campaign) is Cause.TRANSFER):
+                self._record_campaign(node, replica.shard, campaign, report.elections.now_s)
 
     def _record_campaign(self, node: str, shard: int, campaign: explain_pb2.Campaign, now_s: float) -> None:
         if (node, shard, campaign.term) in self._recorded_campaigns:

@@ -8,7 +8,7 @@ from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.selftest.checkers.node_health import find_majorities
 from tenfold.chaos.selftest.checkers.stability import Cause, cause_of
 from tenfold.chaos.selftest.history import CLUSTER, NEMESIS, Event, History, make_header
-from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.verdict import check_history, has_only_failed_to_recover
 from tenfold.proto.gen.explain_pb2 import Campaign
 
 VOTERS = [["n1", "n2", "n3"]]
@@ -47,12 +47,16 @@ def campaign(began_s, cause, type="fail", node="n3", term=2):
     return [event(CLUSTER, began_s, type, "campaign", began_s, node=node, shard=1, term=term, value=cause)]
 
 
-def assess(name, groups, election_timeout_s=1.0):
+def check_events(groups, election_timeout_s=1.0):
     events = sorted((event for group in groups for event in group), key=lambda event: event.time)
-    header = make_header(1, {}, {"election_timeout_s": election_timeout_s})
+    header = make_header(1, {"faults": []}, {"election_timeout_s": election_timeout_s})
     history = History(header, [], [event for event in events if event.process == NEMESIS], 100 * 10**9)
     history.cluster_events = [event for event in events if event.process == CLUSTER]
-    check = check_history(history, Path())
+    return check_history(history, Path())
+
+
+def assess(name, groups, election_timeout_s=1.0):
+    check = check_events(groups, election_timeout_s)
     (row,) = (row for row in check.guarantees if row.name == name)
     assert (check.result.verdict == "violation") == (row.result == "violated")
     return row
@@ -115,6 +119,12 @@ def test_the_promised_time_follows_the_election_timeout(election_timeout_s, wait
 def test_a_violation_names_the_shard_the_majority_and_the_fault():
     evidence = assess("cluster-available", [PAUSE, canary(2, 17)]).evidence
     assert all(part in evidence for part in ("shard 1", "15.0 s", "n2 and n3", "pause n1", "8 s are promised"))
+
+
+def test_a_cluster_that_never_heals_keeps_its_exit_code_although_it_stopped_answering():
+    unhealed = [event(NEMESIS, 70, "fail", "healed"), event(CLUSTER, 70, "fail", "converged", note="no leader")]
+    check = check_events([PAUSE, canary(2, 70, "info"), unhealed])
+    assert len(check.violations) == 2 and has_only_failed_to_recover(check)
 
 
 CUT = fault("cut-off", "n3", 1, 10, links=N3_CUT_OFF)
