@@ -22,12 +22,25 @@ from tenfold.cluster.ports import Dial
 from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.ring.leaders import acceptable_leaders
 from tenfold.cluster.ring.zones import expand_zones, require_zone, zones_of
+from tenfold.cluster.scale import is_large
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
 
 READY_TIMEOUT_S = 60.0
 READY_POLL_S = 0.02
 LEADERS_POLL_S = 0.1
+READY_POLL_PER_NODE_S = 0.01
+READY_POLL_PER_SHARD_S = 0.0005
+SHARDS_LISTED_MAX = 20
+NOT_READY_ADVICE = (
+    "; run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good"
+)
+
+
+def ready_poll_s(nodes: int, shards: int) -> float:
+    """Return the time between two polls of a starting cluster. A larger one spends more on answering them."""
+    for_nodes_s = READY_POLL_PER_NODE_S * nodes if is_large(nodes - 1) else 0.0
+    return max(READY_POLL_S, for_nodes_s, READY_POLL_PER_SHARD_S * shards)
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,7 +280,9 @@ class ClusterHandle(PlacementOperations, ABC):
             return bool(lost) or all(shard in leaders for shard in shards)
 
         try:
-            await poll_until(is_decided, timeout_s, problem="", poll_s=READY_POLL_S)
+            await poll_until(
+                is_decided, timeout_s, problem="", poll_s=ready_poll_s(len(self.nodes), self.settings.shards)
+            )
         except TenfoldError:  # The timeout's empty message is replaced with one that lists the shards.
             leaderless = [shard for shard in shards if shard not in leaders]
             raise await self._not_ready_error(leaderless, timeout_s) from None
@@ -289,10 +304,11 @@ class ClusterHandle(PlacementOperations, ABC):
         details = f" ({', '.join(unresponsive)})" if unresponsive else ""
         return TenfoldError(
             Code.DEADLINE_EXCEEDED,
-            f"after {timeout_s:g} s these shards have no leader: {_name_shards(leaderless)}{details}; "
-            "run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good",
+            f"after {timeout_s:g} s these shards have no leader: {_name_shards(leaderless)}{details}{NOT_READY_ADVICE}",
         )
 
 
 def _name_shards(shards: Iterable[int]) -> str:
-    return ", ".join("meta" if shard == META_SHARD else str(shard) for shard in shards)
+    names = ["meta" if shard == META_SHARD else str(shard) for shard in shards]
+    more = f" and {len(names) - SHARDS_LISTED_MAX:,} more" if len(names) > SHARDS_LISTED_MAX else ""
+    return ", ".join(names[:SHARDS_LISTED_MAX]) + more

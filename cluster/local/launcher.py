@@ -42,6 +42,7 @@ from tenfold.cluster.ring.zones import expand_zones
 from tenfold.cluster.types import Transport
 
 POLL_S = 0.01
+POLL_PER_NODE_S = 0.002
 LISTEN_TIMEOUT_S = 60.0
 STOP_GRACE_S = 15.0
 KILL_GRACE_S = 10.0
@@ -399,7 +400,9 @@ class Launcher:
             return not waiting
 
         try:
-            await poll_until(poll_children, LISTEN_TIMEOUT_S, problem="")
+            await poll_until(
+                poll_children, LISTEN_TIMEOUT_S, problem="", poll_s=max(POLL_S, len(waiting) * POLL_PER_NODE_S)
+            )
         except TenfoldError:  # The timeout is reported for each node separately.
             self._kill_children(waiting)
             for node in sorted(waiting):

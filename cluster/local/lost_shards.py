@@ -7,6 +7,7 @@ from the replicas' own reports, because the shard map may be lost too, and only 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -29,9 +30,13 @@ def find_lost_shards(replies: Sequence[node_pb2.StatusReply | None], data_shards
         return []
     # Until such a node has reached the metadata leader, it does not know which replicas it had.
     has_wiped_node = any(status.lost for status in statuses)
+    replicas_by_shard: defaultdict[int, list[node_pb2.ReplicaStatus]] = defaultdict(list)
+    for status in statuses:
+        for replica in status.replicas:
+            replicas_by_shard[replica.shard].append(replica)
     lost = []
     for shard in range(META_SHARD, data_shards + 1):
-        replicas = [replica for status in statuses for replica in status.replicas if replica.shard == shard]
+        replicas = replicas_by_shard[shard]
         quarantine_reasons = {replica.quarantine for replica in replicas if replica.quarantine}
         intact = [replica for replica in replicas if not replica.quarantine]
         if (quarantine_reasons or has_wiped_node) and not _can_elect(intact):

@@ -25,6 +25,7 @@ from google.protobuf.message import Message
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
+from tenfold.cluster.scale import is_large
 from tenfold.node.faults.table import Entry, FaultTable
 from tenfold.proto.gen import fault_pb2
 
@@ -35,6 +36,7 @@ EXCHANGE_GAP_MIN_S = 0.01
 START_TIMEOUT_S = 0.5
 """How long a starting node waits for a peer's table. After that, the rules arrive with the next exchange."""
 CALL_TIMEOUT_S = 2.0
+RING_PARTNERS = 2
 
 
 class FaultService:
@@ -165,10 +167,23 @@ class FaultService:
             timer.cancel()
 
     def _start_exchanges(self) -> None:
-        """Start an exchange with each peer that has none in progress, so that a paused peer delays no other."""
-        for node, address in self.peer_addresses().items():
+        """Start an exchange with each partner that has none in progress, so that a paused peer delays no other."""
+        for node, address in self._partners().items():
             if node not in self._exchanges:
                 self._exchanges[node] = asyncio.create_task(self._exchange_with(node, address), name="exchange faults")
+
+    def _partners(self) -> Mapping[str, str]:
+        """Return the addresses of the peers to exchange tables with. In a small cluster, these are all.
+
+        In a large one, tables travel around a ring: to the next few responding nodes by name. Unresponsive peers are
+        always included, so that their return is noticed.
+        """
+        addresses = self.peer_addresses()
+        if not is_large(len(addresses)):
+            return addresses
+        ring = sorted(addresses, key=lambda node: (node < self._table.node, node))
+        successors = [node for node in ring if node not in self._unresponsive][:RING_PARTNERS]
+        return {node: addresses[node] for node in ring if node in successors or node in self._unresponsive}
 
     async def _exchange_with(self, node: str, address: str) -> None:
         """Send this node's table to a peer and merge its answer. After a failure, the next exchange tries again."""

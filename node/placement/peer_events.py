@@ -1,9 +1,10 @@
 """Deliver messages and connection events from peers to the local replicas.
 
 Quiescent (idle) shards send no Raft heartbeats and rely on node heartbeats instead (`node_heartbeat_ms`). Waking a
-shard ends its quiescence. The shards shared with a peer are woken when it connects, disconnects, restarts, changes its
-number of led shards or becomes *suspected*, that is, has been silent for an election timeout. A broken connection also
-shortens a follower's election timeout, which pre-vote makes safe. So does a peer's withdrawal (see `health.py`).
+shard ends its quiescence. The shards shared with a peer are woken when it connects, disconnects, restarts or becomes
+*suspected*, that is, has been silent for an election timeout. The shards that it leads are also woken when it steps
+down in any. A broken connection shortens a follower's election timeout, which pre-vote makes safe. So does a peer's
+withdrawal (see `health.py`).
 
 After changing a replica's Raft core, this module calls `mark_dirty`, so that the Raft ready loop steps the replica.
 """
@@ -38,11 +39,11 @@ class PeerEvents:
         self._outdated_folder: asyncio.Future[str] | None = None
 
     def connect(
-        self, shards: LocalShards, installer: SnapshotInstaller, schedule_map_fetch: Callable[[str], None]
+        self, shards: LocalShards, installer: SnapshotInstaller, schedule_map_fetch: Callable[[str, int | None], None]
     ) -> None:
         """Set the receivers of the events. Call this before the first peer is dialled.
 
-        `schedule_map_fetch` is called with the address of a node that has a newer map.
+        `schedule_map_fetch` is called with the address of a node that has a newer map, and its epoch if that is known.
         """
         self._shards = shards
         self._installer = installer
@@ -80,7 +81,7 @@ class PeerEvents:
 
     def on_newer_map(self, address: str) -> None:
         """Schedule fetching the shard map from the node at `address`, which has a newer one."""
-        self._schedule_map_fetch(address)
+        self._schedule_map_fetch(address, None)
 
     def on_committed(self, entries: Sequence[peer_pb2.CommittedEntry]) -> None:
         """Keep the local replicas from leading without the entries that a peer has committed."""
@@ -101,8 +102,8 @@ class PeerEvents:
     def on_heartbeat(self, node: str, heartbeat: peer_pb2.NodeHeartbeat) -> None:
         """Count a node heartbeat for every shard that the peer leads, and fetch the peer's map if it is newer.
 
-        The shards shared with the peer are woken if it has restarted or leads another number of shards. Its first
-        heartbeat lets new shards hold their first election.
+        The shards shared with the peer are woken if it has restarted, and those that it leads if it has stepped down
+        in any. Its first heartbeat lets new shards hold their first election.
         """
         previous = self.heartbeats.get(node)
         self.heartbeats[node] = heartbeat
@@ -115,14 +116,20 @@ class PeerEvents:
         if previous is None:  # The first heartbeat shows that the peer's votes can reach this node.
             for replica, _ in self._shared_replicas(node):
                 replica.campaign_if_new_shard()
-        elif (previous.incarnation, previous.led_shards) != (heartbeat.incarnation, heartbeat.led_shards):
+        elif previous.incarnation != heartbeat.incarnation:
             self._wake_shared_replicas(node)
+        has_stepped_down = previous is not None and previous.step_downs != heartbeat.step_downs
         now = self._clock.monotonic()
         for replica in self._shards.replicas.values():
-            if replica.node_of.get(replica.core.leader) == node:
-                replica.note_leader_heartbeat(now)
+            core = replica.core
+            if core.quiescent and replica.node_of.get(core.leader) == node:
+                if has_stepped_down:
+                    core.wake()
+                    replica.mark_dirty()
+                else:
+                    replica.note_leader_heartbeat(now)
         if heartbeat.epoch > self._shards.map.epoch and (address := self._shards.map.addresses().get(node)):
-            self._schedule_map_fetch(address)
+            self._schedule_map_fetch(address, heartbeat.epoch)
 
     def _on_withdrawal(self, node: str) -> None:
         """Bring forward the elections in the shards that the peer has given up."""

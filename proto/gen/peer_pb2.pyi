@@ -140,15 +140,15 @@ class NodeHeartbeat(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     INCARNATION_FIELD_NUMBER: _builtins.int
-    LED_SHARDS_FIELD_NUMBER: _builtins.int
+    STEP_DOWNS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     QUARANTINED_FIELD_NUMBER: _builtins.int
     STOPPING_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
-    led_shards: _builtins.int
-    """how many shards this node leads"""
+    step_downs: _builtins.int
+    """changes whenever this node stops leading a shard; up to 0.7.0, the number that it leads"""
     epoch: _builtins.int
     """the epoch of the sender's shard map"""
     quarantined: _builtins.int
@@ -165,7 +165,7 @@ class NodeHeartbeat(_message.Message):
         self,
         *,
         incarnation: _builtins.int = ...,
-        led_shards: _builtins.int = ...,
+        step_downs: _builtins.int = ...,
         epoch: _builtins.int = ...,
         quarantined: _builtins.int = ...,
         stopping: _builtins.bool = ...,
@@ -174,7 +174,7 @@ class NodeHeartbeat(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "stopping", b"stopping"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "lost", b"lost", "quarantined", b"quarantined", "step_downs", b"step_downs", "stopping", b"stopping"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -326,6 +326,7 @@ class Frame(_message.Message):
     ECHO_US_FIELD_NUMBER: _builtins.int
     LARGE_FRAME_FOLLOWS_FIELD_NUMBER: _builtins.int
     SYNCED_ROUND_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_PAUSE_MS_FIELD_NUMBER: _builtins.int
     sent_us: _builtins.int
     """With a heartbeat, to measure round trips (node/metrics/round_trips.py). 0 means none.
     the sender's monotonic clock
@@ -336,6 +337,8 @@ class Frame(_message.Message):
     """the next frame with messages is large, so the silence until then is no failure"""
     synced_round: _builtins.int
     """the last synced round of the sender's log"""
+    heartbeat_pause_ms: _builtins.int
+    """With a heartbeat to a distant peer: the next one may take this long (node/transport/distant_peers.py)."""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -352,10 +355,11 @@ class Frame(_message.Message):
         echo_us: _builtins.int = ...,
         large_frame_follows: _builtins.bool = ...,
         synced_round: _builtins.int = ...,
+        heartbeat_pause_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us", "synced_round", b"synced_round"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "heartbeat_pause_ms", b"heartbeat_pause_ms", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us", "synced_round", b"synced_round"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

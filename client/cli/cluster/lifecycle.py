@@ -10,6 +10,8 @@ Slow modules are imported inside the functions that need them, so that every com
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Annotated
@@ -194,13 +196,12 @@ async def up(
             if cluster.layout.exists():
                 requested = {"nodes": nodes, "replicas": replicas, "shards": shards, "repair_after": repair_after}
                 _check_settings_unchanged(cluster, requested, zone_names if zones is not None else None)
-            started = await _start_and_place(cluster, leaders, timeout, foreground)
-            # Only this last step stops nodes, so an option refused above leaves a running cluster alone. If the start
-            # fails, the nodes that --foreground has started exit with this process.
-            if foreground:
-                await _run_in_foreground(cluster, started, timeout, output)
-            else:
-                _print_started(cluster, started, await _wait_for_leaders(cluster, timeout, foreground=False), output)
+            async with AsyncExitStack() as stack:
+                started, led_by = await _start_and_place(cluster, leaders, timeout, stack if foreground else None)
+                if foreground:
+                    await _run_in_foreground(cluster, started, led_by, output)
+                else:
+                    _print_started(cluster, started, led_by, output)
         finally:
             await cluster.close()
 
@@ -215,33 +216,35 @@ def _check_for_remote_cluster(directory: Path) -> None:
     note("TENFOLD_ADDRESS is set, so other commands reach this new cluster only with --dir")
 
 
-async def _run_in_foreground(cluster: LocalCluster, started: list[str], timeout_s: float, output: Output) -> None:
-    """Wait for the leaders, print the result of `up`, and watch the nodes until an interrupt or until none is left.
-
-    The nodes are stopped at the end, also after an error.
-    """
+async def _run_in_foreground(
+    cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output
+) -> None:
+    """Print the result of `up`, and watch the nodes until an interrupt or until none is left."""
     from tenfold.client.cli.cluster.foreground import catch_interrupts, watch_nodes
 
-    try:
-        leaders = await _wait_for_leaders(cluster, timeout_s, foreground=True)
-        interrupted = catch_interrupts()
-        _print_started(cluster, started, leaders, output)
-        await watch_nodes(cluster, interrupted)
-    finally:
-        if cluster.layout.exists():  # Another command may have deleted the cluster.
-            await cluster.down()
+    interrupted = catch_interrupts()
+    _print_started(cluster, started, leaders, output)
+    await watch_nodes(cluster, interrupted)
 
 
-async def _start_and_place(cluster: LocalCluster, leaders: str | None, timeout_s: float, foreground: bool) -> list[str]:
-    """Start the nodes and return their names. Even out a new cluster, or give an existing one its leaders' zone."""
+async def _stop_unless_deleted(cluster: LocalCluster) -> None:
+    if cluster.layout.exists():  # Another command may have deleted the cluster.
+        await cluster.down()
+
+
+async def _start_and_place(
+    cluster: LocalCluster, leaders_zone: str | None, timeout_s: float, foreground: AsyncExitStack | None
+) -> tuple[list[str], dict[int, str]]:
+    """Start the nodes, and return their names and the leaders by shard. Closing `foreground` stops the cluster."""
+    from tenfold.cluster.local.startup import stopping_on_overload
+
     is_new = not cluster.layout.exists()
-    started = await _start_nodes(cluster)
-    if is_new:
-        await _give_every_node_a_shard(cluster, timeout_s, foreground)
-    elif leaders is not None:
-        await _wait_for_leaders(cluster, timeout_s, foreground)
-        await cluster.set_leaders(leaders, wait=False)
-    return started
+    with _failing_on_timeout(foreground is not None):
+        async with stopping_on_overload(cluster, cluster.launcher):
+            started = await _start_nodes(cluster)
+            if foreground is not None:  # Only now, so that a refused option leaves a running cluster alone.
+                foreground.push_async_callback(_stop_unless_deleted, cluster)
+            return started, await _wait_until_usable(cluster, started, timeout_s, leaders_zone, is_new=is_new)
 
 
 async def _start_nodes(cluster: LocalCluster) -> list[str]:
@@ -255,8 +258,28 @@ async def _start_nodes(cluster: LocalCluster) -> list[str]:
     return started
 
 
-async def _give_every_node_a_shard(cluster: LocalCluster, timeout_s: float, foreground: bool) -> None:
-    """Rebalance a new cluster if the ring, which bounds loads only from above, has needlessly left a node empty.
+async def _wait_until_usable(
+    cluster: LocalCluster, started: list[str], timeout_s: float, leaders_zone: str | None, *, is_new: bool
+) -> dict[int, str]:
+    """Wait until every shard has a leader and the nodes have connected, and return the leaders by shard.
+
+    This also evens out a new cluster, or gives an existing one its leaders' zone.
+    """
+    from tenfold.cluster.local.startup import wait_until_connected
+
+    leaders = await _wait_for_leaders(cluster, timeout_s)
+    await wait_until_connected(cluster, started)
+    if is_new and _leaves_a_node_empty(cluster):
+        await cluster.rebalance()
+    elif not is_new and leaders_zone is not None:
+        await cluster.set_leaders(leaders_zone, wait=False)
+    else:
+        return leaders
+    return await _wait_for_leaders(cluster, timeout_s)
+
+
+def _leaves_a_node_empty(cluster: LocalCluster) -> bool:
+    """Return whether the ring, which bounds loads only from above, needlessly leaves a node of a new cluster empty.
 
     The first placement itself cannot change, because the nodes of existing clusters compute it again at each start.
     """
@@ -265,9 +288,7 @@ async def _give_every_node_a_shard(cluster: LocalCluster, timeout_s: float, fore
     settings = cluster.settings
     ring = Ring(settings.zones, settings.shards)
     holders = [node for nodes in ring.preference_lists(settings.replication_factor) for node in nodes]
-    if len(set(holders)) < len(cluster.nodes) <= len(holders):
-        await _wait_for_leaders(cluster, timeout_s, foreground)
-        await cluster.rebalance()
+    return len(set(holders)) < len(cluster.nodes) <= len(holders)
 
 
 def _print_started(cluster: LocalCluster, started: list[str], leaders: dict[int, str], output: Output) -> None:
@@ -329,11 +350,8 @@ def _check_settings_unchanged(
         raise invalid(name, f"the cluster in {cluster.layout.root} has {option} {stored_value}; omit {option}{advice}")
 
 
-async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float, foreground: bool) -> dict[int, str]:
-    """Wait until every shard has a leader, and return the leaders by shard. Fail the command on a timeout.
-
-    `foreground` affects only the error message, which says whether the nodes are still running.
-    """
+async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float) -> dict[int, str]:
+    """Wait until every shard has a leader, and return the leaders by shard. Raises DeadlineExceeded."""
     last_reported = -1  # No count has been printed yet.
 
     def report_progress(leader_count: int, shard_count: int) -> None:
@@ -343,8 +361,14 @@ async def _wait_for_leaders(cluster: LocalCluster, timeout_s: float, foreground:
             last_reported = leader_count
             note(f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)")
 
+    return await cluster.wait_ready(timeout_s, report_progress)
+
+
+@contextmanager
+def _failing_on_timeout(foreground: bool) -> Iterator[None]:
+    """Fail the command on a timeout, and say whether the nodes are still running."""
     try:
-        return await cluster.wait_ready(timeout_s, report_progress)
+        yield
     except TenfoldError as error:
         if error.code is not Code.DEADLINE_EXCEEDED:
             raise

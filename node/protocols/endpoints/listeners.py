@@ -85,7 +85,7 @@ async def listen(sock: socket.socket, factory: ProtocolFactory, tls: EndpointTls
 class SharedPort:
     """An address whose accept queue all processes of a cluster read, so a paused one receives no connections.
 
-    There is usually one socket. Processes that start at the same moment, or while all others are paused, each bind
+    There is usually one socket. A process that starts while all others are paused or too slow to answer binds another
     one. Then every process accepts on all of them, because closing a socket would reset the connections in its queue.
 
     `bind_late` is called to create a socket when a protocol starts to serve a port that has none yet. An *acceptor* is

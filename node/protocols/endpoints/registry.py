@@ -211,7 +211,10 @@ class Endpoints:
             if port := self.settings.ports.get(name):
                 sock.shared = self.shared.add((self.host, port), self.settings.further_ports_of(name))
                 sock.shared.delays_closes = sock.delays_closes
-        await self.shared.exchange()
+        async with self.shared.fetch_sockets():
+            self._bind_missing_shared_ports()
+
+    def _bind_missing_shared_ports(self) -> None:
         for name, sock in self._sockets.items():
             if sock.shared is None or sock.shared.sockets:
                 continue

@@ -16,6 +16,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Collection, Sequence
+from contextlib import AbstractAsyncContextManager
 
 import structlog
 
@@ -45,7 +46,7 @@ class SharedPorts:
         self._peers: frozenset[str] = frozenset()
         self._silent: frozenset[str] = frozenset()
         self._shard_map: ShardMap | None = None
-        self._exchange_due = False  # an exchange failed and must be repeated
+        self._is_exchange_scheduled = False
 
     def join(self, key: str, name: str) -> None:
         """Start exchanges with the processes that have the same `key` (see `siblings.cluster_key`), as `name`."""
@@ -77,8 +78,13 @@ class SharedPorts:
 
         If a sibling does not answer, the exchange is repeated later in the background.
         """
-        if self._siblings is not None and not await self._siblings.exchange():
-            self._exchange_due = True
+        if self._siblings is not None:
+            await self._siblings.exchange()
+
+    def fetch_sockets(self) -> AbstractAsyncContextManager[None]:
+        """Fetch the sockets of all ports from the siblings. Bind those that are still missing inside the block."""
+        assert self._siblings is not None, "`join` comes first"
+        return self._siblings.fetch_sockets(lambda: all(port.sockets for port in self._ports.values()))
 
     def bind(self, port: SharedPort) -> None:
         """Create a socket for `port` and give it to the siblings. A failure is logged."""
@@ -101,8 +107,8 @@ class SharedPorts:
         self._silent = frozenset(silent)
         self._shard_map = shard_map
         self._check_health()
-        if changed:
-            self.exchange_soon()
+        if changed and self._siblings is not None:
+            self._siblings.announce_report()
 
     def unresponsive_nodes(self) -> frozenset[str]:
         """Return the peers that are silent both for this node and for every sibling node that it hears.
@@ -137,15 +143,20 @@ class SharedPorts:
         """
         while True:
             await wait_until_due(CHECK_EVERY_S)
-            if self.isolated or self._exchange_due:
+            if self.isolated:
                 self._check_health()
-                self.exchange_soon()
+            if self._siblings is not None:
+                self._siblings.check(polls=self.isolated)
 
     def exchange_soon(self) -> None:
         """Start an exchange in the background."""
-        self._exchange_due = False
-        if self._siblings is not None:
-            self._siblings.spawn(self.exchange())
+        if self._siblings is not None and not self._is_exchange_scheduled:  # One serves all sockets bound until then.
+            self._is_exchange_scheduled = True
+            self._siblings.spawn(self._run_scheduled_exchange())
+
+    async def _run_scheduled_exchange(self) -> None:
+        self._is_exchange_scheduled = False
+        await self.exchange()
 
     # -- called by `Siblings` during an exchange (its `LocalSide`) ----------------------------------------------------
 

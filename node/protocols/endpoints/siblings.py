@@ -6,6 +6,9 @@ and finds the others in /proc/net/unix. In one *exchange* both sides send all th
 
 The socket's name contains the cluster's id and the identity of its directory, so a copy of a cluster is another
 cluster. Both sides check the other's user (SO_PEERCRED) before they send or receive anything.
+
+Among many siblings (`cluster/scale.py`), exchanges about health carry no sockets and are paced. One failure changes the
+report of every node, and each would otherwise send all its sockets to all others several times a second.
 """
 
 from __future__ import annotations
@@ -14,20 +17,31 @@ import asyncio
 import contextlib
 import hashlib
 import os
+import random
 import secrets
 import socket
 import struct
-from collections.abc import Coroutine
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from pathlib import Path
 from typing import Protocol
 
 import msgspec
 import structlog
 
+from tenfold.cluster.scale import SMALL_CLUSTER_PEERS_MAX, is_large
+
 UNIX_SOCKETS = Path("/proc/net/unix")
 CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 EXCHANGE_TIMEOUT_S = 0.5
-BACKLOG = 32  # exchanges that wait for a paused process; each holds descriptors
+ROUND_GAP_PER_SIBLING_S = 0.1
+"""Among many siblings, a process exchanges with all of them at most once in this time multiplied by their number."""
+FETCHED_AT_ONCE = 3
+"""How many of many siblings a starting process asks for their sockets at a time."""
+BIND_LOCK_WAIT_S = 5.0
+"""After this long, a process binds its own sockets although another one holds the lock, and may be paused."""
+BIND_LOCK_POLL_S = 0.01
+BACKLOG = 64  # exchanges that wait for a paused process; each holds descriptors
 DESCRIPTORS_PER_MESSAGE = 250  # the kernel's limit is 253
 MESSAGE_BYTES_MAX = 65_536
 KEY_LENGTH = 32  # hexadecimal digits of a cluster's key; a Unix socket's name has at most 107 bytes
@@ -45,6 +59,8 @@ class Report(msgspec.Struct):
     """The nodes from which nothing has arrived at that process recently."""
     serving: list[tuple[str, int]]
     """The shared addresses that it serves. This is empty if it has lost contact with a majority."""
+    wants_sockets: bool = True
+    """Whether the answer must include the listening sockets."""
 
 
 class LocalSide(Protocol):
@@ -79,6 +95,11 @@ class Siblings:
         self._local = local
         self._prefix = f"tenfold-ports-1/{key}/"
         self._name = self._prefix + secrets.token_hex(8)  # random, so that no other process can bind it first
+        self._bind_lock_name = f"tenfold-ports-lock/{key}"
+        self._names: list[str] = []  # the siblings, as last listed
+        self._failed: dict[str, bool] = {}  # the siblings whose exchange must be repeated, and whether with sockets
+        self._is_report_due = False
+        self._next_round_at_s = 0.0
         self._tasks: set[asyncio.Task[object]] = set()
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._listener.setblocking(False)
@@ -99,35 +120,86 @@ class Siblings:
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def exchange(self) -> bool:
-        """Exchange sockets and reports with every sibling. Return False if one of the exchanges should be repeated."""
-        return all(await asyncio.gather(*map(self._exchange_with, self._list_sibling_names())))
+    async def exchange(self) -> None:
+        """Exchange sockets and reports with every sibling. `check` repeats the exchanges that fail."""
+        await self._exchange_with_each(dict.fromkeys(self._list_sibling_names(), True))
+
+    @contextlib.asynccontextmanager
+    async def fetch_sockets(self, has_all: Callable[[], bool]) -> AsyncIterator[None]:
+        """Fetch sockets until `has_all` is true or every sibling was asked. The block may then bind the missing ones.
+
+        Processes that start together enter the block one at a time. Otherwise each would bind its own sockets, and
+        then pass them to all others.
+        """
+        await self._fetch_until(has_all)
+        with socket.socket(socket.AF_UNIX) as lock:
+            deadline = time.monotonic() + BIND_LOCK_WAIT_S
+            while not has_all() and not _try_bind(lock, self._bind_lock_name) and time.monotonic() < deadline:
+                await asyncio.sleep(BIND_LOCK_POLL_S)
+            if not has_all():  # Another process may have bound them since it was asked.
+                await self._fetch_until(has_all)
+            yield
+
+    async def _fetch_until(self, has_all: Callable[[], bool]) -> None:
+        """Exchange with a few siblings at a time, until `has_all` is true or none is left."""
+        names = self._list_sibling_names()
+        names = random.sample(names, len(names))
+        at_once = FETCHED_AT_ONCE if is_large(len(names)) else SMALL_CLUSTER_PEERS_MAX
+        for start in range(0, len(names), at_once):
+            await self._exchange_with_each(dict.fromkeys(names[start : start + at_once], True))
+            if has_all():
+                return
+
+    def announce_report(self) -> None:
+        """Send this process's report, which has changed, to all siblings: now, or when the next round is due."""
+        self._is_report_due = True
+        self.check(polls=False)
+
+    def check(self, *, polls: bool) -> None:
+        """Start the exchanges that are due. Call this periodically. With `polls`, also fetch some fresh reports."""
+        has_many = is_large(len(self._names))
+        due: dict[str, bool] = {}
+        if not has_many or time.monotonic() >= self._next_round_at_s:
+            if self._is_report_due or (polls and not has_many):
+                names = self._list_sibling_names()
+                due = dict.fromkeys(names, not is_large(len(names)))
+            due |= self._failed
+            self._failed = {}
+            self._is_report_due = False
+            self._next_round_at_s = time.monotonic() + ROUND_GAP_PER_SIBLING_S * len(due)
+        if polls and is_large(len(self._names)):
+            due.setdefault(random.choice(self._names), False)
+        if due:
+            self.spawn(self._exchange_with_each(due))
+
+    async def _exchange_with_each(self, with_sockets_by_name: Mapping[str, bool]) -> None:
+        await asyncio.gather(*(self._exchange_with(*sibling) for sibling in with_sockets_by_name.items()))
 
     def _list_sibling_names(self) -> list[str]:
-        """Return the names of the siblings' Unix sockets."""
+        """Return the names of the siblings' Unix sockets, and remember them."""
         try:
             table = UNIX_SOCKETS.read_text(errors="replace")
         except OSError as error:
             log.warning("cannot find the other nodes of this host to share ports", error=str(error))
             return []
         # The last column of each line is the path, in which "@" marks an abstract name.
-        names = {line.rpartition(" @")[2] for line in table.splitlines()}
-        return sorted(name for name in names if name.startswith(self._prefix) and name != self._name)
+        names = {line.rpartition(" @")[2] for line in table.splitlines() if self._prefix in line}
+        self._names = sorted(name for name in names if name.startswith(self._prefix) and name != self._name)
+        return self._names
 
-    async def _exchange_with(self, name: str) -> bool:
-        """Exchange with the sibling whose Unix socket has this name. Return False if that should be repeated."""
+    async def _exchange_with(self, name: str, with_sockets: bool) -> None:
+        """Exchange with the sibling whose Unix socket has this name. After a failure, `check` repeats that."""
         try:
             with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
                 link.setblocking(False)
                 link.connect(f"\0{name}")
                 if _is_same_user(link):
-                    self._send(link)
+                    self._send(link, with_sockets)
                     await self._receive(link)
         except ConnectionRefusedError:  # the sibling has just exited
-            return True
+            pass
         except (OSError, msgspec.DecodeError):
-            return False
-        return True
+            self._failed[name] = with_sockets or self._failed.get(name, False)
 
     def _accept(self) -> None:
         """Accept one sibling's connection, and answer it in the background."""
@@ -140,18 +212,18 @@ class Siblings:
         with link, contextlib.suppress(OSError, msgspec.DecodeError):
             link.setblocking(False)
             if _is_same_user(link):
-                await self._receive(link)
-                self._send(link)
+                report = await self._receive(link)
+                self._send(link, report.wants_sockets)
 
-    def _send(self, link: socket.socket) -> None:
-        """Send all listening sockets, and then the report."""
-        descriptors = [listener.fileno() for listener in self._local.sockets()]
+    def _send(self, link: socket.socket, with_sockets: bool) -> None:
+        """Send all listening sockets or none, and then the report."""
+        descriptors = [listener.fileno() for listener in self._local.sockets()] if with_sockets else []
         for start in range(0, len(descriptors), DESCRIPTORS_PER_MESSAGE):
             socket.send_fds(link, [SOCKETS_MESSAGE], descriptors[start : start + DESCRIPTORS_PER_MESSAGE])
-        link.send(msgspec.json.encode(self._local.report()))
+        link.send(msgspec.json.encode(msgspec.structs.replace(self._local.report(), wants_sockets=with_sockets)))
 
-    async def _receive(self, link: socket.socket) -> None:
-        """Receive listening sockets until the report arrives. Raises TimeoutError if the sibling is paused."""
+    async def _receive(self, link: socket.socket) -> Report:
+        """Receive listening sockets, and return the report. Raises TimeoutError if the sibling is paused."""
         async with asyncio.timeout(EXCHANGE_TIMEOUT_S):
             while True:
                 message, descriptors = await _read_message(link)
@@ -160,7 +232,18 @@ class Siblings:
                     self._local.receive_socket(socket.socket(fileno=descriptor))
                 if message != SOCKETS_MESSAGE:
                     break
-        self._local.receive_report(msgspec.json.decode(message, type=Report))
+        report = msgspec.json.decode(message, type=Report)
+        self._local.receive_report(report)
+        return report
+
+
+def _try_bind(lock: socket.socket, name: str) -> bool:
+    """Take an abstract socket name as a lock, which closing the socket releases. Return whether it was free."""
+    try:
+        lock.bind(f"\0{name}")
+    except OSError:
+        return False
+    return True
 
 
 def _is_same_user(link: socket.socket) -> bool:

@@ -6,6 +6,8 @@ import pytest
 
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
 from tenfold.cluster.faults.controller import Faults
+from tenfold.cluster.faults.kinds import Kind
+from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.faults.service import FaultService
 from tenfold.node.faults.table import FaultTable, Request
@@ -17,7 +19,8 @@ SEND = Request("sqs", "SendMessage", ["orders"], is_write=True)
 class Nodes:
     """Three fault services that call each other in memory. A node that is `away` neither calls nor answers."""
 
-    def __init__(self):
+    def __init__(self, addresses=ADDRESSES):
+        self.addresses = addresses
         self.tables, self.services, self.tasks = {}, {}, {}
         self.away, self.old = set(), set()
         self.faults = Faults(ADDRESSES, lambda address: Channel(self, "controller", address))
@@ -26,7 +29,7 @@ class Nodes:
         if node in self.tasks:
             self.tasks[node].cancel()
         table = self.tables[node] = FaultTable(node)
-        service = FaultService(table, cluster_id, ADDRESSES, lambda address: Channel(self, node, address))
+        service = FaultService(table, cluster_id, self.addresses, lambda address: Channel(self, node, address))
         await service.fetch_rules()
         self.services[node] = service
         self.tasks[node] = asyncio.create_task(service.run())
@@ -138,3 +141,17 @@ async def test_nothing_changes_if_a_node_is_of_an_older_release_or_an_id_is_reus
 async def test_a_resource_matches_exactly_or_by_stars(nodes, pattern, hit):
     async with nodes.faults.error("sqs", resource=pattern):
         assert await nodes.send("n1") == hit
+
+
+async def test_in_a_large_cluster_a_rule_travels_around_a_ring_and_past_nodes_that_are_away():
+    nodes = Nodes({name: name for name in "abcdefghij"})
+    try:
+        for node in nodes.addresses:
+            await nodes.start(node)
+        nodes.away = {"b", "c"}
+        nodes.tables["a"].add(Rule(Kind.DISK_FULL, ("j",), id="rule"))
+        await until(lambda: nodes.tables["j"].entries)
+        assert sorted(nodes.services["d"]._channels) == ["e", "f"]
+    finally:
+        for task in nodes.tasks.values():
+            task.cancel()

@@ -111,6 +111,33 @@ async def test_a_second_socket_from_a_race_at_the_start_is_served_by_all(host):
         assert len(host.shared_port("n2").sockets) == 2
 
 
+async def test_nodes_that_start_together_bind_one_socket(host):
+    names = [f"n{number}" for number in range(1, 13)]
+    async with time_limit():
+        await asyncio.gather(*(host.start(name, serve=False) for name in names))
+        assert len({inode for name in names for inode in host.shared_port(name).sockets}) == 1
+        assert all(host.shared_port(name).sockets for name in names)
+
+
+async def test_among_many_nodes_health_reports_are_paced_and_carry_no_sockets(host, monkeypatch):
+    monkeypatch.setattr("tenfold.node.protocols.endpoints.siblings.ROUND_GAP_PER_SIBLING_S", 3600)
+    names = [f"n{number}" for number in range(1, 11)]
+    async with time_limit():
+        for name in names:
+            await host.start(name, serve=False)
+        sender, receiver = host.nodes["n1"].shared, host.nodes["n2"].shared
+        await sender.exchange()
+        sockets = []
+        monkeypatch.setattr(receiver, "receive_socket", sockets.append)
+        sender.set_peers(names[1:], ["n9"])
+        await wait_until(lambda: receiver._reports["n1"].silent == ["n9"])
+        sender.set_peers(names[1:], ["n8", "n9"])
+        await host.nodes["n3"].shared._siblings._exchange_with(sender._siblings._name, with_sockets=False)
+        assert receiver._reports["n1"].silent == ["n9"] and not sockets
+        sender._siblings._next_round_at_s = 0.0
+        await wait_until(lambda: receiver._reports["n1"].silent == ["n8", "n9"])
+
+
 async def test_a_waiting_connection_outlives_the_node_that_bound_the_port(host):
     async with time_limit():
         await host.start("n1", serve=False)
