@@ -31,6 +31,8 @@ READY_POLL_S = 0.02
 LEADERS_POLL_S = 0.1
 READY_POLL_PER_NODE_S = 0.01
 READY_POLL_PER_SHARD_S = 0.0005
+STATUS_TIMEOUT_POLLS = 10
+"""A starting node gets this many polling intervals to answer."""
 SHARDS_LISTED_MAX = 20
 NOT_READY_ADVICE = (
     "; run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good"
@@ -268,11 +270,12 @@ class ClusterHandle(PlacementOperations, ABC):
         shards = range(META_SHARD, self.settings.shards + 1)
         leaders: dict[int, str] = {}
         lost: list[LostShard] = []
+        poll_s = ready_poll_s(len(self.nodes), self.settings.shards)
 
         async def is_decided() -> bool:
             """Report the progress, and return whether every shard has a leader or one is lost."""
             nonlocal leaders, lost
-            statuses = await self.status()
+            statuses = await self.status(max(STATUS_TIMEOUT_S, STATUS_TIMEOUT_POLLS * poll_s))
             leaders = current_leaders(status.reply for status in statuses if status.reply is not None)
             lost = self.lost_shards(statuses)
             if progress is not None:
@@ -280,9 +283,7 @@ class ClusterHandle(PlacementOperations, ABC):
             return bool(lost) or all(shard in leaders for shard in shards)
 
         try:
-            await poll_until(
-                is_decided, timeout_s, problem="", poll_s=ready_poll_s(len(self.nodes), self.settings.shards)
-            )
+            await poll_until(is_decided, timeout_s, problem="", poll_s=poll_s)
         except TenfoldError:  # The timeout's empty message is replaced with one that lists the shards.
             leaderless = [shard for shard in shards if shard not in leaders]
             raise await self._not_ready_error(leaderless, timeout_s) from None

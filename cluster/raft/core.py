@@ -324,6 +324,11 @@ class RaftCore(State):
         """Leave quiescence. A leader sends heartbeats, and a follower restarts its election timer."""
         quiescence.wake(self)
 
+    def sleep_until_woken(self) -> None:
+        """Stop the timers of a new core until `wake` or a message. That only delays elections."""
+        assert self.role is not LEADER and not self.leader, "a known leader decides when its shard is quiescent"
+        self.quiescent = True
+
     def snapshot_point(self) -> SnapshotPoint:
         """Return the index, term and configuration of a snapshot taken now, at the applied index."""
         term = self.log.term_at(self.applied_index)

@@ -191,10 +191,10 @@ class PeerEvents:
             replica.mark_dirty()
 
     def _shared_replicas(self, node: str) -> list[tuple[Replica, int]]:
-        """Return each local replica that has a peer replica on `node`, with that peer's id."""
+        """Return each local replica that has a peer replica on `node`, with that peer's id. None is dormant."""
         return [
             (replica, peer_id)
             for replica in self._shards.replicas.values()
             for peer_id, peer_node in replica.node_of.items()
-            if peer_node == node
+            if peer_node == node and not replica.is_dormant
         ]

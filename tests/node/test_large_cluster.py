@@ -6,6 +6,7 @@ import pytest
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.shard_map import first_map
+from tenfold.node.placement import staggered_start
 from tenfold.node.transport.distant_peers import FEATURE_HEARTBEAT_PAUSES, Contacts, find_distant_peers
 from tests.node.cluster_world import CLUSTER_ID, ClusterWorld
 
@@ -118,6 +119,21 @@ async def test_a_won_election_wakes_no_other_shard_of_its_node():
             assert bystanders and all(replica.core.quiescent for replica in bystanders)
             was_loser_woken |= not any(replica.core.quiescent for replica in loser.shards.led_replicas())
         assert world.leader(1) is winner and was_loser_woken
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("absent", [[], ["n3"]])
+async def test_many_shards_elect_their_leaders_a_few_at_a_time(absent, monkeypatch):
+    monkeypatch.setattr(staggered_start, "OVERLOAD_REPLICAS_MIN", 6)
+    monkeypatch.setattr(staggered_start, "WOKEN_PER_TICK_MAX", 1)
+    async with ClusterWorld(nodes=3, shards=40, limits=LIMITS) as world:
+        await world.crash(*absent)
+        await world.advance_time(0.2)
+        assert sum(replica.is_dormant for replica in world.nodes["n1"].shards.replicas.values()) > 20
+        for _ in range(2):
+            await world.until(lambda: all(map(world.leader, range(41))), "every shard has a leader")
+            await world.restart(*world.nodes, keep=True)
 
 
 @pytest.mark.long
