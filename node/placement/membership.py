@@ -25,6 +25,9 @@ from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.transport.peers import Peers
 from tenfold.proto.gen import meta_pb2, peer_pb2
 
+CONNECTING_PER_PEER_S = 0.5
+"""A large cluster may take this long for each peer to connect its nodes."""
+
 log = structlog.get_logger("members")
 
 
@@ -53,6 +56,8 @@ class MemberMonitor:
         self._wake_driver = wake
         self._clock = clock
         self._limits = limits
+        self._started_at = clock.monotonic()
+        self._heard: set[str] = set()  # The peers whose heartbeats any check has seen.
         self._quarantined: dict[str, int] = {}  # By node: its number of quarantined replicas at the last check.
 
     async def run(self) -> None:
@@ -79,10 +84,13 @@ class MemberMonitor:
         if shard_map is None:
             return
         now = self._clock.monotonic()
+        self._heard.update(self._heartbeats)
         states = {member.node: state_of(member) for member in shard_map.members}
         for node in states:
             heartbeat = self._heartbeats.get(node)
-            if node == self._shards.node:
+            if node == self._shards.node or (
+                states[node] is MemberState.UP and self._may_still_be_connecting(node, now)
+            ):
                 detector.record_contact(node, now)
             elif heartbeat is not None and not heartbeat.lost:
                 # `lost` means that the node lost its disk and has not rejoined yet. It must not become up, because all
@@ -91,6 +99,14 @@ class MemberMonitor:
         for node, state in detector.check(now, states):
             await self._record_state(node, states[node], state)
         self._check_quarantined_counts()
+
+    def _may_still_be_connecting(self, node: str, now: float) -> bool:
+        """Return whether this node has just started in a large cluster, and the peer's turn to connect may yet come.
+
+        Calling it suspect, and then up again, would send two more shard maps to every node.
+        """
+        is_early = now - self._started_at < CONNECTING_PER_PEER_S * len(self._peers.members())
+        return is_early and self._peers.is_large_cluster and node not in self._heard
 
     def _check_quarantined_counts(self) -> None:
         """Wake the driver if any node's number of quarantined replicas has changed since the last check."""

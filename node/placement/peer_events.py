@@ -19,6 +19,7 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.raft.messages import Message
 from tenfold.node.placement.local_shards import LocalShards
+from tenfold.node.placement.step_downs import BUCKETS, changed_buckets
 from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.snapshot_installer import SnapshotInstaller
 from tenfold.node.transport.peers import Peers
@@ -102,8 +103,8 @@ class PeerEvents:
     def on_heartbeat(self, node: str, heartbeat: peer_pb2.NodeHeartbeat) -> None:
         """Count a node heartbeat for every shard that the peer leads, and fetch the peer's map if it is newer.
 
-        The shards shared with the peer are woken if it has restarted, and those that it leads if it has stepped down
-        in any. Its first heartbeat lets new shards hold their first election.
+        The shards shared with the peer are woken if it has restarted, and those in which it may have stepped down
+        (`step_downs.py`). Its first heartbeat lets new shards hold their first election.
         """
         previous = self.heartbeats.get(node)
         self.heartbeats[node] = heartbeat
@@ -118,12 +119,12 @@ class PeerEvents:
                 replica.campaign_if_new_shard()
         elif previous.incarnation != heartbeat.incarnation:
             self._wake_shared_replicas(node)
-        has_stepped_down = previous is not None and previous.step_downs != heartbeat.step_downs
+        buckets = () if previous is None else changed_buckets(previous, heartbeat)
         now = self._clock.monotonic()
         for replica in self._shards.replicas.values():
             core = replica.core
             if core.quiescent and replica.node_of.get(core.leader) == node:
-                if has_stepped_down:
+                if replica.shard % BUCKETS in buckets:
                     core.wake()
                     replica.mark_dirty()
                 else:

@@ -18,10 +18,10 @@ RECONNECT_WAITS_S = (0.05, 0.1, 0.2)
 """The delays between attempts in a small cluster. The last one repeats."""
 PEERS_PER_WAIT = 4
 """In a large cluster, the delays are multiplied by the number of peers divided by this."""
-HANDSHAKES_MAX = 2
+HANDSHAKES_MAX = 1
 """How many handshakes a node of a large cluster starts at a time."""
-HANDSHAKE_TIMEOUT_FACTOR = 3
-"""How many times longer a handshake may take in a large cluster."""
+HANDSHAKE_TIMEOUT_FACTOR = 10
+"""How many times longer a handshake may take there. An unreachable peer fails sooner, when its connection does."""
 
 
 class Rank(NamedTuple):
@@ -29,7 +29,7 @@ class Rank(NamedTuple):
 
     timeouts: int
     """Peers that do not answer go last, so that they cannot keep all turns to themselves."""
-    is_distant: bool
+    shares_no_shard: bool
     tie_break: float
     """Random, or all nodes would dial the same peer first."""
 
@@ -48,6 +48,10 @@ class ConnectPacer:
     def handshake_timeout_s(self) -> float:
         return self._handshake_timeout_s * (HANDSHAKE_TIMEOUT_FACTOR if is_large(self._peer_count()) else 1)
 
+    def draw_phase(self) -> float:
+        """Return a number in [0, 1), by which a link's periodic work is spread over its period."""
+        return self._random.random()
+
     def retry_delay_s(self, attempt: int) -> float:
         """Return the delay after an attempt. `attempt` counts from 0 since the link was last up."""
         delay_s = RECONNECT_WAITS_S[min(attempt, len(RECONNECT_WAITS_S) - 1)]
@@ -56,14 +60,14 @@ class ConnectPacer:
             return delay_s
         return delay_s * peer_count / PEERS_PER_WAIT * self._random.uniform(0.5, 1)
 
-    async def begin_handshake(self, go: asyncio.Event, *, timeouts: int, is_distant: bool) -> None:
+    async def begin_handshake(self, go: asyncio.Event, *, timeouts: int, shares_shard: bool) -> None:
         """Wait for a turn, which `end_handshake` must end. `timeouts` counts those since the link was last up.
 
         The link jumps the queue by setting `go`, as it does when its peer has just connected: that peer is alive, and
         has already waited for a turn of its own.
         """
         if is_large(self._peer_count()) and not go.is_set():
-            self._waiting[go] = Rank(timeouts, is_distant, self._random.random())
+            self._waiting[go] = Rank(timeouts, not shares_shard, self._random.random())
             asyncio.get_running_loop().call_soon(self._grant_turns)  # Links that were created together all compete.
             await go.wait()
             if self._waiting.pop(go, None) is None:  # `_grant_turns` has counted it.

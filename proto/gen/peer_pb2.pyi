@@ -146,6 +146,7 @@ class NodeHeartbeat(_message.Message):
     STOPPING_FIELD_NUMBER: _builtins.int
     LOST_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
+    STEP_DOWNS_BY_BUCKET_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
     step_downs: _builtins.int
     """changes whenever this node stops leading a shard; up to 0.7.0, the number that it leads"""
@@ -157,6 +158,8 @@ class NodeHeartbeat(_message.Message):
     """the node is transferring its leaderships and accepts no new ones"""
     lost: _builtins.bool
     """the node lost its data and has not rejoined yet; place no replica on it"""
+    step_downs_by_bucket: _builtins.bytes
+    """only with many shards; see node/placement/step_downs.py"""
     @_builtins.property
     def health(self) -> Global___HealthReport:
         """releases up to 0.7.0 send none"""
@@ -171,10 +174,11 @@ class NodeHeartbeat(_message.Message):
         stopping: _builtins.bool = ...,
         lost: _builtins.bool = ...,
         health: Global___HealthReport | None = ...,
+        step_downs_by_bucket: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "lost", b"lost", "quarantined", b"quarantined", "step_downs", b"step_downs", "stopping", b"stopping"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "lost", b"lost", "quarantined", b"quarantined", "step_downs", b"step_downs", "step_downs_by_bucket", b"step_downs_by_bucket", "stopping", b"stopping"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

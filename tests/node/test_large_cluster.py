@@ -5,29 +5,16 @@ from dataclasses import replace
 import pytest
 
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.ring.shard_map import first_map
-from tenfold.node.placement import staggered_start
-from tenfold.node.transport.distant_peers import FEATURE_HEARTBEAT_PAUSES, Contacts, find_distant_peers
-from tests.node.cluster_world import CLUSTER_ID, ClusterWorld
+from tenfold.cluster.membership.state import MemberState, state_of
+from tenfold.cluster.raft.messages import NOBODY
+from tenfold.cluster.raft.state import become_follower
+from tenfold.node.placement import staggered_start, step_downs
+from tenfold.node.transport.distant_peers import FEATURE_HEARTBEAT_PAUSES, Contacts
+from tests.node.cluster_world import ClusterWorld
 
 NODES = 16
 PAUSE_S = 1.5
 LIMITS = replace(DEFAULT, driver_ms=3_600_000)
-
-
-def map_of(nodes, shards):
-    return first_map(CLUSTER_ID, [(f"n{number}", f"host:{number}", "") for number in range(nodes)], shards, 3, 64)
-
-
-def test_only_nodes_of_a_large_cluster_that_share_no_shard_are_distant():
-    assert not any(find_distant_peers(map_of(9, 1), f"n{number}") for number in range(9))
-    shard_map = map_of(30, 12)
-    distant = {member.node: find_distant_peers(shard_map, member.node) for member in shard_map.members}
-    assert sum(map(len, distant.values())) > 30 * 29 / 2
-    assert all(node in distant[peer] for node, peers in distant.items() for peer in peers)
-    for row in shard_map.shards:
-        holders = {replica.node for replica in row.replicas}
-        assert not any(distant[node] & holders for node in holders)
 
 
 def test_a_pausing_peer_counts_as_heard_only_while_another_is_and_until_its_pause_ends():
@@ -53,7 +40,8 @@ def silent_peers(node):
 
 
 def distant_pair(world):
-    return next((name, min(far)) for name in world.names if (far := find_distant_peers(world.map(), name)))
+    """Return two nodes without replicas."""
+    return [name for name, node in world.nodes.items() if not node.shards.replicas][:2]
 
 
 @pytest.mark.long
@@ -68,6 +56,12 @@ async def test_distant_peers_get_few_heartbeats_and_still_notice_failures():
             await world.advance_time(0.2)
             assert not any(map(silent_peers, world.nodes.values()))
         assert link.frames_sent - frames_before <= 6 / PAUSE_S + 1
+
+        leader = world.leader(1)
+        followers = set(leader.shards.replicas[1].node_of.values()) - {leader.config.node}
+        for follower in followers:
+            assert not leader.peers._links[follower].heartbeat_pause_s
+            assert not world.nodes[follower].peers._links[leader.config.node].heartbeat_pause_s
 
         world.partition(far)
         await world.advance_time(1.1)
@@ -89,6 +83,21 @@ async def test_distant_peers_get_few_heartbeats_and_still_notice_failures():
 
 @pytest.mark.long
 @pytest.mark.virtual_time
+async def test_a_member_that_has_yet_to_connect_becomes_suspect_only_after_the_start():
+    async with ClusterWorld(nodes=NODES, shards=2, limits=LIMITS) as world:
+        late, _ = distant_pair(world)
+        await world.crash(late)
+
+        def suspects():
+            return [member.node for member in world.map().members if state_of(member) is MemberState.SUSPECT]
+
+        await world.advance_time(6)
+        assert world.leader(0) and not suspects()
+        await world.until(lambda: suspects() == [late], "it is suspect")
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
 async def test_a_distant_peer_of_an_older_release_gets_every_heartbeat():
     async with ClusterWorld(nodes=NODES, shards=2, limits=LIMITS) as world:
         name, far = distant_pair(world)
@@ -103,7 +112,9 @@ async def test_a_distant_peer_of_an_older_release_gets_every_heartbeat():
 
 @pytest.mark.long
 @pytest.mark.virtual_time
-async def test_a_won_election_wakes_no_other_shard_of_its_node():
+@pytest.mark.parametrize("has_buckets", [False, True])
+async def test_a_step_down_wakes_the_shards_of_its_bucket_and_a_won_election_wakes_none(has_buckets, monkeypatch):
+    monkeypatch.setattr(step_downs, "SHARDS_MIN", 1 if has_buckets else 100)
     async with ClusterWorld(nodes=3, shards=6, limits=replace(LIMITS, prefer_after_ms=60_000)) as world:
         replicas = [replica for node in world.nodes.values() for replica in node.shards.replicas.values()]
         await world.until(lambda: all(replica.core.quiescent for replica in replicas), "all shards are idle")
@@ -118,7 +129,22 @@ async def test_a_won_election_wakes_no_other_shard_of_its_node():
             await world.advance_time(0.05)
             assert bystanders and all(replica.core.quiescent for replica in bystanders)
             was_loser_woken |= not any(replica.core.quiescent for replica in loser.shards.led_replicas())
-        assert world.leader(1) is winner and was_loser_woken
+        assert world.leader(1) is winner and was_loser_woken != has_buckets
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("shards_min", [1, 100])
+async def test_quiescent_followers_notice_a_step_down_of_which_no_message_tells_them(shards_min, monkeypatch):
+    monkeypatch.setattr(step_downs, "SHARDS_MIN", shards_min)
+    async with ClusterWorld(nodes=3, shards=2, limits=LIMITS) as world:
+        replicas = [node.shards.replicas[1] for node in world.nodes.values()]
+        await world.until(lambda: all(replica.core.quiescent for replica in replicas), "the shard is idle")
+        leader = world.leader(1).shards.replicas[1]
+        become_follower(leader.core, leader.core.term, NOBODY)
+        leader.mark_dirty()
+        await world.advance_time(0.6)
+        assert not any(replica.core.quiescent for replica in replicas)
 
 
 @pytest.mark.long

@@ -36,6 +36,8 @@ CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 EXCHANGE_TIMEOUT_S = 0.5
 ROUND_GAP_PER_SIBLING_S = 0.1
 """Among many siblings, a process exchanges with all of them at most once in this time multiplied by their number."""
+SETTLING_S = 0.5
+"""It also waits until its report has not changed for this long. While a cluster starts, it changes all the time."""
 FETCHED_AT_ONCE = 3
 """How many of many siblings a starting process asks for their sockets at a time."""
 BIND_LOCK_WAIT_S = 5.0
@@ -100,6 +102,7 @@ class Siblings:
         self._failed: dict[str, bool] = {}  # the siblings whose exchange must be repeated, and whether with sockets
         self._is_report_due = False
         self._next_round_at_s = 0.0
+        self._report_changed_at_s = 0.0
         self._tasks: set[asyncio.Task[object]] = set()
         self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._listener.setblocking(False)
@@ -153,20 +156,23 @@ class Siblings:
     def announce_report(self) -> None:
         """Send this process's report, which has changed, to all siblings: now, or when the next round is due."""
         self._is_report_due = True
+        self._report_changed_at_s = time.monotonic()
         self.check(polls=False)
 
     def check(self, *, polls: bool) -> None:
         """Start the exchanges that are due. Call this periodically. With `polls`, also fetch some fresh reports."""
         has_many = is_large(len(self._names))
         due: dict[str, bool] = {}
-        if not has_many or time.monotonic() >= self._next_round_at_s:
+        now = time.monotonic()
+        has_settled = now >= self._report_changed_at_s + SETTLING_S
+        if not has_many or (has_settled and now >= self._next_round_at_s):
             if self._is_report_due or (polls and not has_many):
                 names = self._list_sibling_names()
                 due = dict.fromkeys(names, not is_large(len(names)))
             due |= self._failed
             self._failed = {}
             self._is_report_due = False
-            self._next_round_at_s = time.monotonic() + ROUND_GAP_PER_SIBLING_S * len(due)
+            self._next_round_at_s = now + ROUND_GAP_PER_SIBLING_S * len(due)
         if polls and is_large(len(self._names)):
             due.setdefault(random.choice(self._names), False)
         if due:
@@ -198,8 +204,10 @@ class Siblings:
                     await self._receive(link)
         except ConnectionRefusedError:  # the sibling has just exited
             pass
-        except (OSError, msgspec.DecodeError):
-            self._failed[name] = with_sockets or self._failed.get(name, False)
+        except (OSError, msgspec.DecodeError) as error:
+            # After a timeout, a report is waiting for the sibling. Only its answer is lost.
+            if with_sockets or not isinstance(error, TimeoutError):
+                self._failed[name] = with_sockets or self._failed.get(name, False)
 
     def _accept(self) -> None:
         """Accept one sibling's connection, and answer it in the background."""

@@ -18,9 +18,9 @@ class Attempts:
         self.go = {}
         self.tasks = []
 
-    def add(self, name, timeouts=0, is_distant=False):
+    def add(self, name, timeouts=0, shares_shard=True):
         async def attempt():
-            await self.pacer.begin_handshake(self.go[name], timeouts=timeouts, is_distant=is_distant)
+            await self.pacer.begin_handshake(self.go[name], timeouts=timeouts, shares_shard=shares_shard)
             self.begun.append(name)
 
         self.go[name] = asyncio.Event()
@@ -49,7 +49,7 @@ def test_a_large_cluster_backs_off_with_jitter():
 async def test_few_handshakes_run_at_once_and_peers_that_never_answer_go_last():
     attempts = Attempts(pacer_for(49))
     attempts.add("hung", timeouts=1)
-    attempts.add("distant", is_distant=True)
+    attempts.add("distant", shares_shard=False)
     for name in range(HANDSHAKES_MAX):
         attempts.add(name)
     await attempts.settle()
@@ -64,8 +64,8 @@ async def test_a_link_whose_peer_has_connected_jumps_the_queue_and_is_counted():
     attempts = Attempts(pacer_for(49))
     for name in range(HANDSHAKES_MAX):
         attempts.add(name)
-    attempts.add("greeted", is_distant=True)
-    attempts.add("other", is_distant=True)
+    attempts.add("greeted", shares_shard=False)
+    attempts.add("other", shares_shard=False)
     await attempts.settle()
     attempts.go["greeted"].set()
     await attempts.settle()
