@@ -19,6 +19,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import accumulate
@@ -256,7 +257,7 @@ class Sample(msgspec.Struct, array_like=True, gc=False):
     ended: float
     operations: int = 0
     failure: str = ""
-    """The name of its error code, or UNFINISHED."""
+    """The name of its error code or exception, or UNFINISHED."""
 
     @property
     def latency_s(self) -> float:
@@ -264,16 +265,21 @@ class Sample(msgspec.Struct, array_like=True, gc=False):
 
 
 async def record_open_loop(
-    operation: Operation, offsets_s: Sequence[float], timeout_s: float | None = None
+    operation: Operation,
+    offsets_s: Sequence[float],
+    timeout_s: float | None = None,
+    expected_errors: tuple[type[Exception], ...] = (),
 ) -> list[Sample]:
     """Start a request at each of the rising offsets from now, and return a sample of each once all have ended.
 
-    A TenfoldError is recorded as a failure, and any other exception is raised. After `timeout_s`, the remaining
-    requests are cancelled and recorded as UNFINISHED.
+    A TenfoldError or one of `expected_errors` is recorded as a failure. Any other exception ends the loop at once, and
+    is raised. After `timeout_s`, the remaining requests are cancelled and recorded as UNFINISHED.
     """
     clock = time.perf_counter
     start = clock()
     samples: list[Sample] = []
+    crashes: list[Exception] = []
+    timeout = asyncio.timeout(timeout_s)
 
     async def send(due: float) -> None:
         sample = Sample(due, sent=clock(), ended=due, failure=UNFINISHED)
@@ -283,19 +289,22 @@ async def record_open_loop(
             sample.failure = ""
         except TenfoldError as error:
             sample.failure = error.code.name
+        except expected_errors as error:
+            sample.failure = type(error).__name__
+        except Exception as error:
+            if not crashes and not timeout.expired():
+                timeout.reschedule(0)
+            crashes.append(error)
         finally:
             sample.ended = clock()
 
-    timeout = asyncio.timeout(timeout_s)
-    try:
+    with suppress(TimeoutError):
         async with timeout:
             await run_open_loop(send, offsets_s)
-    except TimeoutError:
-        if not timeout.expired():
-            raise
-        now = clock()
-        samples += [Sample(start + offset_s, now, now, failure=UNFINISHED) for offset_s in offsets_s[len(samples) :]]
-    return samples
+    if crashes:
+        raise crashes[0]
+    now = clock()
+    return samples + [Sample(start + offset_s, now, now, failure=UNFINISHED) for offset_s in offsets_s[len(samples) :]]
 
 
 async def measure_open_loop(operation: Operation, rate_per_s: float, usage: ProcessUsage, *, seconds: float) -> Phase:

@@ -93,6 +93,10 @@ def _load_points(report: Document) -> Iterator[Point]:
             yield _ranged_point(step, "", settings, metric)
         if failures := sum(dict(step["failures"]).values()):
             yield Point("", settings, FAILURES, failures)
+    for row in report["zones"]:
+        name = f"{row['request']} from {row['zone']}, leader in {row['leaders']}"
+        name += f", {row['down']} down" if row["down"] else ""
+        yield _ranged_point(row, name, (("replicas", row["replicas"]),), "p50_ms")
 
 
 def _ranged_point(row: Document, name: str, settings: Settings, metric: str) -> Point:

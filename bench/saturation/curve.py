@@ -1,8 +1,9 @@
 """The figures of a curve's steps, and the choice of the next rate.
 
-Rates come from one fixed series, so that the steps of different clusters and runs can be compared. The rate doubles
-until it is twice the peak. The rates around the peak are then filled in. If one of them raises the peak, the search
-goes on, so a single stall of the host does not end a curve.
+The rate doubles until the cluster is saturated. One step then offers twice the peak, and the rates around the peak are
+filled in. If one of them raises the peak, the search goes on, so a single stall of the host does not end a curve.
+
+Except for twice the peak, rates come from one fixed series, so that different clusters and runs can be compared.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ RATES_PER_S = tuple(
 )
 """Like the Renard series R10: every third rate is twice as high."""
 OVERLOAD_FACTOR = 1.95
-"""Twice the peak, with a margin for the few requests that end just after a window."""
+OVERLOAD_FACTOR_MAX = 2.2
+"""A rate between these two multiples of the peak counts as twice the peak."""
 SATURATED_FACTOR = 1.1
 """A rate that is this many times the peak is certainly more than the cluster serves."""
 KNEE_SHARE = 0.6
@@ -162,9 +164,12 @@ class Curve:
         peak = self.peak_per_s
         if not peak or len(self.steps) >= STEPS_MAX:
             return None
+        if self.saturated is None:
+            return rate_at_least(OVERLOAD_FACTOR * peak)
+        if self.overloaded is None or self.overloaded.offered_per_s > OVERLOAD_FACTOR_MAX * peak:
+            return float(f"{(OVERLOAD_FACTOR + OVERLOAD_FACTOR_MAX) / 2 * peak:.3g}")
         saturated_rate = rate_at_least(SATURATED_FACTOR * peak)
         knee = [rate for rate in RATES_PER_S if KNEE_SHARE * peak <= rate <= saturated_rate]
-        # From the top, because a higher peak makes the lower rates unnecessary.
-        wanted = [rate_at_least(OVERLOAD_FACTOR * peak), *reversed(knee)]
         measured = {step.offered_per_s for step in self.steps}
-        return next((rate for rate in wanted if rate not in measured), None)
+        # From the top, because a higher peak makes the lower rates unnecessary.
+        return next((rate for rate in reversed(knee) if rate not in measured), None)

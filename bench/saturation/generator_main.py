@@ -13,14 +13,16 @@ import gc
 import socket
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from random import Random
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import msgspec
 import uvloop
 
 from tenfold.bench.load import Operation, Sample, record_open_loop
+from tenfold.bench.saturation.workload_file import FileLoad, FileSteps
 from tenfold.bench.saturation.workloads import WORKLOADS, Load
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
@@ -34,9 +36,13 @@ ALLOCATIONS_PER_COLLECTION = 100_000
 
 
 class Start(msgspec.Struct):
+    """Be number `generator` of `generators`, with a client in `zone` of the cluster in `directory`."""
+
     directory: str
-    load: Load
-    generator: int
+    load: Load | FileLoad
+    zone: str
+    generators: int
+    generator: int = 0
 
 
 class Offer(msgspec.Struct):
@@ -64,22 +70,37 @@ async def receive_message(reader: asyncio.StreamReader, kind: type[Message]) -> 
     return msgspec.msgpack.decode(await reader.readexactly(length), type=kind)
 
 
-async def _answer(offer: Offer, operation: Operation, random: Random, writer: asyncio.StreamWriter) -> None:
+class _Requests(NamedTuple):
+    operation: Operation
+    expected_errors: tuple[type[Exception], ...] = ()
+    describe_error: Callable[[Exception], str] = repr
+
+
+def _create_requests(client: Client, start: Start) -> _Requests:
+    if isinstance(start.load, FileLoad):
+        steps = FileSteps(client, start.load, start.generator, start.generators)
+        return _Requests(steps.operation, steps.file.expected_errors, steps.file.describe)
+    return _Requests(WORKLOADS[start.load.service](client, start.load, start.generator).operation)
+
+
+async def _answer(offer: Offer, requests: _Requests, random: Random, writer: asyncio.StreamWriter) -> None:
     # A given number of uniform times is a Poisson process with that number of arrivals.
     spans = zip(offer.times, offer.times[1:], offer.counts, strict=False)
     due_times = sorted(random.uniform(start, end) for start, end, count in spans for _ in range(count))
     try:
         now = time.perf_counter()
-        reply = Reply(await record_open_loop(operation, [due - now for due in due_times], offer.give_up_at - now))
+        offsets_s = [due - now for due in due_times]
+        reply = Reply(
+            await record_open_loop(requests.operation, offsets_s, offer.give_up_at - now, requests.expected_errors)
+        )
     except Exception as error:
-        reply = Reply(error=f"{type(error).__name__}: {error}")
-    gc.collect()
+        reply = Reply(error=requests.describe_error(error))
     send_message(writer, reply)
 
 
 async def _serve(start: Start, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    async with Client.from_directory(start.directory) as client:
-        operation = WORKLOADS[start.load.service](client, start.load, start.generator).operation
+    async with Client.from_directory(start.directory, zone=start.zone) as client:
+        requests = _create_requests(client, start)
         random = Random(f"arrivals {start.generator}")
         gc.freeze()
         gc.set_threshold(ALLOCATIONS_PER_COLLECTION)
@@ -88,7 +109,7 @@ async def _serve(start: Start, reader: asyncio.StreamReader, writer: asyncio.Str
         try:
             while True:  # This keeps reading during an offer, to notice that the socket is closed.
                 offer = await receive_message(reader, Offer)
-                answers = [asyncio.create_task(_answer(offer, operation, random, writer))]
+                answers = [asyncio.create_task(_answer(offer, requests, random, writer))]
         finally:
             await cancel_and_wait(answers)
 

@@ -11,14 +11,14 @@ import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from pathlib import Path
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from tenfold.bench.instrumented_cluster import kill_and_wait
 from tenfold.bench.load import Sample
 from tenfold.bench.saturation import generator_main
 from tenfold.bench.saturation.generator_main import Offer, Reply, Start, receive_message, send_message
-from tenfold.bench.saturation.workloads import Load
 from tenfold.client.cli.output import Exit, fail
 
 EXIT_TIMEOUT_S = 5.0
@@ -57,12 +57,12 @@ class Generators:
 
 
 @asynccontextmanager
-async def start_generators(count: int, directory: Path, load: Load) -> AsyncIterator[Generators]:
-    """Run `count` generators, each with a client of the cluster in `directory`. None is left after the block."""
+async def start_generators(start: Start) -> AsyncIterator[Generators]:
+    """Run the generators that `start` describes. None is left after the block."""
     async with AsyncExitStack() as stack:
-        generators = [await stack.enter_async_context(_run_process()) for _ in range(count)]
+        generators = [await stack.enter_async_context(_run_process()) for _ in range(start.generators)]
         for number, generator in enumerate(generators):
-            send_message(generator.writer, Start(str(directory), load, number))
+            send_message(generator.writer, replace(start, generator=number))
         for generator in generators:
             await generator.receive()
         yield Generators(generators)

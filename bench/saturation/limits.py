@@ -15,12 +15,15 @@ from statistics import median_low
 from typing import NamedTuple
 
 from tenfold.bench.saturation.curve import Curve, Step
+from tenfold.bench.saturation.utilization import Utilization
 from tenfold.cluster.formats.counts import format_count
 
 BUSY_SHARE = 0.85
 """A resource is saturated if it is in use for this share of the time."""
 IDLE_SHARE = 0.5
 """A resource that is in use for less than this share cannot be what the requests mostly wait for."""
+REPLICATING_SHARE = 0.7
+"""It is below BUSY_SHARE, because a leader has nothing to replicate while a client sends its next batch."""
 NOTABLE_SHARE = 0.1
 
 
@@ -56,11 +59,15 @@ def _blame_lock(step: Step) -> Limit | None:
     )
 
 
+def _find_busiest_loops(use: Utilization) -> tuple[float, str, float]:
+    """Return the share of the busiest generator, and the name and the share of the busiest node."""
+    node = max(use.nodes, key=lambda name: use.nodes[name].running)
+    return max(loop.running for loop in use.generators), node, use.nodes[node].running
+
+
 def _blame_event_loop(step: Step) -> Limit | None:
     use = step.utilization
-    generator_share = max(loop.running for loop in use.generators)
-    node = max(use.nodes, key=lambda name: use.nodes[name].running)
-    node_share = use.nodes[node].running
+    generator_share, node, node_share = _find_busiest_loops(use)
     if max(generator_share, node_share) < BUSY_SHARE:
         return None
     if node_share >= generator_share:
@@ -80,10 +87,13 @@ def _blame_event_loop(step: Step) -> Limit | None:
 
 def _blame_host(step: Step) -> Limit | None:
     use = step.utilization
-    loops = [*use.generators, *use.nodes.values()]
+    generator_share = max(loop.runnable for loop in use.generators)
+    node_share = max(loop.runnable for loop in use.nodes.values())
     # Other programs can keep every core busy while ours mostly sleep. The host is then not what ours wait for.
-    wanted_cores = sum(loop.running + loop.waiting for loop in loops)
-    if use.host < BUSY_SHARE or wanted_cores < BUSY_SHARE:
+    is_work_always_ready = max(generator_share, node_share) >= BUSY_SHARE or generator_share + node_share >= 1
+    waiting_loops = sum(loop.waiting for loop in (*use.generators, *use.nodes.values()))
+    are_cores_scarce = use.host >= BUSY_SHARE or waiting_loops >= 1
+    if not (is_work_always_ready and are_cores_scarce):
         return None
     sharers = f"{format_count(len(use.nodes), 'node')} and {format_count(len(use.generators), 'generator')}"
     others = f" Other programs took {use.other_programs:.0%}." if use.other_programs >= NOTABLE_SHARE else ""
@@ -100,27 +110,40 @@ def _blame_disk(step: Step) -> Limit | None:
     busy = [
         share
         for node, share in use.syncing.items()
-        if share >= IDLE_SHARE and share + use.nodes[node].running >= BUSY_SHARE
+        if share >= IDLE_SHARE and share + use.nodes[node].runnable >= BUSY_SHARE
     ]
     if 2 * len(busy) <= len(use.nodes):
         return None
     return Limit(
         Resource.DISK,
         f"The limit was the disk: {len(busy)} of {format_count(len(use.nodes), 'node')} waited for fsync about "
-        f"{median_low(busy):.0%} of the time, and no CPU was saturated.",
+        f"{median_low(busy):.0%} of the time, and no event loop was saturated.",
     )
 
 
 def _blame_link(step: Step) -> Limit | None:
     use = step.utilization
     are_disks_known = len(use.syncing) == len(use.nodes) > 1
-    work = (use.syncing[node] + loop.running + loop.waiting for node, loop in use.nodes.items())
-    if not are_disks_known or max(work) >= IDLE_SHARE or use.replicating < BUSY_SHARE:
+    work = (use.syncing[node] + loop.runnable for node, loop in use.nodes.items())
+    if not are_disks_known or max(work) >= IDLE_SHARE or use.replicating < REPLICATING_SHARE:
         return None
     return Limit(
         Resource.LINK,
         f"The limit was the link between the nodes: a leader waited for its followers in {use.replicating:.0%} of the "
         "samples, while every node's CPU and disk were mostly idle.",
+    )
+
+
+def _blame_alternation(step: Step) -> Limit | None:
+    """A client has one call in flight to each shard, so it and the node mostly work in turns."""
+    generator_share, node, node_share = _find_busiest_loops(step.utilization)
+    if generator_share + node_share < 1:
+        return None
+    return Limit(
+        Resource.GENERATOR if generator_share > node_share else Resource.NODE_CPU,
+        f"The limit was the CPU of the generator and of a node together: the generator ran {generator_share:.0%} of "
+        f"the time and {node} {node_share:.0%}, and a client waits for each batch before it sends the next. "
+        "More --generators may get more.",
     )
 
 
@@ -148,8 +171,13 @@ def find_limit(curve: Curve, *, is_built_in: bool) -> Limit:
         return Limit(Resource.UNKNOWN, "The limit is unknown, because no step saturated the cluster.")
     rules: list[Callable[[Step], Limit | None]] = [_blame_lock, _blame_event_loop, _blame_host]
     if is_built_in:
-        rules += [_blame_disk, _blame_link]
-    limit = next(filter(None, (rule(step) for rule in (*rules, _blame_failures))), _describe_unknown(step))
+        rules += [_blame_disk, _blame_link, _blame_alternation]
+    limit = (
+        next(filter(None, (rule(step) for rule in rules)), None)
+        or _blame_lock(curve.overloaded or step)  # At a low rate, the first backlog may be too short to tell.
+        or _blame_failures(step)
+        or _describe_unknown(step)
+    )
     if failed := sum(step.failures.values()):
         code = max(step.failures, key=step.failures.__getitem__)
         sentence = f"Of {format_count(step.requests, 'request')}, {failed:,} failed, most often with {code}."

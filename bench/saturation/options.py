@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Collection, Mapping
+from pathlib import Path
 from typing import Annotated, NamedTuple, cast, get_args
 
 import typer
 
 from tenfold.bench.options import BYTES, COUNT, parse_integers
 from tenfold.bench.saturation.distributions import Distribution
-from tenfold.bench.saturation.workloads import MIXES, WORKLOADS, Load
+from tenfold.bench.saturation.workload_file import FileLoad
+from tenfold.bench.saturation.workloads import MIXES, WORKLOADS, Load, draw_prefix
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.kv import Consistency
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import MIB
@@ -76,13 +78,12 @@ def refuse_options(options: Mapping[str, object], reason: str) -> None:
             raise invalid(f"--{name.replace('_', '-')}", reason)
 
 
-def draw_prefix() -> str:
-    """Return a start for the names of one run, which is valid for keys, locks, queues, topics and buckets."""
-    return f"tenfold-bench-{secrets.token_hex(4)}"
-
-
-def parse_load(workload: str, options: WorkloadOptions) -> Load:
+def parse_load(workload: str, options: WorkloadOptions) -> Load | FileLoad:
     """Return the settings of a workload. Raises InvalidArgument, also for an option that it has no use for."""
+    if is_workload_file(workload):
+        refuse_options(options._asdict(), "does not apply to a workload file, which chooses its own requests")
+        FileLoad(workload).read()  # A mistake in the file is reported before a cluster starts.
+        return FileLoad(str(Path(workload).absolute()))
     service = SERVICE_ALIASES.get(workload, workload)
     if service not in WORKLOADS:
         raise invalid("--workload", f"{workload!r} is not one of {', '.join(WORKLOADS)}, or a file that ends in .py")

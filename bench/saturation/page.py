@@ -14,9 +14,12 @@ from tenfold.bench.saturation.results import (
     Results,
     format_rate,
     format_step,
+    format_zone_latency,
+    group_by_zone,
     has_collapsed,
 )
-from tenfold.chaos.base.report.markup import Html, details, element, section, table
+from tenfold.bench.saturation.zones import REQUESTS, Placement, ZoneLatency
+from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
 from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
 
 TICKS_MAX = 6
@@ -36,15 +39,17 @@ def write_page(path: Path, results: Results) -> None:
         _render_latency(page, results, "Median latency", lambda step: step.p50_ms),
         _render_latency(page, results, "p99 latency", lambda step: step.p99_ms),
     )
-    page.write(path, _build_heading(results), [latency, _render_overload(page, results), _render_steps(results)])
+    sections = [_render_zones(results), latency, _render_overload(page, results), _render_steps(results)]
+    page.write(path, _build_heading(results), sections)
 
 
 def _build_heading(results: Results) -> Heading:
-    is_as_expected = all(curve.peak_per_s and not has_collapsed(curve) for curve in results.curves)
+    copes_with_overload = all(curve.peak_per_s and not has_collapsed(curve) for curve in results.curves)
+    are_zones_within = all(latency.is_within for placement in results.placements for latency in placement.latencies)
     return Heading(
         subject=f"Workload: {results.workload}.",
         verdict="Your load",
-        tone="good" if is_as_expected else "warning",
+        tone="good" if copes_with_overload and are_zones_within else "warning",
         sentence="How much the cluster carries, and what limits it.",
         notes=[
             (element("strong", f"{format_replicas(curve.replicas)}."), " ", results.describe(curve))
@@ -89,9 +94,29 @@ def _render_overload(page: Page, results: Results) -> Html:
     ticks = _rate_ticks(max(curve.steps[-1].offered_per_s for curve in results.curves))
     return section(
         title,
-        "A line that stays level copes with overload. One that falls wastes work on its backlog.",
+        "A line that stays level copes with overload. It should keep 80% of its peak at twice that rate.",
         page.chart(CurveChart(title, series, ticks, is_latency=False)),
     )
+
+
+def _render_zones(results: Results) -> Html | None:
+    if not results.placements:
+        return None
+    return section(
+        "What each zone waits",
+        f"One caller at a time. {results.describe_zones()} Any others are marked.",
+        [_render_placement(results, placement) for placement in results.placements],
+    )
+
+
+def _render_placement(results: Results, placement: Placement) -> Html:
+    def render_cell(latency: ZoneLatency) -> Content:
+        text = format_zone_latency(latency)
+        return text if latency.is_within else badge(text, "warning")
+
+    rows = [[zone, *map(render_cell, latencies)] for zone, latencies in group_by_zone(placement).items()]
+    figures = table(("client in", *REQUESTS), rows, numbers=REQUESTS) if rows else None
+    return element("article", element("h3", results.name_placement(placement)), figures)
 
 
 def _render_steps(results: Results) -> Html:

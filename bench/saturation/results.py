@@ -5,11 +5,14 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import groupby
+from operator import attrgetter
 
 from tenfold.bench.replication.findings import format_ms
 from tenfold.bench.replication.plan import format_replicas
 from tenfold.bench.saturation.curve import Curve, Step
 from tenfold.bench.saturation.limits import Limit, find_limit
+from tenfold.bench.saturation.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
 from tenfold.client.cli.output import render_table
 
 OVERLOAD_SHARE_MIN = 0.8
@@ -38,6 +41,16 @@ def format_step(step: Step) -> list[str]:
     ]
 
 
+def format_zone_latency(latency: ZoneLatency) -> str:
+    """Return the median with its minimum, such as "12.4 ms (10)"."""
+    return f"{format_ms(latency.measured.median)} ({latency.minimum_ms:g})"
+
+
+def group_by_zone(placement: Placement) -> dict[str, list[ZoneLatency]]:
+    """Return the latencies of each client zone, in the order of REQUESTS."""
+    return {zone: list(latencies) for zone, latencies in groupby(placement.latencies, attrgetter("zone"))}
+
+
 def has_collapsed(curve: Curve) -> bool:
     return curve.overload_share is not None and curve.overload_share < OVERLOAD_SHARE_MIN
 
@@ -49,6 +62,7 @@ class Results:
     workload: str
     is_built_in: bool
     curves: Sequence[Curve]
+    placements: Sequence[Placement] = ()
 
     def limit(self, curve: Curve) -> Limit:
         return find_limit(curve, is_built_in=self.is_built_in)
@@ -73,7 +87,34 @@ class Results:
     def render_summary(self) -> str:
         answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
         blocks = [f"{format_replicas(curve.replicas)}\n{answer.fill(self.describe(curve))}" for curve in self.curves]
+        if self.placements:
+            blocks += [self._render_zones(), textwrap.fill(self.describe_zones(), SUMMARY_WIDTH)]
         return "\n\n".join([f"Workload: {self.workload}.", *blocks])
+
+    def name_placement(self, placement: Placement) -> str:
+        has_one_cluster = len(self.curves) == 1
+        return (
+            placement.describe()
+            if has_one_cluster
+            else f"{format_replicas(placement.replicas)}, {placement.describe()}"
+        )
+
+    def describe_zones(self) -> str:
+        latencies = [latency for placement in self.placements for latency in placement.latencies]
+        return (
+            "The theoretical minimum, in parentheses, counts only the round trips, and no CPU time or fsync. "
+            f"{sum(latency.is_within for latency in latencies)} of {len(latencies)} median latencies are within "
+            f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms of it."
+        )
+
+    def _render_zones(self) -> str:
+        rows = []
+        for placement in self.placements:
+            by_zone = group_by_zone(placement)
+            cells = [[zone, *map(format_zone_latency, latencies)] for zone, latencies in by_zone.items()]
+            first, *others = cells or [["-"] * (1 + len(REQUESTS))]
+            rows += [[self.name_placement(placement), *first], *([" ", *row] for row in others)]
+        return render_table(("cluster", "client in", *REQUESTS), rows)
 
     def render_steps(self) -> str:
         rows = [[str(curve.replicas), *format_step(step)] for curve in self.curves for step in curve.steps]
@@ -86,6 +127,7 @@ class Results:
                 {"replicas": curve.replicas, **step.to_document()} for curve in self.curves for step in curve.steps
             ],
             "curves": [self._curve_document(curve) for curve in self.curves],
+            "zones": [document for placement in self.placements for document in placement.to_documents()],
         }
 
     def _curve_document(self, curve: Curve) -> dict[str, object]:

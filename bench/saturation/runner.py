@@ -1,21 +1,25 @@
-"""Measure a curve on a running cluster, and remove the workload's data afterwards."""
+"""Measure a running cluster, and remove the workload's data afterwards."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from statistics import median
 
+from tenfold.bench.cluster import VALUE_BYTES
 from tenfold.bench.load import default_warmup_s
 from tenfold.bench.saturation.curve import Curve, Step, rate_at_least, summarize_step
-from tenfold.bench.saturation.generator_main import Offer
+from tenfold.bench.saturation.distributions import Distribution
+from tenfold.bench.saturation.generator_main import Offer, Start
 from tenfold.bench.saturation.generators import Generators, start_generators
+from tenfold.bench.saturation.results import format_step
 from tenfold.bench.saturation.utilization import measure_utilization, sleep_until
-from tenfold.bench.saturation.workloads import WORKLOADS, Load, Workload
+from tenfold.bench.saturation.workload_file import FileLoad
+from tenfold.bench.saturation.workloads import WORKLOADS, Load, Workload, draw_prefix
+from tenfold.bench.saturation.zones import Placement, ZoneSurvey
 from tenfold.client.cli.output import Exit, fail, note
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
@@ -38,6 +42,18 @@ GIVE_UP_S = DEFAULT.deadline_ms_default / 1000 + 2
 """A request that has not ended this long after its step is cancelled. Most reach their own deadline before."""
 REMOVAL_PAUSE_S = 0.5
 REMOVAL_TIMEOUT_S = 120.0
+ZONE_KEYS = 100
+"""Enough that one of them is in a shard that a given zone leads."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What is measured on each cluster. `zone` is that of the generators, and `seconds` the shortest window."""
+
+    load: Load | FileLoad
+    zone: str
+    generators: int
+    seconds: float
 
 
 @dataclass(slots=True)
@@ -47,7 +63,7 @@ class _Ramp:
     cluster: LocalCluster
     client: Client
     generators: Generators
-    load: Load
+    load: Load | FileLoad
     seconds: float
     latency_s: float = 0.0
 
@@ -94,45 +110,64 @@ class _Ramp:
 
     async def _count_lock_waiters(self) -> dict[str, int]:
         """Return the number of waiters by lock, or nothing if the workload takes no locks or the nodes are too busy."""
-        if self.load.service == "lock":
+        if isinstance(self.load, FileLoad) or self.load.service == "lock":
             with suppress(TenfoldError):
-                locks = await self.client.lock.list(self.load.prefix)
+                locks = await self.client.lock.list("" if isinstance(self.load, FileLoad) else self.load.prefix)
                 return {lock.name: lock.waiters_count for lock in locks if lock.waiters_count}
         return {}
 
 
-async def measure_curve(cluster: LocalCluster, client: Client, load: Load, generators: int, seconds: float) -> Curve:
-    """Raise the rate until the curve is complete, and print each step. The workload's data must be prepared."""
+async def measure_cluster(cluster: LocalCluster, plan: Plan, *, is_temporary: bool) -> tuple[Curve, list[Placement]]:
+    """Measure the latencies of a cluster's zones, if it has any, and then its curve.
+
+    Only a temporary cluster has its leaders moved and its nodes killed. Any other has the data removed afterwards.
+    """
+    async with Client.from_directory(cluster.directory, zone="") as client, AsyncExitStack() as stack:
+
+        async def prepare(load: Load) -> Workload:
+            workload = WORKLOADS[load.service](client, load)
+            if not is_temporary:
+                stack.push_async_callback(_remove_despite_interrupt, workload, load.prefix)
+            await workload.prepare()
+            return workload
+
+        placements = []
+        if any(entry.zone for entry in cluster.settings.nodes):
+            keys = await prepare(_zone_keys(plan.load))
+            survey = await ZoneSurvey.create(cluster, keys.names, keys.draw_value())
+            placements = await (survey.measure_every_placement() if is_temporary else survey.measure_as_it_is())
+        await (plan.load.run_setup(client) if isinstance(plan.load, FileLoad) else prepare(plan.load))
+        return await _measure_curve(cluster, client, plan), placements
+
+
+def _zone_keys(load: Load | FileLoad) -> Load:
+    """Return the keys on which the zones are measured. Their values are as large as those of a load on keys."""
+    size = load.value_bytes if isinstance(load, Load) and load.service == "kv" else VALUE_BYTES
+    return Load("kv", draw_prefix(), "get", "put", 0.0, ZONE_KEYS, size, Distribution.UNIFORM)
+
+
+async def _measure_curve(cluster: LocalCluster, client: Client, plan: Plan) -> Curve:
+    """Raise the rate until the curve is complete, and print each step."""
     curve = Curve(cluster.settings.replication_factor)
-    async with start_generators(generators, cluster.directory, load) as running:
-        ramp = _Ramp(cluster, client, running, load, seconds)
+    async with start_generators(Start(str(cluster.directory), plan.load, plan.zone, plan.generators)) as generators:
+        ramp = _Ramp(cluster, client, generators, plan.load, plan.seconds)
         await ramp.calibrate()
         rate_per_s: float | None = rate_at_least(FIRST_RATE_SHARE / ramp.latency_s)
         while rate_per_s is not None:
             step = await ramp.measure_step(rate_per_s)
-            note(
-                f"bench: offered {rate_per_s:,g}/s, served {round(step.served_per_s, 1):,g}/s, "
-                f"p50 {step.p50_ms:,.1f} ms, p99 {step.p99_ms:,.1f} ms"
-            )
+            offered, served, p50, p99, *_ = format_step(step)
+            note(f"bench: offered {offered}/s, served {served}/s, p50 {p50}, p99 {p99}")
             curve.add(step)
             rate_per_s = curve.next_rate()
     return curve
 
 
-@asynccontextmanager
-async def prepared_data(client: Client, load: Load, *, must_remove: bool) -> AsyncIterator[None]:
-    """Create the workload's data. With `must_remove`, delete it after the block, however that ends."""
-    workload = WORKLOADS[load.service](client, load)
+async def _remove_despite_interrupt(workload: Workload, prefix: str) -> None:
+    removal = asyncio.create_task(_remove_data(workload, prefix))
     try:
-        await workload.prepare()
-        yield
+        await asyncio.shield(removal)
     finally:
-        if must_remove:
-            removal = asyncio.create_task(_remove_data(workload, load.prefix))
-            try:
-                await asyncio.shield(removal)
-            finally:
-                await removal  # The first Ctrl-C may come only now. Further ones are ignored.
+        await removal  # The first Ctrl-C may come only now. Further ones are ignored.
 
 
 async def _remove_data(workload: Workload, prefix: str) -> None:

@@ -24,7 +24,7 @@ from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.types import META_SHARD
 from tenfold.proto.gen import node_pb2
 
-STATUS_SAMPLES = 6
+STATUS_SAMPLES = 11
 """How often the nodes are asked for their status in a window. Each request costs them a little time."""
 
 
@@ -33,6 +33,10 @@ class LoopTime(NamedTuple):
 
     running: float
     waiting: float
+
+    @property
+    def runnable(self) -> float:
+        return self.running + self.waiting
 
 
 @dataclass(frozen=True, slots=True)

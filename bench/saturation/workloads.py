@@ -7,6 +7,7 @@ running cluster, and can find its data again however the run has ended.
 from __future__ import annotations
 
 import asyncio
+import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Mapping
 from itertools import count
@@ -49,6 +50,11 @@ MIXES: Mapping[str, Mix] = MappingProxyType(
         "f": Mix(0.5, Distribution.ZIPF, write="read-modify-write"),
     }
 )
+
+
+def draw_prefix() -> str:
+    """Return a start for the names of one run, which is valid for keys, locks, queues, topics and buckets."""
+    return f"tenfold-bench-{secrets.token_hex(4)}"
 
 
 class Load(msgspec.Struct, frozen=True, tag=True):
@@ -95,14 +101,14 @@ class Workload(ABC):
         self._load = load
         self._generator = generator
         self._random = Random(generator)
-        self._names = [f"{load.prefix}-{number:07d}" for number in range(load.keys)]
+        self.names = [f"{load.prefix}-{number:07d}" for number in range(load.keys)]
         self._choose_index = create_chooser(load.distribution, load.keys, self._random)
         self._noise = self._random.randbytes(load.value_bytes + MIB)
 
     def _choose_name(self) -> str:
-        return self._names[self._choose_index()]
+        return self.names[self._choose_index()]
 
-    def _draw_value(self) -> bytes:
+    def draw_value(self) -> bytes:
         """Return a value that differs from the others, so that the storage engine cannot compress them away."""
         start = int(self._random.random() * MIB)
         return self._noise[start : start + self._load.value_bytes]
@@ -140,9 +146,9 @@ class Keys(Workload):
         size = max(1, min(FILL_BATCH, MIB // self._load.value_bytes))
 
         async def fill(start: int) -> None:
-            await self._write_all([Put(name, self._draw_value()) for name in self._names[start : start + size]])
+            await self._write_all([Put(name, self.draw_value()) for name in self.names[start : start + size]])
 
-        await map_concurrently(fill, range(0, len(self._names), size), FILL_CALLERS)
+        await map_concurrently(fill, range(0, len(self.names), size), FILL_CALLERS)
 
     async def _write_all(self, entries: list[Put] | list[Delete]) -> None:
         for result in await self._client.kv.batch(entries, deadline_s=FILL_DEADLINE_S):
@@ -166,18 +172,18 @@ class Keys(Workload):
             return self._insert()
         if self._load.write == "read-modify-write":
             return self._read_modify_write()
-        return self._client.kv.put(self._choose_name(), self._draw_value())
+        return self._client.kv.put(self._choose_name(), self.draw_value())
 
     async def _insert(self) -> None:
         name = f"{self._load.prefix}-{next(self._insertions):07d}-{self._generator}"
-        await self._client.kv.put(name, self._draw_value())
-        self._names.append(name)
+        await self._client.kv.put(name, self.draw_value())
+        self.names.append(name)
 
     async def _read_modify_write(self) -> None:
         """As in YCSB, the write does not depend on the version that was read."""
         name = self._choose_name()
         await self._client.kv.get(name, consistency=self._load.consistency)
-        await self._client.kv.put(name, self._draw_value())
+        await self._client.kv.put(name, self.draw_value())
 
     async def remove(self) -> bool:
         entries = [Delete(item.key) async for item in self._client.kv.scan(prefix=self._load.prefix, keys_only=True)]
@@ -218,14 +224,14 @@ class Queues(Workload):
     keys_max = 1000
 
     async def prepare(self) -> None:
-        await map_concurrently(self._client.queue.create, self._names, FILL_CALLERS)
+        await map_concurrently(self._client.queue.create, self.names, FILL_CALLERS)
 
     async def read(self) -> None:
         if message := await self._client.queue.receive(self._choose_name()):
             await self._client.queue.ack(message)
 
     def write(self) -> Awaitable[object]:
-        return self._client.queue.send(self._choose_name(), self._draw_value())
+        return self._client.queue.send(self._choose_name(), self.draw_value())
 
     async def remove(self) -> bool:
         names = [queue.name for queue in await self._client.queue.list(self._load.prefix)]
@@ -246,7 +252,7 @@ class Streams(Workload):
     async def prepare(self) -> None:
         topic = self._load.prefix
         await self._client.stream.create(topic, partitions=PARTITIONS)
-        records = (self._client.stream.produce(topic, self._draw_value(), partition=part) for part in range(PARTITIONS))
+        records = (self._client.stream.produce(topic, self.draw_value(), partition=part) for part in range(PARTITIONS))
         await asyncio.gather(*records)
 
     async def read(self) -> None:
@@ -257,7 +263,7 @@ class Streams(Workload):
     async def write(self) -> None:
         index = self._choose_index()
         position = await self._client.stream.produce(
-            self._load.prefix, self._draw_value(), key=self._names[index], partition=index % PARTITIONS
+            self._load.prefix, self.draw_value(), key=self.names[index], partition=index % PARTITIONS
         )
         self._advance(position.partition, position.offset)
 
@@ -282,10 +288,10 @@ class Blobs(Workload):
 
     async def prepare(self) -> None:
         await self._client.blob.create(self._load.prefix)
-        await map_concurrently(self._put, self._names, FILL_CALLERS)
+        await map_concurrently(self._put, self.names, FILL_CALLERS)
 
     def _put(self, name: str) -> Awaitable[object]:
-        return self._client.blob.put(self._load.prefix, name, self._draw_value())
+        return self._client.blob.put(self._load.prefix, name, self.draw_value())
 
     def read(self) -> Awaitable[object]:
         return self._client.blob.get(self._load.prefix, self._choose_name())

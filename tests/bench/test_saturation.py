@@ -5,6 +5,7 @@ import json
 from collections import Counter
 from dataclasses import replace
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -18,10 +19,13 @@ from tenfold.bench.saturation.limits import find_limit
 from tenfold.bench.saturation.options import WorkloadOptions, parse_load
 from tenfold.bench.saturation.results import Results
 from tenfold.bench.saturation.utilization import LoopTime, Utilization
+from tenfold.bench.saturation.workload_file import FileLoad, FileSteps
 from tenfold.bench.saturation.workloads import WORKLOADS
+from tenfold.bench.saturation.zones import REQUESTS, Placement, ZoneLatency, minimums_ms
 from tenfold.chaos.base import open_loop
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
 from tenfold.client.cli.output import Exit, Output, run_app
+from tenfold.cluster.topology import parse_topology
 from tests.node.cluster_world import ClusterWorld
 
 IDLE = LoopTime(running=0.1, waiting=0.0)
@@ -50,8 +54,8 @@ def search(serve, replicas=3):
 def test_the_rate_rises_to_twice_the_capacity_in_few_steps(capacity):
     curve = search(lambda rate: min(rate, capacity))
     assert (curve.peak_per_s, curve.overload_share) == (capacity, 1)
-    assert 1.95 <= curve.overloaded.offered_per_s / capacity <= 2.6
-    assert curve.steps[0].offered_per_s < capacity and len(curve.steps) <= 13
+    assert 1.95 <= curve.overloaded.offered_per_s / capacity <= 2.2
+    assert curve.steps[0].offered_per_s < capacity and len(curve.steps) <= 14
 
 
 def test_a_collapse_is_measured_against_the_peak_between_two_doublings():
@@ -84,6 +88,14 @@ async def test_requests_that_never_end_or_were_never_sent_are_recorded_as_unfini
     assert [sample.failure for sample in samples] == ["UNFINISHED"] * 3
 
 
+async def test_an_expected_error_is_a_failure_and_any_other_ends_the_loop_at_once():
+    (sample,) = await record_open_loop(AsyncMock(side_effect=KeyError), [0], expected_errors=(LookupError,))
+    assert sample.failure == "KeyError"
+    async with asyncio.timeout(60):
+        with pytest.raises(TimeoutError, match="the user's"):
+            await record_open_loop(AsyncMock(side_effect=TimeoutError("the user's")), [0, 3600])
+
+
 async def test_an_open_loop_that_is_behind_lets_its_requests_run():
     drawn, drawn_at_first_send = [], []
 
@@ -98,6 +110,8 @@ async def test_an_open_loop_that_is_behind_lets_its_requests_run():
 
 BUSY = LoopTime(running=0.95, waiting=0.02)
 CROWDED = LoopTime(running=0.45, waiting=0.4)
+STARVED = {"host": 1.0, "other_programs": 0.87, "generators": [LoopTime(0.04, 0.12)], "replicating": 0.83}
+STARVED_NODES = {"n1": LoopTime(0.12, 0.34), "n2": LoopTime(0.05, 0.19)}
 SLOW_DISKS = dict.fromkeys(NODES, 0.88)
 
 
@@ -115,7 +129,13 @@ def limit_of(use, is_built_in=True, **fields):
         ({"syncing": SLOW_DISKS, "replicating": 1}, "disk"),
         ({"host": 1.0, "other_programs": 0.9, "syncing": SLOW_DISKS}, "disk"),
         ({"replicating": 1}, "link"),
+        ({"host": 0.8, "generators": [CROWDED], "nodes": dict.fromkeys(NODES, CROWDED)}, "host-cpu"),
+        ({"generators": [LoopTime(0.7, 0)], "nodes": {**QUIET.nodes, "n1": LoopTime(0.5, 0)}}, "generator"),
+        ({"generators": [LoopTime(0.4, 0)], "nodes": {**QUIET.nodes, "n1": LoopTime(0.5, 0)}}, "unknown"),
         ({}, "unknown"),
+        # These two were measured beside other programs: with a round trip of 500 ms, and with an fsync as long.
+        (STARVED | {"nodes": STARVED_NODES, "syncing": {"n1": 0.03, "n2": 0.02}}, "link"),
+        (STARVED | {"nodes": {"n1": LoopTime(0.11, 0.33)}, "syncing": {"n1": 0.55}}, "disk"),
         ({"host": 1.0, "other_programs": 0.9}, "unknown"),
         ({"syncing": {**QUIET.syncing, "n3": 0.99}, "replicating": 1}, "unknown"),
         ({"syncing": {}, "replicating": 1}, "unknown"),
@@ -167,6 +187,13 @@ def bench(tmp_path):
         "--workload sql",
         "--replicas 0",
         "--replicas 3 --dir somewhere",
+        "--leaders eu --dir somewhere",
+        "--leaders ap --zones us,eu",
+        "--zone ap --zones us,eu",
+        "--zone-rtt us:eu=10ms",
+        "--election-timeout 10ms",
+        "--workload missing.py",
+        "--keys 5 --workload invoices.py",
     ],
 )
 def test_an_option_that_cannot_be_honoured_is_named(bench, line, capsys, tmp_path):
@@ -225,6 +252,55 @@ async def use_and_remove(service, mix):
         assert await list_everything() == before
 
 
+async def test_overlapping_steps_of_a_file_are_different_clients(tmp_path, capsys):
+    path = tmp_path / "steps.py"
+    path.write_text("print('loaded')\nasync def step(client, history):\n    await client(history.client)\n")
+    numbers = []
+
+    async def client(number):
+        numbers.append(number)
+        await asyncio.sleep(0)
+
+    steps = FileSteps(client, FileLoad(str(path)), generator=1, generators=2)
+    await asyncio.gather(steps.operation(), steps.operation())
+    await steps.operation()
+    assert numbers[:2] == [2, 4] and numbers[2] in (2, 4) and not capsys.readouterr().out
+
+
+# -- zones -------------------------------------------------------------------------------------------------------------
+
+TOPOLOGY = parse_topology(["us", "eu", "ap"], "us:eu=10ms,us:ap=70ms,eu:ap=140ms")
+
+
+@pytest.mark.parametrize(
+    ("client", "leader", "live", "voters", "expected"),
+    [
+        ("us", "us", "us eu ap", 3, [10, 10, 0, 0]),
+        ("ap", "us", "us eu ap", 3, [80, 80, 70, 0]),
+        ("eu", "us", "us ap", 3, [80, 80, 10, 10]),
+        ("us", "ap", "eu ap", 3, [210, 210, 70, 10]),
+        ("eu", "ap", "us us eu eu ap", 5, [210, 210, 140, 0]),
+        ("ap", "eu", "eu", 1, [140, 140, 140, 140]),
+    ],
+)
+def test_the_minimum_is_the_way_to_the_leader_and_to_its_nearest_live_majority(client, leader, live, voters, expected):
+    assert list(minimums_ms(TOPOLOGY, client, leader, live.split(), voters).values()) == expected
+
+
+def place_leaders(*medians_ms):
+    figures = [Figure(ms, ms - 1, ms + 1) for ms in medians_ms]
+    latencies = map(ZoneLatency, ["<ap>"] * 4, REQUESTS, figures, [80, 80, 70, 0])
+    return [Placement(3, "us", "", list(latencies)), Placement(3, "", "us", [])]
+
+
+def test_a_latency_is_counted_as_within_only_near_its_minimum():
+    summary = Results(
+        "puts", True, [search(lambda rate: min(rate, 500))], place_leaders(96, 97, 50, 5)
+    ).render_summary()
+    assert "97.0 ms (80)" in summary and "2 of 4 median" in " ".join(summary.split())
+    assert "us down: a shard loses its majority" in summary
+
+
 # -- the report --------------------------------------------------------------------------------------------------------
 
 
@@ -233,12 +309,15 @@ def test_two_runs_are_kept_and_compared(bench, tmp_path, monkeypatch, capsys):
     for name, capacity in (("a", 1000), ("b", 700)):
         (tmp_path / name).mkdir()
         curves = [search(lambda rate, most=capacity: min(rate, most))]
-        command.write_report(Output(json_wanted=True), tmp_path / name, Results("<b>.py", False, curves))
+        zones = place_leaders(80_000 / capacity, 81, 71, 2)
+        command.write_report(Output(json_wanted=True), tmp_path / name, Results("<b>.py", False, curves, zones))
         point = json.loads(capsys.readouterr().out)["points"][0]
         assert point.items() >= {"replicas": 3, "offered_per_s": 100, "served_per_s": 100, "p99_ms": 9}.items()
-    assert "<b>.py" not in (tmp_path / "a" / "load.html").read_text()
+    page = (tmp_path / "a" / "load.html").read_text()
+    assert "<b>.py" not in page and "<ap>" not in page and "81.0 ms (80)" in page
     assert bench(f"diff {tmp_path / 'a'} {tmp_path / 'b'} --json") == 0
     differences = json.loads(capsys.readouterr().out)["differences"]
     verdicts = {(row["measurement"], row["a"]["metric"]): row["verdict"] for row in differences}
     assert verdicts["replicas 3", "peak_per_s"] == "lower"
+    assert verdicts["put from <ap>, leader in us, replicas 3", "p50_ms"] == "higher"
     assert verdicts["replicas 3, 100 offered a second", "p50_ms"] == "equal"

@@ -11,7 +11,15 @@ import pytest
 
 from tenfold import Client, LocalCluster
 
-LIMIT_S = 240.0
+LIMIT_S = 300.0
+SERIAL = """
+import asyncio
+
+async def step(client, history):
+    print("This must not reach the JSON.")
+    async with client.lock.hold("invoices"):
+        await asyncio.sleep(0.2)
+"""
 
 
 async def start_bench(out, line):
@@ -64,3 +72,17 @@ async def test_each_replication_factor_gets_a_curve_that_goes_beyond_saturation(
         assert points[-1]["offered_per_s"] >= 1.9 * curve["peak_per_s"] > 0
         assert points[-1]["p99_ms"] > points[0]["p50_ms"] > 0
         assert points[0]["utilization"]["disk"] > 0 and 0 < points[0]["utilization"]["node_cpu"] < 1
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_a_workload_file_is_limited_by_its_lock_and_each_zone_by_its_distance(tmp_path):
+    (tmp_path / "serial.py").write_text(SERIAL)
+    zones = "--zones us,eu,ap --zone-rtt us:eu=10ms,us:ap=70ms,eu:ap=140ms --leaders us"
+    report = await run_bench(tmp_path, f"--workload {tmp_path / 'serial.py'} --shards 2 {zones}")
+    (curve,) = report["curves"]
+    assert curve["limit"] == "lock" and 3 < curve["peak_per_s"] <= 6
+    puts = [row for row in report["zones"] if row["request"] == "put"]
+    assert {row["down"] for row in puts} == {None, "us", "eu", "ap"} and len(report["zones"]) == 6 * 3 * 4
+    assert [row["minimum_ms"] for row in puts[:3]] == [10, 20, 80]
+    assert all(-2 < row["p50_ms"] - row["minimum_ms"] < 40 for row in report["zones"])
