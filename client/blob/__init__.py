@@ -235,13 +235,14 @@ class Blob(FileTransfers):
         """
         validate_key(key)
         description = build_description(content_type, meta)
-        if isinstance(data, AsyncIterable) or callable(data):
-            pieces = data
-        else:
-            pieces = partial(single_block, as_bytes(data, "data"))
-        return await self.upload_and_commit(
-            bucket, key, pieces, about=description, if_absent=if_absent, if_etag=if_etag.strip('"')
+        upload = partial(
+            self.upload_and_commit, bucket, key, about=description, if_absent=if_absent, if_etag=if_etag.strip('"')
         )
+        if isinstance(data, AsyncIterable) or callable(data):
+            return await upload(data)  # It takes no slot, because its source may be waiting for another transfer.
+        content = as_bytes(data, "data")
+        async with self._transfer_slots:
+            return await upload(partial(single_block, content))
 
     async def stat(self, bucket: str, key: str, *, version: str = "") -> Object | None:
         """Return an object's metadata, or None if it does not exist.
@@ -261,8 +262,9 @@ class Blob(FileTransfers):
 
         `version` selects a version of the object, by default the latest.
         """
-        record = await self._find_if_exists(bucket, key, version)
-        return await Reader(self, record).read() if record is not None else None
+        async with self._transfer_slots:
+            record = await self._find_if_exists(bucket, key, version)
+            return await Reader(self, record).read() if record is not None else None
 
     async def update_metadata(
         self, bucket: str, key: str, *, meta: Texts = None, tags: Texts = None, version: str = ""

@@ -44,6 +44,9 @@ Pieces = AsyncIterable[bytes] | Callable[[], AsyncIterable[bytes]]
 
 RETRY_PAUSE_S = 0.2
 """The pause before an upload is repeated."""
+TRANSFERS_MAX = 32
+"""How many whole objects a client puts or gets at once. The others wait in order. Without a limit, an overloaded
+cluster would advance all transfers together and finish few of them."""
 SETTINGS_CACHE_S = 5.0
 """How long a client caches the settings of a bucket."""
 NOT_MD5_SUFFIX = "-1"
@@ -63,6 +66,7 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         super().__init__(transactions)
         self.bodies = Bodies(context)
         self.context = context
+        self._transfer_slots = asyncio.Semaphore(TRANSFERS_MAX)
         self.now_ms = context.clock.wall_ms
         self._key_parameter = "bucket"  # what the base class's error messages call the key that selects the shard
         self._settings_cache = MetadataCache(self._read_settings, SETTINGS_CACHE_S, context.tasks)
