@@ -10,6 +10,7 @@ PYTHONHASHSEED is fixed, so that a user's workload file iterates over sets in th
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import subprocess
@@ -162,6 +163,7 @@ async def _start_worker() -> asyncio.subprocess.Process:
 def main() -> None:
     """Run as a worker: answer each case on stdin with its result on stdout, until stdin closes."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Exit on Ctrl-C without printing a traceback.
+    gc.freeze()  # Each run collects garbage, and need not scan the imported modules.
     with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as results:
         # Send any other output to stderr, so that it cannot corrupt the results.
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())

@@ -17,7 +17,8 @@ WALL_START_MS = 1_700_000_000_000
 class TrueTime(Protocol):
     """The part of the event loop that a clock needs: the true time in virtual seconds."""
 
-    now: float
+    @property
+    def now(self) -> float: ...
 
 
 class HostClock:

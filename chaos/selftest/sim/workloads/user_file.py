@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
@@ -21,7 +22,7 @@ from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, both_ways, rng_for
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
-from tenfold.chaos.selftest.sim.runtime.loop import Process
+from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX, Sandbox, sandbox_patches
 from tenfold.chaos.selftest.sim.runtime.watchdog import watching_for_endless_loops
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
@@ -113,12 +114,17 @@ class _SimulatedClient(Client):
     search = _refused_service("search")
 
 
-async def _cancel_until_ended(process: Process) -> None:
-    """Keep cancelling the tasks of a dead process, whose `finally` blocks would wait for replies that never come."""
+async def _cancel_until_ended(loop: SimLoop, process: Process) -> None:
+    """Keep cancelling the tasks of a dead process, whose `finally` blocks would wait for replies that never come.
+
+    A loop around a bare `except` survives that. It is frozen and never collected, because collecting would resume it.
+    """
     for _ in range(CANCELLATIONS_MAX):
         await asyncio.sleep(0)
         if not [task for task in process.tasks if task.cancel()]:
             return
+    loop.pause(process)
+    atexit.register(lambda: process)
 
 
 class SimulatedClients(BaseWorkload):
@@ -242,8 +248,9 @@ class SimulatedClients(BaseWorkload):
         self._loop.kill(process)
         if program := self._programs.pop(number, None):
             program.is_muted = True
-            program.client._batcher.close()  # It would replace each of its cancelled tasks, for ever.
-        self._tasks.append(self._loop.create_task(_cancel_until_ended(process), context=Context()))
+            # The client would replace each cancelled sender. If it were closed, a retry loop would never wait.
+            vars(program.client._batcher)["_start_worker_if_needed"] = lambda sender: None
+        self._tasks.append(self._loop.create_task(_cancel_until_ended(self._loop, process), context=Context()))
 
     def _fail(self) -> None:
         self.has_failed = True

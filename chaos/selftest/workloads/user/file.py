@@ -109,7 +109,7 @@ class WorkloadFile:
         except ValueError as error:
             raise self._mistake(f"{error}; save the file as UTF-8") from None
         nodes = [*ast.walk(tree)]
-        names = [getattr(node, "id", None) or getattr(node, "attr", "") for node in nodes]
+        names = [str(getattr(node, "id", "") or getattr(node, "attr", "")) for node in nodes]
         self.has_assertions = any(isinstance(node, ast.Assert) for node in nodes)
         self.raises_assertion_errors = any(name.lower().startswith("assert") for name in names)
         counted: ast.Module = _CountAssertions().visit(tree)

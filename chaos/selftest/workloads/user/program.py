@@ -67,6 +67,7 @@ class Program:
         self._on_point = on_point
         self._on_failure = on_failure
         self._has_failed = False
+        self._ignores_cancellation = False
         self._idle_processes: list[LogicalProcess] = []
         self._requests_of_step = 0
         self._assertions_recorded = file.assertions
@@ -112,10 +113,12 @@ class Program:
         if not await _ends_within(steps, 0.0 if self._has_failed else STOP_GRACE_S):
             self._record("info", "cancelled")
             steps.cancel()
-            await _ends_within(steps, CLEANUP_S)
+            self._ignores_cancellation = not await _ends_within(steps, CLEANUP_S)
 
     async def close(self) -> None:
         """Close the client, which sends what is still queued."""
+        if self._ignores_cancellation:  # The step would retry for ever, and a closed client never lets it wait.
+            return
         with suppress(TimeoutError):
             async with asyncio.timeout(CLEANUP_S):
                 await self.client.close()
@@ -213,12 +216,9 @@ class Program:
         return Point(self.number, line, self._requests_of_step <= 1, lease)
 
     def before_request(self) -> None:
-        line = self.find_line()
-        if line and self.number and not self.is_muted:
+        if self.number and not self.is_muted and (line := self.find_line()):
             self._requests_of_step += 1
             self._on_point(self.point(line))
-        if line and self.is_muted:  # The simulator has killed this process, perhaps just now.
-            raise asyncio.CancelledError
 
     def on_hold(self, names: Sequence[str], ttl_s: float, renewed_at: Callable[[], float]) -> Callable[[], None]:
         number = next(self._hold_numbers)

@@ -157,3 +157,18 @@ def test_a_loop_that_never_waits_is_interrupted(simulate, monkeypatch):
     monkeypatch.setattr("tenfold.chaos.selftest.sim.runtime.watchdog.STANDSTILL_CPU_S", 0.5)
     result = simulate("\nimport time\nasync def step(client, history):\n  while time.time(): assert True")
     assert result.verdict == "unknown" and result.reasons[0].startswith("design.py:4: the code ran for 0.5 s")
+
+
+def test_a_kill_ends_a_retry_loop_with_a_bare_except(simulate):
+    source = """
+    async def step(client, history):
+        while True:
+            try:
+                await client.kv.put("a", "1")
+                break
+            except:
+                pass
+        assert True
+    """
+    result = simulate(source, ["kill:client"], duration_s=4)
+    assert (result.verdict, result.faults) == ("ok", 1)
