@@ -55,8 +55,9 @@ def test_a_classic_bug_needs_its_fault_and_its_fix_passes(simulate, source, faul
 
 
 def test_the_history_shows_a_lease_that_ran_out_during_a_pause(simulate):
-    result = simulate(INVOICES, ["pause:client"] * 3, fixed=True, duration_s=6)
-    _, run = check_and_draw(history_of(result), Path("history"))
+    results = (simulate(INVOICES, ["pause:client"] * 3, fixed=True, seed=seed, duration_s=6) for seed in range(10))
+    runs = (check_and_draw(history_of(result), Path("history"))[1] for result in results)
+    run = next(run for run in runs if any(fault.end_ns - fault.start_ns > 2e9 for fault in run.faults))
     expired = [lease for lease in run.leases if lease.expired]
     assert expired and len(expired) < len(run.leases)
     for lease in expired:
