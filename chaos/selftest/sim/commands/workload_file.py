@@ -16,7 +16,7 @@ import msgspec
 from tenfold.chaos.base.report.markup import element, format_count, section
 from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.verdicts import Verdict
-from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import History, parse_history
 from tenfold.chaos.selftest.models.page import write_history_page
 from tenfold.chaos.selftest.report.experiment_page import verdict_heading
@@ -129,7 +129,9 @@ def _explain(case: Case, result: SeedResult) -> list[str]:
 
 def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
     check, run = check_and_draw(_read_history(case, result), path)
-    if check.result.verdict != result.verdict:  # The cluster has failed, which the history does not show.
+    if result.verdict is Verdict.VIOLATION and not check.violations:  # An oracle has found it inside the nodes.
+        check = check.with_findings([Witness(reason) for reason in result.reasons[:1]], [], lost=0)
+    elif check.result.verdict != result.verdict:
         check = check.with_findings([], result.reasons[:1], lost=0)
     subject = f"Simulation · workload {Path(case.options.workload).name} · seed {result.seed}"
     figures = [(label.capitalize(), str(value)) for label, value in check.figures if label != "seed"]
