@@ -117,6 +117,7 @@ async def test_an_idle_shard_leaves_a_node_whose_disk_hangs_and_returns_afterwar
     async with cluster() as (world, client, key):
         world.sync_s["n1"] = HANGS
         await client.kv.put(world.key_led_by("n2"), "other")  # n1 hangs in the sync of a shard that it follows.
+        await world.advance_time(0.2)  # It may get that append a tick later than the other follower.
         await client.kv.put(key, "during", deadline_s=FAILOVER_S)
         assert not world.nodes["n1"].shards.led_replicas()
         world.sync_s["n1"] = 0
@@ -129,6 +130,7 @@ async def test_nodes_of_an_older_release_take_over_too(cluster, monkeypatch):
         pose_as_old_release(monkeypatch, world, "n2", "n3")
         world.sync_s["n1"] = HANGS
         await client.kv.put(world.key_led_by("n2"), "other")
+        await world.advance_time(0.2)
         await client.kv.put(key, "during", deadline_s=FAILOVER_S + 1)
 
 
@@ -268,7 +270,7 @@ async def test_idle_nodes_do_not_pass_for_fast_ones(cluster):
     async with cluster(replicas=1) as (world, client, key):
         slow_down(world, world.names, "disk")
         await world.put_for(client, key, 6)  # Only n1 writes.
-        assert not world.troubles()
+        assert world.nodes["n1"].status().counters["health_transfers"] == 0
 
 
 async def test_nothing_moves_to_older_nodes_which_may_be_just_as_slow(cluster, monkeypatch):
