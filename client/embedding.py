@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from tenfold.client.client import Client
 from tenfold.cluster.ports import Channel
@@ -14,6 +14,15 @@ class EmbeddedClient(Client):
     def avoid_node(self, node: str, seconds: float) -> None:
         """Prefer other nodes for a while, because `node` does not respond."""
         self._router.avoid(node, seconds)
+
+    def seek_relay(self, node: str) -> None:
+        """Check in the background whether another node can still reach `node`, which this process cannot."""
+        self._router.relays.suspect(node)
+
+    @property
+    def relays(self) -> Mapping[str, str]:
+        """The relay of each node that is not called directly."""
+        return self._router.relays.in_use
 
     def bulk_channel(self, node: str) -> Channel:
         """Return the connection to `node` for large messages."""

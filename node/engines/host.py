@@ -25,6 +25,7 @@ from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.ports import Ports
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.peer_streams import PeerStreams
 from tenfold.node.transport.peers import Peers
 
@@ -92,6 +93,8 @@ class EngineHost(Protocol):
     """This node's own port for each protocol that it serves."""
     peer_streams: PeerStreams | None
     """The byte streams to the nodes on other hosts. None in a local cluster."""
+    detours: Detours
+    """The byte streams to the nodes whose link to this one is broken."""
     parts: Parts
     """Each engine's background tasks, and what the running protocols have added."""
     reset_hooks: dict[str, ResetHook]

@@ -45,6 +45,7 @@ LEVELS = {
     "Chunk/Write": Level.BLOB_WRITER,
     "Node/Join": Level.NODE,
     "Peer": Level.NODE,
+    "Detour": Level.NODE,
     "Trust": Level.OWNER,
     "Trust/ReadSecrets": Level.SECRET,
 }

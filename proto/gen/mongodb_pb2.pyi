@@ -905,6 +905,7 @@ class MongoCursorRequest(_message.Message):
     KILL_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
+    RELAY_TO_FIELD_NUMBER: _builtins.int
     cursor: _builtins.int
     namespace: _builtins.str
     user: _builtins.str
@@ -915,6 +916,8 @@ class MongoCursorRequest(_message.Message):
     """how long a change stream waits for an event"""
     transaction: _builtins.str
     """identifies the transaction of the request, if it has one"""
+    relay_to: _builtins.str
+    """the node that holds the cursor, if the sender cannot reach it"""
     def __init__(
         self,
         *,
@@ -925,10 +928,11 @@ class MongoCursorRequest(_message.Message):
         kill: _builtins.bool = ...,
         wait_ms: _builtins.int = ...,
         transaction: _builtins.str = ...,
+        relay_to: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_size", b"batch_size", "cursor", b"cursor", "kill", b"kill", "namespace", b"namespace", "transaction", b"transaction", "user", b"user", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["batch_size", b"batch_size", "cursor", b"cursor", "kill", b"kill", "namespace", b"namespace", "relay_to", b"relay_to", "transaction", b"transaction", "user", b"user", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -62,7 +62,7 @@ class MongoTasks(BackgroundTasks):
         """Read from or close a cursor of this node for a peer. Raises InvalidCursor if the endpoint has not started."""
         if self.cursors is None:
             raise TenfoldError(Code.INVALID_CURSOR, "this node has no cursors")
-        return await self.cursors.advance_own(request)
+        return await self.cursors.advance_for_peer(request)
 
     async def drop_caches(self) -> None:
         """Close all cursors of this node."""

@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import ClassVar
 
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.engines.memory_pool import Reservation
 from tenfold.node.engines.mongodb.failures import error_of, failure_of
@@ -155,19 +155,30 @@ class Cursors:
         The request is forwarded if the cursor's ID names a peer. If that peer does not respond, the cursor is reported
         as not found.
         """
-        tag = request.cursor >> RANDOM_BITS
-        owner = next((peer for peer in self._peers() if _owner_tag(peer) == tag), None)
+        owner = self._other_owner(request.cursor)
         try:
-            if owner is None or request.cursor in self._cursors:  # A peer may have the same tag as this node.
-                batch = await self.advance_own(request)
-            else:
-                batch = await self._forward(owner, request)
+            batch = await (self._forward(owner, request) if owner else self.advance_own(request))
         except (TenfoldError, ChannelBroken, TimeoutError):
             message = f"cursor id {request.cursor} not found: its node {owner} does not respond; run the query again"
             raise MongoError(ErrorCode.CURSOR_NOT_FOUND, message) from None
         if batch.HasField("failure"):
             raise error_of(batch.failure)
         return batch
+
+    def _other_owner(self, cursor_id: int) -> str:
+        """Return the peer that a cursor's ID names, or "" if the cursor can only be this node's."""
+        if cursor_id in self._cursors:  # A peer may have the same tag as this node.
+            return ""
+        return next((peer for peer in self._peers() if _owner_tag(peer) == cursor_id >> RANDOM_BITS), "")
+
+    async def advance_for_peer(self, request: MongoCursorRequest) -> MongoCursorBatch:
+        """Serve another node's request, or pass it on if that node cannot reach the owner. Raises TenfoldError."""
+        if not request.relay_to:
+            return await self.advance_own(request)
+        try:
+            return await self._forward(request.relay_to, request)
+        except (ChannelBroken, TimeoutError):
+            raise TenfoldError(Code.UNAVAILABLE, "the cursor's node does not respond") from None
 
     async def advance_own(self, request: MongoCursorRequest) -> MongoCursorBatch:
         """Read from or close a cursor of this node. An error is returned in the batch.

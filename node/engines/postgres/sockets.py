@@ -14,6 +14,8 @@ HANDOFF_SOCKET = ".s.guests"
 """Where other nodes hand off client connections to this one."""
 TUNNELS_FOLDER = FOLDER / "peers"
 """Holds a folder for each node on another host, with a socket that leads to its server (see tunnels.py)."""
+DETOURS_FOLDER = FOLDER / "detours"
+"""The same for the nodes whose link to this one is broken. Injected faults apply to the two legs, not to the socket."""
 
 
 def peer_socket(node: str, socket_name: str) -> str:
@@ -21,9 +23,9 @@ def peer_socket(node: str, socket_name: str) -> str:
     return str(Path("..", node, FOLDER, socket_name))
 
 
-def tunnel_socket(node: str) -> str:
-    """Return the path of the socket that leads to the server of a node on another host."""
-    return str(TUNNELS_FOLDER / node / SERVER_SOCKET)
+def tunnel_socket(node: str, folder: Path = TUNNELS_FOLDER) -> str:
+    """Return the path of the socket that leads to the server of a node on another host, or behind a broken link."""
+    return str(folder / node / SERVER_SOCKET)
 
 
 def peer_of(path: str) -> str:

@@ -21,6 +21,7 @@ from pathlib import Path
 from tenfold.node.engines.postgres.relay import ForwardingConnection
 from tenfold.node.engines.postgres.sockets import TUNNELS_FOLDER, tunnel_socket
 from tenfold.node.engines.postgres.sync_marks import MARKS, AcknowledgementRecorder
+from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.peer_streams import CONNECT_TIMEOUT_S, PeerStreams
 
 SERVICE = "postgres"
@@ -103,14 +104,15 @@ def connect_to_own_server(socket_path: str) -> TunnelEnd:
 class Tunnels:
     """The sockets that lead to the servers of the other nodes. Each is created when its path is first requested."""
 
-    def __init__(self, streams: PeerStreams) -> None:
+    def __init__(self, streams: PeerStreams | Detours, folder: Path = TUNNELS_FOLDER) -> None:
+        self._folder = folder
         self._streams = streams
         self._acceptors: dict[str, asyncio.Task[None]] = {}  # by node
-        shutil.rmtree(TUNNELS_FOLDER, ignore_errors=True)  # from a run that was killed
+        shutil.rmtree(folder, ignore_errors=True)  # from a run that was killed
 
     def socket_of(self, node: str) -> str:
         """Return the path at which the server of `node` can be reached from now on."""
-        path = tunnel_socket(node)
+        path = tunnel_socket(node, self._folder)
         if node not in self._acceptors:
             Path(path).parent.mkdir(parents=True, exist_ok=True)
             listener = socket.socket(socket.AF_UNIX)
@@ -131,7 +133,7 @@ class Tunnels:
         """Stop accepting and delete the sockets. Established connections are not affected."""
         for acceptor in self._acceptors.values():
             acceptor.cancel()
-        shutil.rmtree(TUNNELS_FOLDER, ignore_errors=True)
+        shutil.rmtree(self._folder, ignore_errors=True)
 
 
 async def probe_server(tunnel_path: str) -> bool:

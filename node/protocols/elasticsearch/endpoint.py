@@ -240,7 +240,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     handler = ElasticsearchEndpoint(
         client.search,
         client.kv,
-        lambda: [node_name, *endpoints.responsive_peers()],
+        lambda: [node_name, *endpoints.serving_peers()],
         endpoints.node.peers.all_support,
         endpoints.settings,
         endpoints.hook("elasticsearch"),

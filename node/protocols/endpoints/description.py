@@ -36,7 +36,7 @@ class DescriptionService:
         node = endpoints.node
         settings = endpoints.settings
         may_know_secret = context.identity is not None and context.identity.kind is not Kind.NAMED
-        nodes = [node.config.node, *endpoints.responsive_peers()]
+        nodes = [node.config.node, *endpoints.serving_peers()]
         return DescribeReply(
             node=node.config.node,
             host_names=[] if endpoints.security.is_local_cluster else sorted(endpoints.host_names),

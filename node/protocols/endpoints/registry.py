@@ -63,6 +63,7 @@ from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 from tenfold.node.protocols.endpoints.tls import EndpointTls
 from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.in_process import InProcessChannel
 from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams
 from tenfold.node.transport.server import Server
@@ -141,6 +142,7 @@ class Endpoints:
         """The byte streams to the nodes on other hosts, once the endpoints are open. None in a local cluster."""
         if not self.security.is_local_cluster:
             self._peer_port = PeerPort(bind(PEER_PORT), self._start_on_demand)
+        self.detours = Detours(lambda peer: self.node.relay.is_in_contact(peer))
         self.is_open = False
         self._starting: set[str] = set()
         self.shared = SharedPorts()
@@ -191,8 +193,9 @@ class Endpoints:
 
     @property
     def handlers(self) -> list[tuple[str, object]]:
-        """The RPC services that the engines' background tasks offer to other nodes."""
-        return [handler for background in self._backgrounds.values() for handler in background.handlers]
+        """The RPC services that the endpoints and the engines' background tasks offer to other nodes."""
+        of_engines = [handler for background in self._backgrounds.values() for handler in background.handlers]
+        return [("Detour", self.detours), *of_engines]
 
     async def share_ports(self, cluster_key: str, node: str) -> None:
         """Take the sockets of the shared ports from the other nodes of this host, and bind those that none has.
@@ -296,11 +299,18 @@ class Endpoints:
             self.shared.has_withdrawn = self.node.health.has_withdrawn
             self.shared.set_peers(members, silent, self.node.map.current)
             if self._client is not None:
-                for peer in sorted(self.shared.unresponsive_nodes()):
+                for peer in sorted(self.shared.unresponsive_nodes() - self._client.relays.keys()):
                     self._client.avoid_node(peer, 2 * CHECK_EVERY_S)  # lasts beyond the next check
+                if self._stops:  # Only protocols need detours, and the client's own calls seek a relay when they fail.
+                    for peer in sorted({*silent} | ({*members} - {*peers.up()})):
+                        self._client.seek_relay(peer)
+
+    def serving_peers(self) -> list[str]:
+        """Return the other nodes that clients may be sent to: the responsive ones, and those behind a relay."""
+        return sorted({*self.responsive_peers(), *self.detours.nodes()})
 
     def responsive_peers(self) -> list[str]:
-        """Return the other nodes that clients may be sent to: those that are connected and not unresponsive.
+        """Return the other nodes that this one can call directly: those that are connected and not unresponsive.
 
         Being connected is not enough, because a paused node's connection stays up for many seconds.
         """
@@ -380,7 +390,7 @@ class Endpoints:
                     await client.start()
                     for background in self._backgrounds.values():
                         background.configure_client(client, self.node.config.node)
-                    self._client = client
+                    self._client = self.detours.client = client
                 except TenfoldError:  # the cluster may need a while to answer
                     await asyncio.sleep(CLIENT_RETRY_S)
             return self._client

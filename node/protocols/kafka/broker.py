@@ -142,13 +142,16 @@ class Broker:
         """Return the name of a shard's last known leader, or "" if none can be found quickly.
 
         A node without a replica of the shard must ask, because it hears of no elections and the shard map also lists
-        dead nodes. So must one that has withdrawn, whose replicas process no messages.
+        dead nodes. So must one that has withdrawn, whose replicas process no messages, and one that may have lost its
+        leader behind a broken link.
         """
         replica = self.node.shards.replicas.get(shard)
         try:
             async with asyncio.timeout(LEADER_LOOKUP_TIMEOUT_S):
-                if replica is not None and not self.node.health.has_withdrawn:
-                    return replica.leader_hint()
+                is_informed = replica is not None and not self.node.health.has_withdrawn
+                hint = replica.leader_hint() if replica is not None else ""
+                if is_informed and (hint or not self._endpoints.detours.nodes()):
+                    return hint
                 return await self.stream.leader(shard)
         except (TenfoldError, TimeoutError):
             return ""
@@ -164,7 +167,7 @@ class Broker:
         `host` is the IP address at which the client has reached this node. If the whole cluster runs on one host, it is
         reported for all nodes. In a cluster on several hosts, each node's advertised host is reported instead.
         """
-        names = sorted((self.node_name, *self._endpoints.responsive_peers()))
+        names = sorted((self.node_name, *self._endpoints.serving_peers()))
         ports = {name: self._endpoints.port("kafka", name) for name in names}
         is_local = self._endpoints.security.is_local_cluster
         return [

@@ -32,8 +32,10 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     )
 
     async def forward(owner: str, request: MongoCursorRequest) -> MongoCursorBatch:
-        """Send a request for a cursor to `owner`, the node that holds the cursor."""
-        channel = client.bulk_channel(owner)
+        """Send a request for a cursor to `owner`, the node that holds the cursor, through at most one relay."""
+        relay = "" if request.relay_to else endpoints.detours.relay_to(owner)
+        request.relay_to = owner if relay else ""
+        channel = client.bulk_channel(relay or owner)
         batch: MongoCursorBatch = await channel.call("MongoCursors", "Advance", request, timeout_s=FORWARD_TIMEOUT_S)
         return batch
 

@@ -185,7 +185,7 @@ class ClientConnection(ForwardingConnection):
 
     async def _broadcast_cancel_request(self, request: bytes) -> None:
         """Send a CancelRequest to all servers, since only the right one knows its key. Closing is the only reply."""
-        servers = filter(self._proxy.can_reach, self._proxy.list_servers())
+        servers = self._proxy.reachable_servers()
         await asyncio.gather(*(_send_cancel_request(server, request) for server in servers))
         self.transport.close()
 
@@ -369,8 +369,9 @@ class ClientConnection(ForwardingConnection):
 
         The client has received nothing so far, so it can still be given another server.
         """
-        while primary == self._proxy.primary and not server.transport.is_closing():
-            if self._proxy.has_valid_lease:
+        proxy = self._proxy
+        while proxy.primary and primary == proxy.path_to(proxy.primary) and not server.transport.is_closing():
+            if proxy.has_valid_lease:
                 return True
             await asyncio.sleep(POLL_S)
         return False

@@ -25,7 +25,9 @@ from tenfold.node.engines.postgres.ports import Ports
 from tenfold.node.engines.postgres.processes import stop_inherited_server
 from tenfold.node.engines.postgres.relay import Relay
 from tenfold.node.engines.postgres.server import Server
+from tenfold.node.engines.postgres.sockets import DETOURS_FOLDER, peer_of
 from tenfold.node.engines.postgres.tunnels import SERVICE, Tunnels, connect_to_own_server
+from tenfold.node.faults.connections import with_network_faults
 from tenfold.node.protocols.endpoints.listeners import Listener, listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
@@ -58,6 +60,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     )
     endpoints.serve_peers(SERVICE, partial(connect_to_own_server, server.socket_path))
     proxy = _create_proxy(endpoints, server)
+    detours = _set_up_detours(endpoints, server, proxy)
     relay = Relay(node.faults.network)
     relay_listener = await relay.listen(server.relay_path)
     make_connection = partial(ClientConnection, proxy)
@@ -94,7 +97,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     configurator = Configurator(client, server, lambda: proxy.has_local_primary)
     tasks = [
         asyncio.create_task(work)
-        for work in (member.run(), configurator.run(), accept_clients(), proxy.end_sessions_while_isolated())
+        for work in (member.run(), configurator.run(), accept_clients(), proxy.end_stranded_sessions())
     ]
 
     async def stop() -> None:
@@ -109,6 +112,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         relay_listener.close()
         handoff_listener.close()
         server.remove_sockets()
+        detours.close()
 
     return stop
 
@@ -132,6 +136,25 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     return proxy
 
 
+def _set_up_detours(endpoints: Endpoints, server: Server, proxy: Proxy) -> Tunnels:
+    """Let clients reach a server behind a broken link through a third node, and be that node for others."""
+    tunnels = Tunnels(endpoints.detours, DETOURS_FOLDER)
+
+    def find_detour(path: str) -> str | None:
+        peer = peer_of(path)
+        return tunnels.socket_of(peer) if endpoints.detours.relay_to(peer) else None
+
+    async def connect_directly(peer: str, protocol: asyncio.Protocol) -> None:
+        route = proxy.network.route(peer)
+        await route.wait_until_connectable()
+        connection = with_network_faults(route, protocol)
+        await asyncio.get_running_loop().create_unix_connection(lambda: connection, server.socket_of(peer))
+
+    proxy.find_detour = find_detour
+    endpoints.detours.offer(SERVICE, connect_directly)
+    return tunnels
+
+
 def _register_callbacks(endpoints: Endpoints, member: Member, proxy: Proxy, server: Server) -> None:
     """Make the service take part in the node's rotations of the secret, its readiness checks and its resets."""
     endpoints.security.on_secret_changed.append(lambda: member.change_secret(endpoints.settings.secret))
@@ -149,7 +172,8 @@ def _list_servers(endpoints: Endpoints, local_server: Server) -> list[str]:
 
     Nodes that do not respond, such as paused ones, are omitted because they would make a client wait.
     """
-    peers = endpoints.node.map.addresses().keys() - endpoints.shared.unresponsive_nodes() - {local_server.node}
+    unresponsive = endpoints.shared.unresponsive_nodes() - {*endpoints.detours.nodes()}
+    peers = endpoints.node.map.addresses().keys() - unresponsive - {local_server.node}
     return [local_server.socket_path, *map(local_server.socket_of, sorted(peers))]
 
 

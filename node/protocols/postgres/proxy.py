@@ -138,6 +138,8 @@ class Proxy:
         """The monotonic clock of the election."""
         self.network = faultless_network()
         """The injected network faults between this node and the others. The endpoint replaces this default too."""
+        self.find_detour: Callable[[str], str | None] = lambda server: None
+        """Returns the socket path that leads to a server through a third node, if the direct link is broken."""
         self.is_isolated: Callable[[], bool] = lambda: False
         """Returns whether this node has lost contact with a majority."""
         self.sessions: set[Session] = set()
@@ -151,6 +153,7 @@ class Proxy:
         self._lookups: dict[str, ReadingSession] = {}  # by server
         self._barriers: dict[str, Barrier] = {}
         self._last_error = ""
+        self._is_primary_behind_relay = False
 
     @property
     def has_local_primary(self) -> bool:
@@ -178,6 +181,25 @@ class Proxy:
         """Return False if an injected network partition separates this node from a server."""
         return not self.network.route(peer_of(server)).is_cut
 
+    def path_to(self, server: str) -> str:
+        """Return the socket path at which to connect to `server`, which is another one while the link is broken.
+
+        The sessions that were using the broken link end, so that their clients connect again instead of waiting.
+        """
+        detour = self.find_detour(server)
+        if server == self.primary:
+            was_direct = not self._is_primary_behind_relay
+            self._is_primary_behind_relay = detour is not None
+            if detour is not None and was_direct:
+                for session in list(self.sessions):
+                    session.dismiss("the link between this node and the primary has failed")
+                self._interrupt_connection_attempts()
+        return detour or server
+
+    def reachable_servers(self) -> list[str]:
+        """Return the socket paths at which the servers can be reached now, the nearest first."""
+        return [path for path in map(self.path_to, self.list_servers()) if self.can_reach(path)]
+
     def end_unreachable_sessions(self) -> None:
         """Hang up on handed-off clients whose server is now partitioned from this node.
 
@@ -187,14 +209,16 @@ class Proxy:
             if not self.can_reach(remote_session.server):
                 remote_session.hang_up()
 
-    async def end_sessions_while_isolated(self) -> None:
-        """End the sessions whenever this node has had no majority for a while. It runs until cancelled.
+    async def end_stranded_sessions(self) -> None:
+        """Until cancelled, end the sessions when their link has broken or this node has had no majority for a while.
 
         An isolated primary cannot learn that it was replaced, so a commit there would wait until the partition ends.
         """
         last_healthy_at = self.now()
         while True:
             await wait_until_due(ISOLATION_CHECK_S)
+            if self.primary is not None:
+                self.path_to(self.primary)
             if self.has_valid_lease or not self.is_isolated():
                 last_healthy_at = self.now()
             elif self.now() - last_healthy_at >= ISOLATED_SESSION_S:
@@ -217,6 +241,9 @@ class Proxy:
             # None may only mean that this node is stopping, which does not affect the sessions on other nodes.
             if primary not in (None, remote_session.server):
                 remote_session.dismiss()
+        self._interrupt_connection_attempts()
+
+    def _interrupt_connection_attempts(self) -> None:
         while self.connection_attempts:
             self.connection_attempts.pop().reschedule(0)  # a time in the past, so it expires at once
 
@@ -266,7 +293,7 @@ class Proxy:
         """
         database = parameters[b"database"].removesuffix(STANDBY_SUFFIX) or USER.encode()
         parameters = parameters | READ_ONLY | {b"database": database}
-        for server in filter(self.can_reach, self.list_servers()):
+        for server in self.reachable_servers():
             with contextlib.suppress(ServerError, TimeoutError):
                 async with asyncio.timeout(SERVER_TIMEOUT_S):
                     lag_ms = await _query_standby_lag_ms(server)
@@ -283,7 +310,10 @@ class Proxy:
         The route always turns `synchronous_commit` on. Returns None if `server` is None or cannot be reached. Raises
         ServerError if the role cannot be looked up.
         """
-        if server is None or not self.can_reach(server):
+        if server is None:
+            return None
+        server = self.path_to(server)
+        if not self.can_reach(server):
             return None
         role = parameters.get(b"user", b"").decode(errors="replace")
         needs_lookup = role not in (USER, SUPERUSER)
@@ -302,7 +332,7 @@ class Proxy:
             return 0
         with contextlib.suppress(ServerError, TimeoutError):
             async with asyncio.timeout(SERVER_TIMEOUT_S):
-                [(count,)] = await self._lookup_on(self.primary).read(COUNT_LOCK_WAITS, [])
+                [(count,)] = await self._lookup_on(self.path_to(self.primary)).read(COUNT_LOCK_WAITS, [])
                 return int(count)
         return 0
 

@@ -297,7 +297,7 @@ class Session:
         """
         table = self._table
         report = (self.id, b"%d" % sequence, b"%d" % delivered)
-        for node in table.peers.up():
+        for node in table.live_peers():
             link = table.link(node)
             link.send(context, [DELIVERY, *report], PendingReply())
             link.flush()

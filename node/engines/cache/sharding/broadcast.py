@@ -57,8 +57,8 @@ def publish_notifications(table: LeaderTable, messages: list[Message]) -> None:
     """Send keyspace notifications to the subscribers on all responsive nodes, in order, without waiting for any."""
     words = list(chain.from_iterable(messages))  # Channels alternate with payloads.
     table.spawn(table.internal_commands[b"_NOTIFY"](Context(), *words))
-    for node in table.peers.up():
-        if node != table.node_id and table.is_responsive(node):
+    for node in table.live_peers():
+        if table.is_responsive(node):
             table.link(node).send(Context(), [b"_NOTIFY", *words], PendingReply())
 
 

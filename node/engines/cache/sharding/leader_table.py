@@ -1,6 +1,7 @@
 """Tracks which node leads each shard of the Redis cache, and holds the state of the shards that this node leads.
 
 The leader of another node's shard is only a hint, from the local replica or, without one, from asking the other nodes.
+The nodes behind a broken link are always asked, because the local replicas do not hear from them.
 A quiescent Raft leader has paused its idle group and holds no lease. A node's own heartbeats continue meanwhile.
 
 Invariants:
@@ -15,6 +16,7 @@ import asyncio
 import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from itertools import count
 from typing import NamedTuple, TypeVar
 
@@ -44,7 +46,7 @@ from tenfold.node.engines.cache.reply import (
     wait_for_reply,
 )
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
-from tenfold.node.engines.cache.sharding.link import PeerLink
+from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_directly
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.placement.leadership_transfer import start_transfer
@@ -105,6 +107,8 @@ class LeaderTable:
         self.peers = node.peers
         self.network = node.faults.network
         self.peer_streams = host.peer_streams
+        self.detours = host.detours
+        self.detours.offer(SERVICE, partial(connect_directly, self))
         self.wall_offset_ms = node.faults.clock.wall_offset_ms
         self.limits = node.limits
         self.memory = NodeMemory(MEMORY_BYTES_MAX)
@@ -200,7 +204,10 @@ class LeaderTable:
             if node not in self.links and self.host.port("redis", node):
                 self.link(node)
         for link in list(self.links.values()):
+            link.follow_route(close_after_s=DEADLINE_S)
             link.check_liveness(time.monotonic())
+        if self.detours.nodes():
+            self.refresh_leaders()
 
     def _maintain_shards(self) -> None:
         """Take over shards that this node has begun to lead, expire the keys of others, and retire removed ones."""
@@ -432,15 +439,20 @@ class LeaderTable:
 
     def live_nodes(self) -> list[str]:
         """Return this node, followed by the other nodes that are up."""
-        return [self.node_id, *(node for node in self.peers.up() if node != self.node_id)]
+        return [self.node_id, *self.live_peers()]
+
+    def live_peers(self) -> list[str]:
+        """Return the other nodes that are up, including those behind a relay."""
+        return sorted({*self.peers.up(), *self.detours.nodes()})
 
     def is_responsive(self, node: str) -> bool:
-        """Return whether a node's heartbeats are arriving."""
+        """Return whether a node's heartbeats are arriving, here or at its relay."""
         return node == self.node_id or self._silent_s(node) < SILENT_S
 
     def _silent_s(self, node: str) -> float:
-        """Return how long ago a node was last heard."""
-        return self.host.node.ports.clock.monotonic() - self.peers.last_contact_at(node)
+        """Return how long ago a node was last heard. One behind a relay counts as just heard."""
+        silent_s = self.host.node.ports.clock.monotonic() - self.peers.last_contact_at(node)
+        return 0.0 if silent_s >= SILENT_S and self.detours.relay_to(node) else silent_s
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint."""
@@ -495,7 +507,7 @@ class LeaderTable:
         """Return the leader according to the local replica, else the latest report, else the shard's first replica."""
         replica = self._informed_replica(shard)
         if replica is not None:
-            return replica.leader_hint()
+            return replica.leader_hint() or self._leader_behind_relay(shard, replica)
         placement = self.map.shard(shard)
         if placement is None:
             return ""
@@ -503,6 +515,11 @@ class LeaderTable:
         if report is not None and any(member.node == report.node for member in placement.replicas):
             return report.node
         return placement.replicas[0].node
+
+    def _leader_behind_relay(self, shard: int, replica: Replica) -> str:
+        """Return the node that leads a shard although the local replica cannot hear it, or ""."""
+        term, node = self._leader_reports.get(shard, LeaderReport())
+        return node if term >= replica.core.term and self.detours.relay_to(node) else ""
 
     def refresh_leaders(self) -> asyncio.Task[None]:
         """Ask the other nodes which shards they lead. Concurrent callers share one task."""
@@ -514,7 +531,7 @@ class LeaderTable:
         """Ask all responsive nodes which shards they lead. The final pause limits how often callers can retry."""
         with suppress(TimeoutError):
             async with asyncio.timeout(LEADER_QUERY_TIMEOUT_S):
-                nodes = filter(self.is_responsive, self.peers.up())
+                nodes = filter(self.is_responsive, self.live_peers())
                 await asyncio.gather(*map(self._fetch_leader_report, nodes))
         await asyncio.sleep(RETRY_PAUSE_S)
 

@@ -1,7 +1,8 @@
 """The persistent connection on which a node forwards commands to another node.
 
 A link connects to the other node's Redis port. In a cluster on several hosts, it connects to the peer port instead,
-which carries all traffic between nodes. It speaks RESP:
+which carries all traffic between nodes. If the two nodes cannot reach each other, it takes a detour through a third
+(see node/transport/detours.py). It speaks RESP:
 
 - `PEER secret` opens a link to a Redis port. On the peer port, the node's certificate takes its place.
 - `_FOR context` names the client that the following commands run for.
@@ -31,8 +32,10 @@ from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
 from tenfold.node.faults.connections import with_network_faults
 from tenfold.node.faults.network import Network
+from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.peer_streams import PeerStreams
 
+SERVICE = "redis"
 SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
 FROZEN_S = 3.0
@@ -53,6 +56,7 @@ class LinkOwner(Protocol):
     """Applies injected network faults, such as partitions, to connections."""
     peer_streams: PeerStreams | None
     """Opens connections to peer ports. It is None in a cluster on one host."""
+    detours: Detours
 
     @property
     def secret(self) -> bytes:
@@ -68,11 +72,23 @@ class LinkOwner(Protocol):
         """Return the node that is believed to lead a shard, or an empty string."""
 
 
+async def connect_directly(owner: LinkOwner, node: str, protocol: asyncio.Protocol) -> None:
+    """Open a connection for a link to `node`, under the injected network faults. Raises OSError."""
+    route = owner.network.route(node)
+    await route.wait_until_connectable()
+    if owner.peer_streams is not None:
+        await owner.peer_streams.connect(node, SERVICE, with_network_faults(route, protocol))
+    else:
+        host, port = owner.redis_address(node)
+        await asyncio.get_running_loop().create_connection(lambda: with_network_faults(route, protocol), host, port)
+
+
 class PeerLink(asyncio.Protocol):
     """Sends commands to one other node. Commands that are sent before `connect` has finished are buffered."""
 
     def __init__(self, owner: LinkOwner, node: str) -> None:
         self.node = node
+        self.is_detour = bool(owner.detours.relay_to(node))
         self.transport: asyncio.Transport | None = None
         self.unsent: list[bytes] = [pack((b"PEER", owner.secret))] if owner.peer_streams is None else []
         self._owner = owner
@@ -87,15 +103,11 @@ class PeerLink(asyncio.Protocol):
 
     async def connect(self) -> None:
         """Open the connection. If that fails, the buffered commands get NOT_LEADER, which means "not executed"."""
-        peer_streams = self._owner.peer_streams
-        route = self._owner.network.route(self.node)
         try:
-            await route.wait_until_connectable()
-            if peer_streams is not None:
-                await peer_streams.connect(self.node, "redis", with_network_faults(route, self))
+            if self.is_detour:
+                await self._owner.detours.connect(self.node, SERVICE, self)
             else:
-                host, port = self._owner.redis_address(self.node)
-                await asyncio.get_running_loop().create_connection(lambda: with_network_faults(route, self), host, port)
+                await connect_directly(self._owner, self.node, self)
         except OSError:
             self._fail_all(NOT_LEADER)
 
@@ -152,6 +164,22 @@ class PeerLink(asyncio.Protocol):
     def unanswered(self) -> list[PendingReply]:
         """Return the pending replies of all commands that were sent and not answered."""
         return [*self._awaiting_reply, *self._deferred.values()]
+
+    def follow_route(self, close_after_s: float) -> None:
+        """Make way for a new link if a detour has become necessary, or is no longer.
+
+        A direct link is broken then, and is aborted. A detour is left at a moment when no command could be overtaken.
+        It stays open for `close_after_s`, because closing it releases the locks that were taken over it.
+        """
+        needs_detour = bool(self._owner.detours.relay_to(self.node))
+        if needs_detour == self.is_detour or self.transport is None:
+            return
+        if needs_detour:
+            self.transport.abort()
+            self._fail_all(OUTCOME_UNKNOWN)
+        elif not self.unanswered():
+            del self._owner.links[self.node]
+            asyncio.get_running_loop().call_later(close_after_s, self.transport.close)
 
     def check_liveness(self, now_s: float) -> None:
         """Abort the link if the other node is frozen: it keeps its connections open and answers nothing.

@@ -29,7 +29,8 @@ class Kafka:
         self.world = world
         self.client = client
         self.stream = client.stream
-        endpoints = SimpleNamespace(node=node, port=lambda *_: 9092, responsive_peers=list, client=get_client)
+        endpoints = SimpleNamespace(node=node, port=lambda *_: 9092, serving_peers=list, client=get_client)
+        endpoints.detours = SimpleNamespace(nodes=list)
         endpoints.security = SimpleNamespace(is_local_cluster=True)
         self.broker = Broker(endpoints, client.stream)
         self.coordinator = GroupCoordinator(self.broker)

@@ -33,7 +33,7 @@ async def test_every_broker_learns_the_leaders_and_never_names_a_dead_one(nodes)
     async with ClusterWorld(nodes=nodes, shards=5) as world, world.client() as client:
         await world.until(lambda: all(map(world.leader, range(6))), "every shard has a leader")
         brokers = [
-            Broker(Mock(node=node, responsive_peers=node.peers.up, port=lambda *_: 9092), client.stream)
+            Broker(Mock(node=node, serving_peers=node.peers.up, port=lambda *_: 9092), client.stream)
             for name, node in world.nodes.items()
             if name != "n1"
         ]
