@@ -52,7 +52,12 @@ async def test_many_full_batches_of_deletes_cause_no_election(monkeypatch, owner
             before = terms(world)
             charge(monkeypatch, world, owner, method, lambda: 0.025 if owner is KvMachine else 0.1)
             batches = [[Delete(f"{batch}-{number}".ljust(200)) for number in range(4)] for batch in range(50)]
-            await asyncio.gather(*map(client.kv.batch, batches))
+            deleting = asyncio.gather(*map(client.kv.batch, batches))
+            while not deleting.done():
+                slept_at = world.loop.time()
+                await asyncio.sleep(0.01)
+                assert world.loop.time() - slept_at < 1, "no heartbeat could be sent for an election timeout"
+            await deleting
             await world.advance_time(3)
             assert terms(world) == before
 

@@ -1,8 +1,9 @@
-"""One broken link between two nodes stops no client of either (after cockroach#93503).
+"""One broken link stops no client (after cockroach#93503).
 
-Each test breaks every link in turn, so that one of them ends at the node that a request needs, wherever that is.
+The tests of protocols break every link in turn, so that one of them ends at the node that a request needs.
 """
 
+import socket
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -13,7 +14,8 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from tenfold import SyncLocalCluster
+from tenfold import Client, LocalCluster, SyncLocalCluster
+from tenfold.cluster.wire.channel import dial
 
 NODES = ("n1", "n2", "n3")
 TIMEOUT_S = 30
@@ -150,3 +152,25 @@ def test_clients_of_s3_kafka_and_mongodb_at_both_ends_are_served():
             wait_until(lambda: has_all_leaders(node))
 
         check_with_each_link_broken(cluster, check)
+
+
+@pytest.mark.extended
+async def test_a_native_client_that_cannot_reach_one_node_is_served():
+    """tests/node/services/test_relay.py has the details in virtual time. This adds real connections, and blobs."""
+    async with LocalCluster(nodes=3, shards=3, protocols=[]) as cluster:
+        n1 = next(status.address for status in await cluster.status() if status.node == "n1")
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            instead = {n1: f"127.0.0.1:{silent.getsockname()[1]}"}
+            async with (
+                Client(cluster.addresses, deadline_s=TIMEOUT_S, dial=lambda to: dial(instead.get(to, to))) as client,
+                client.kv.watch(prefix="key") as watch,
+            ):
+                for number in range(12):
+                    await client.kv.put(f"key{number}", "value")
+                    assert (await anext(watch)).key == b"key%d" % number
+                    await client.queue.send(f"queue{number}", "message")
+                    assert await client.queue.receive(f"queue{number}", wait=TIMEOUT_S) is not None
+                await client.blob.create("bucket")
+                await client.blob.put("bucket", "object", b"x" * 1_000_000)
+                assert await client.blob.get("bucket", "object") == b"x" * 1_000_000
+        assert sum(status.reply.counters["requests_relayed"] for status in await cluster.status()) > 0
