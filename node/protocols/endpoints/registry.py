@@ -82,6 +82,8 @@ CLIENT_RETRY_S = 0.2
 CONNECT_TIMEOUT_S = 1.0
 SILENT_AFTER_S = 1.0
 """A peer counts as silent when nothing has arrived from it for this long, which is four heartbeats."""
+DETOURS_MAX = 4
+"""With more unreachable peers, the node seeks no detours. Its probes would burden a large cluster that is starting."""
 OPEN_WITHIN_S = 5.0
 """After this, an isolated node closes the connections that wait for a protocol to start."""
 
@@ -301,8 +303,10 @@ class Endpoints:
             if self._client is not None:
                 for peer in sorted(self.shared.unresponsive_nodes() - self._client.relays.keys()):
                     self._client.avoid_node(peer, 2 * CHECK_EVERY_S)  # lasts beyond the next check
-                if self._stops:  # Only protocols need detours, and the client's own calls seek a relay when they fail.
-                    for peer in sorted({*silent} | ({*members} - {*peers.up()})):
+                unreachable = {*silent} | ({*members} - {*peers.up()})
+                # Only protocols need detours. The client's own calls seek a relay when they fail.
+                if self._stops and len(unreachable) <= DETOURS_MAX:
+                    for peer in sorted(unreachable):
                         self._client.seek_relay(peer)
 
     def serving_peers(self) -> list[str]:
