@@ -20,7 +20,8 @@ from tenfold.chaos.selftest.models.file_report import FileReport
 from tenfold.chaos.selftest.models.history_file import parse_history_file
 from tenfold.chaos.selftest.models.loading import BUILT_IN, find_model
 from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
-from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history
+from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history, workload_names
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import invalid
 
@@ -48,7 +49,9 @@ def prepare_page(page: Path, history: Path) -> None:
 def check_experiment(history: History, path: Path, model: str | None, page: Path | None) -> CheckResult:
     """Check the history that was read from `path`. Raises InvalidArgument, HistoryError and OSError."""
     if model is not None:
-        raise invalid("model", f"{path} is the history of built-in workloads, which have their own checkers")
+        if not any(map(is_workload_file, workload_names(history.header))):
+            raise invalid("model", f"{path} is the history of built-in workloads, which have their own checkers")
+        history.model = find_model(model)
     if GROUPS in history.header.options:
         if page is not None:
             raise invalid("page", f"{path} only lists the groups of a run; pass the history of one group")

@@ -737,14 +737,15 @@ def check(
         DEFAULT_LIMITS.seconds if time_limit is None else parse_duration(time_limit, "time_limit"),
         DEFAULT_LIMITS.memory_bytes if memory_limit is None else memory_limit * MIB,
     )
-    for option, value in {"time_limit": time_limit, "memory_limit": memory_limit}.items():
-        if value is not None and model is None:
-            raise invalid(option, "applies only with --model")
     try:
         content = history.read_bytes()
+        is_of_experiment = check_command.is_of_experiment(content, model)
+        for option, value in {"time_limit": time_limit, "memory_limit": memory_limit}.items():
+            if value is not None and (model is None or is_of_experiment):
+                raise invalid(option, "applies only with --model, and not to the history of an experiment")
         if page is not None:
             check_command.prepare_page(page, history)
-        if not check_command.is_of_experiment(content, model):
+        if not is_of_experiment:
             if require is not None:
                 raise invalid("require", "applies only to the history of an experiment")
             return check_command.check_other_program(content, history, model, limits, page, output)
