@@ -27,6 +27,15 @@ STARVED = "starved"
 
 VoterSets = Sequence[Collection[str]]
 """The nodes of each set of voters in which a shard needs a majority. There are several while its replicas move."""
+Subject = str | tuple[str, ...]
+"""A node, or the link from one node to another."""
+
+
+def nodes_and_links(nodes: Collection[str]) -> list[Subject]:
+    """Return all that must be healthy for the nodes to be healthy and connected."""
+    subjects: list[Subject] = [*nodes]
+    subjects.extend(permutations(nodes, 2))
+    return subjects
 
 
 def is_majority(nodes: Collection[str], voter_sets: VoterSets) -> bool:
@@ -52,11 +61,12 @@ class NodeHealth:
         self.promised_ns = PROMISED_TIMEOUTS * self.unit_ns
         self.periods = [period for period in find_fault_periods(history) if period.step.effects]
         self._end_ns = history.end_ns
-        self._faults: dict[str | tuple[str, ...], list[Interval]] = defaultdict(list)  # by node or link
+        self._faults: dict[Subject, list[Interval]] = defaultdict(list)
         self._held_clients: list[Interval] = []
         for period in self.periods:
             interval = Interval(period.start_ns, self._healthy_again_ns(period))
-            for subject in period.cut_links or [period.target]:
+            subjects: Sequence[Subject] = period.cut_links
+            for subject in subjects or [period.target]:
                 self._faults[subject].append(interval)
             if period.step.needs_idle_shards:
                 self._held_clients.append(Interval(period.start_ns, period.injected_ns or period.end_ns))
@@ -76,7 +86,7 @@ class NodeHealth:
 
     def healthy_parts(self, nodes: Collection[str], interval: Interval) -> Iterator[Interval]:
         """Yield the parts of the interval in which all the nodes were healthy and connected to each other."""
-        faults = [fault for subject in (*nodes, *permutations(nodes, 2)) for fault in self._faults.get(subject, ())]
+        faults = [fault for subject in nodes_and_links(nodes) for fault in self._faults.get(subject, ())]
         start_ns = interval.start_ns
         for fault in sorted(clip_intervals([*faults, *self._held_clients], *interval)):
             if fault.start_ns > start_ns:

@@ -18,7 +18,13 @@ from typing import NamedTuple
 
 from tenfold.chaos.nemesis.fault import PROMISED_TIMEOUTS
 from tenfold.chaos.selftest.checkers.availability import describe_silence
-from tenfold.chaos.selftest.checkers.node_health import VoterSets, find_majorities, is_majority
+from tenfold.chaos.selftest.checkers.node_health import (
+    Subject,
+    VoterSets,
+    find_majorities,
+    is_majority,
+    nodes_and_links,
+)
 from tenfold.chaos.selftest.checkers.stability import (
     HEALTHY_TIMEOUTS,
     NOTICE_TIMEOUTS,
@@ -39,9 +45,6 @@ from tenfold.proto.gen.explain_pb2 import Campaign
 SUSPECT_TIMEOUTS = 3
 """A shard that has not looked well for this many election timeouts gets a request of the canary."""
 CLOCK_ERROR_MAX = 0.1
-
-Subject = str | tuple[str, ...]
-"""A node, or the link from one node to another."""
 
 
 class _Request(NamedTuple):
@@ -167,7 +170,7 @@ class ServiceOracle:
         replicas = self._cluster.replicas(shard)
         majorities = {}
         for group in find_majorities(voter_sets):
-            since = max(self._healthy_since.get(subject, inf) for subject in (*group, *permutations(group, 2)))
+            since = max(self._healthy_since.get(subject, inf) for subject in nodes_and_links(group))
             if since < inf and all(node in replicas for node in group):
                 majorities[group] = since
         return majorities

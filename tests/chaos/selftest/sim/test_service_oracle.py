@@ -50,6 +50,7 @@ def test_nothing_is_promised_without_a_majority():
     [
         pytest.param(Entry("stalled-disk", "n1", at_s=1, for_s=13, inline=True), marks=pytest.mark.extended),
         pytest.param(Entry("star", "n2", at_s=1, for_s=13), marks=pytest.mark.extended),
+        Entry("client-partition", "n1", at_s=1, for_s=13),
         Entry("chain", "n1", at_s=1, for_s=13),
         Entry("corrupt", "n1", at_s=2, for_s=3),
     ],
