@@ -10,7 +10,6 @@ from tenfold.bench import (
     compare,
     costs,
     dashboard,
-    failover,
     fixture,
     lock,
     move,
@@ -20,6 +19,7 @@ from tenfold.bench import (
     simulator,
 )
 from tenfold.bench.explore import command as explore
+from tenfold.bench.failover import command as failover
 from tenfold.bench.hops import command as hops
 from tenfold.bench.paired import command as paired
 from tenfold.bench.runs import command as runs

@@ -7,7 +7,7 @@ The few protobuf messages that the client needs are built at run time from etcd'
 from __future__ import annotations
 
 import shutil
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -20,6 +20,10 @@ from tenfold.cluster.local.free_ports import free_ports
 from tenfold.cluster.wire.foreign import ForeignChannel, Unary
 
 NODES = 3
+NAMES = tuple(f"e{index}" for index in range(NODES))
+ELECTION_TIMEOUT_MS = 1000
+HEARTBEATS_PER_TIMEOUT = 10
+"""These two are etcd's defaults."""
 TXN_PATH = "/etcdserverpb.KV/Txn"
 PUT_PATH = "/etcdserverpb.KV/Put"
 STATUS_PATH = "/etcdserverpb.Maintenance/Status"
@@ -47,6 +51,7 @@ message_type {
     name: "StatusResponse"
     field { name: "header" number: 1 type: TYPE_MESSAGE type_name: "ResponseHeader" }
     field { name: "leader" number: 4 type: TYPE_UINT64 }
+    field { name: "raft_term" number: 6 type: TYPE_UINT64 }
 }
 """
 
@@ -64,27 +69,40 @@ def build_message_classes(*names: str) -> list[Any]:
 
 
 class EtcdCluster(ServerGroup):
-    """Three etcd nodes with their data below `directory`."""
+    """Three etcd nodes with their data below `directory`.
 
-    def __init__(self, directory: Path) -> None:
+    `start_relays` gets the nodes' peer ports, and returns the ports through which they must reach each other instead.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        election_timeout_ms: int = ELECTION_TIMEOUT_MS,
+        start_relays: Callable[[Sequence[int]], Awaitable[Sequence[int]]] | None = None,
+    ) -> None:
         super().__init__("etcd")
         self._directory = directory
+        self._election_timeout_ms = election_timeout_ms
+        self._start_relays = start_relays
 
     async def _start_servers(self) -> None:
         ports = free_ports(2 * NODES)
-        peer_urls = [f"http://{HOST}:{port}" for port in ports[:NODES]]
+        advertised_ports = await self._start_relays(ports[:NODES]) if self._start_relays else ports[:NODES]
+        peer_urls = [f"http://{HOST}:{port}" for port in advertised_ports]
         self.addresses = [f"{HOST}:{port}" for port in ports[NODES:]]
-        members = ",".join(f"e{index}={url}" for index, url in enumerate(peer_urls))
+        members = ",".join(f"{name}={url}" for name, url in zip(NAMES, peer_urls, strict=True))
         for index, (peer_url, address) in enumerate(zip(peer_urls, self.addresses, strict=True)):
             options = {
-                "name": f"e{index}",
-                "data-dir": str(self._directory / f"e{index}"),
-                "listen-peer-urls": peer_url,
+                "name": NAMES[index],
+                "data-dir": str(self._directory / NAMES[index]),
+                "listen-peer-urls": f"http://{HOST}:{ports[index]}",
                 "initial-advertise-peer-urls": peer_url,
                 "listen-client-urls": f"http://{address}",
                 "advertise-client-urls": f"http://{address}",
                 "initial-cluster": members,
                 "initial-cluster-state": "new",
+                "election-timeout": self._election_timeout_ms,
+                "heartbeat-interval": self._election_timeout_ms // HEARTBEATS_PER_TIMEOUT,
                 "log-level": "error",
             }
             await self.start("etcd", *(f"--{name}={value}" for name, value in options.items()))
@@ -143,6 +161,12 @@ class EtcdClient:
         status = await self._channels[index].unary(STATUS_PATH, status_response)(status_request())
         return int(status.header.revision)
 
+    async def read_term(self) -> int:
+        """Return the highest Raft term of any node."""
+        status_request, status_response = build_message_classes("StatusRequest", "StatusResponse")
+        statuses = [await channel.unary(STATUS_PATH, status_response)(status_request()) for channel in self._channels]
+        return max(int(status.raft_term) for status in statuses)
+
     async def measure_natively(
         self, pairs: Sequence[tuple[bytes, bytes]], callers: int, usage: ProcessUsage, seconds: float
     ) -> Phase:
@@ -173,6 +197,10 @@ class EtcdClient:
         """Write one key through the next node."""
         self._node_index = (self._node_index + 1) % len(self._put_calls)
         await self._put_calls[self._node_index](self._put_request(key=key, value=value))
+
+    async def put_through(self, index: int, key: bytes, value: bytes) -> None:
+        """Write one key through the node whose address has this index."""
+        await self._put_calls[index](self._put_request(key=key, value=value))
 
     async def put_all(self, pairs: Sequence[tuple[bytes, bytes]]) -> None:
         """Write all pairs in one transaction."""

@@ -38,7 +38,7 @@ FAILURES = "failures"
 """A case has a point with this metric only if an operation has failed."""
 REPLICATION_TABLES = ("follower_faults", "recovery", "counts", "modes")
 ROW_NAMES = ("name", "scenario", "store", "phase", "mode", "fault", "workload", "program")
-ROW_SETTINGS = ("nodes", "shards", "factor", "callers", "r", "w", "seed", "data_mib")
+ROW_SETTINGS = ("nodes", "shards", "factor", "callers", "r", "w", "seed", "data_mib", "election_timeout_ms")
 """With `ROW_NAMES`, the fields that tell the rows of a table apart."""
 ROUNDS_PREFIX = "rounds_"
 """The field `rounds_X` has the median, the lowest and the highest round of the metric X."""
