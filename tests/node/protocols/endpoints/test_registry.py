@@ -12,6 +12,7 @@ from tenfold.cluster.local.free_ports import free_ports, is_free
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.endpoints.shared_ports import SharedPorts
 from tenfold.node.protocols.endpoints.siblings import cluster_key
 
 HOST = "127.0.0.1"
@@ -113,8 +114,11 @@ async def test_a_second_socket_from_a_race_at_the_start_is_served_by_all(host):
 
 async def test_nodes_that_start_together_bind_one_socket(host):
     names = [f"n{number}" for number in range(1, 13)]
+    portless = SharedPorts()  # Waiting for its answer lets the starts overlap.
+    portless.join(host.key, "n0")
     async with time_limit():
         await asyncio.gather(*(host.start(name, serve=False) for name in names))
+        portless.close()
         assert len({inode for name in names for inode in host.shared_port(name).sockets}) == 1
         assert all(host.shared_port(name).sockets for name in names)
 
