@@ -30,8 +30,10 @@ METHOD = (
     "each shard. The fault hits the node that leads the most shards. A wait lasts from when a put was due until it "
     "was acknowledged, with all retries, and is also measured while the node returns. A gap is the longest time in "
     "which a shard acknowledged nothing. Both clients repeat a request that gets no answer for "
-    f"{ATTEMPT_TIMEOUT_S:g} s. etcd's retries avoid the faulty node, which favours it. Faults of disks and clocks "
-    "cannot be injected into etcd."
+    f"{ATTEMPT_TIMEOUT_S:g} s. etcd's first attempts go to all nodes in turn, and its "
+    "retries avoid the faulty node. A shard is at full speed while its median wait is as usual. "
+    "Before stalled-disk, the clients are held back so that shards become idle, which does not count as a wait. "
+    "Faults of disks and clocks cannot be injected into etcd."
 )
 
 
