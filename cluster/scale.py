@@ -8,6 +8,8 @@ is paced, or limited to a few peers.
 from __future__ import annotations
 
 SMALL_CLUSTER_PEERS_MAX = 8
+CONNECTING_PER_PEER_S = 0.5
+"""A large cluster may take this long for each peer to connect its nodes."""
 
 
 def is_large(peer_count: int) -> bool:

@@ -109,6 +109,8 @@ class Ring:
             if node not in seen:
                 seen.add(node)
                 yield point, node
+                if len(seen) == len(self._zone):
+                    return
 
     def preference_lists(self, replicas: int) -> list[list[str]]:
         """Return the nodes that should hold each of the shards 1..shards, the preferred leader first.

@@ -19,14 +19,12 @@ from tenfold.cluster.membership.detector import FailureDetector
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Clock
+from tenfold.cluster.scale import CONNECTING_PER_PEER_S
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.transport.peers import Peers
 from tenfold.proto.gen import meta_pb2, peer_pb2
-
-CONNECTING_PER_PEER_S = 0.5
-"""A large cluster may take this long for each peer to connect its nodes."""
 
 log = structlog.get_logger("members")
 

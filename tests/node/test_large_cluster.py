@@ -112,6 +112,17 @@ async def test_a_distant_peer_of_an_older_release_gets_every_heartbeat():
 
 @pytest.mark.long
 @pytest.mark.virtual_time
+@pytest.mark.parametrize("nodes", [3, 10])
+async def test_a_late_tick_extends_the_timeouts_only_in_a_large_cluster(nodes):
+    async with ClusterWorld(nodes=nodes, shards=1, limits=LIMITS) as world:
+        leader = await world.wait_for_leader()
+        core = leader.shards.replicas[1].core
+        leader.ready_loop.note_lag(0.2)
+        assert (core.congested_until > core.clock) == (nodes == 10)
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
 @pytest.mark.parametrize("has_buckets", [False, True])
 async def test_a_step_down_wakes_the_shards_of_its_bucket_and_a_won_election_wakes_none(has_buckets, monkeypatch):
     monkeypatch.setattr(step_downs, "SHARDS_MIN", 1 if has_buckets else 100)

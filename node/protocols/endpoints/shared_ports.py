@@ -22,6 +22,7 @@ import structlog
 
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ring.zones import is_majority
+from tenfold.cluster.scale import is_large
 from tenfold.node.protocols.endpoints.listeners import Address, SharedPort
 from tenfold.node.protocols.endpoints.siblings import Report, Siblings
 from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -131,7 +132,10 @@ class SharedPorts:
             log.info("lost contact with the majority" if isolated else "regained contact with the majority")
         oldest_s = time.monotonic() - REPORT_VALID_S
         served = {
-            address for report in self._reports.values() if report.time_s > oldest_s for address in report.serving
+            address
+            for report in self._reports.values()
+            if isolated and report.time_s > oldest_s
+            for address in report.serving
         }
         for address, port in self._ports.items():
             port.set_health(isolated=isolated, served_elsewhere=address in served)
@@ -183,4 +187,5 @@ class SharedPorts:
         previous = self._reports.get(report.name)
         if previous is None or previous.time_s < report.time_s:  # after a pause, old exchanges are still queued
             self._reports[report.name] = report
-            self._check_health()
+            if not is_large(len(self._peers)):  # Among many, the next periodic check serves all their reports.
+                self._check_health()

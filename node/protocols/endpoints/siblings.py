@@ -29,7 +29,7 @@ from typing import Protocol
 import msgspec
 import structlog
 
-from tenfold.cluster.scale import SMALL_CLUSTER_PEERS_MAX, is_large
+from tenfold.cluster.scale import CONNECTING_PER_PEER_S, SMALL_CLUSTER_PEERS_MAX, is_large
 
 UNIX_SOCKETS = Path("/proc/net/unix")
 CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
@@ -101,6 +101,7 @@ class Siblings:
         self._names: list[str] = []  # the siblings, as last listed
         self._failed: dict[str, bool] = {}  # the siblings whose exchange must be repeated, and whether with sockets
         self._is_report_due = False
+        self._created_at_s = time.monotonic()
         self._next_round_at_s = 0.0
         self._report_changed_at_s = 0.0
         self._tasks: set[asyncio.Task[object]] = set()
@@ -173,7 +174,8 @@ class Siblings:
             self._failed = {}
             self._is_report_due = False
             self._next_round_at_s = now + ROUND_GAP_PER_SIBLING_S * len(due)
-        if polls and is_large(len(self._names)):
+        may_be_connecting = now - self._created_at_s < CONNECTING_PER_PEER_S * len(self._names)
+        if polls and is_large(len(self._names)) and not may_be_connecting:
             due.setdefault(random.choice(self._names), False)
         if due:
             self.spawn(self._exchange_with_each(due))
