@@ -32,7 +32,7 @@ SAMPLES_MIN = 5
 SAMPLING_S = 0.3
 """A kind of request is repeated for this long, but at least SAMPLES_MIN times."""
 ATTEMPTS = 3
-"""A placement is measured again if its leader has changed meanwhile."""
+"""A placement is measured again if its leader has changed meanwhile, or after a warning if a request has failed."""
 TOLERANCE_SHARE = 0.2
 TOLERANCE_MS = 5.0
 
@@ -157,13 +157,18 @@ class ZoneSurvey:
         return placement
 
     async def _measure(self, shard: int, down: str = "") -> Placement:
-        """Raises Unavailable if the shard keeps changing its leader."""
+        """Raises Unavailable if no attempt succeeds."""
         client_zones = dict.fromkeys([*self._zones_with_nodes, *sorted(self.topology.distant_zones)])
         for _ in range(ATTEMPTS):
             leader = (await self.cluster.wait_ready())[shard]
             running = {status.node for status in await self.cluster.status() if status.reply is not None}
             live = [self.node_zones[node] for node in self.voters[shard] & running]
-            figures = [await self._time_zone(zone, self.keys[shard]) for zone in client_zones]
+            try:
+                figures = [await self._time_zone(zone, self.keys[shard]) for zone in client_zones]
+            except TenfoldError as error:
+                situation = f"the leader on {leader}" + (f" and {down} down" if down else "")
+                note(f"bench: warning: a request failed with {situation}: {error.message}")
+                continue
             if (await self.cluster.leaders()).get(shard) != leader or 2 * len(live) <= len(self.voters[shard]):
                 continue
             latencies = []
@@ -173,7 +178,7 @@ class ZoneSurvey:
             placement = Placement(self.cluster.settings.replication_factor, self.node_zones[leader], down, latencies)
             note(f"bench: measured each zone with {placement.describe()}")
             return placement
-        raise TenfoldError(Code.UNAVAILABLE, f"shard {shard} changed its leader in each of {ATTEMPTS} measurements")
+        raise TenfoldError(Code.UNAVAILABLE, f"shard {shard} failed or changed its leader in {ATTEMPTS} measurements")
 
     async def _time_zone(self, zone: str, key: str) -> dict[str, Figure]:
         async with Client.from_directory(self.cluster.directory, zone=zone) as client:
