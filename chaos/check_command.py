@@ -11,6 +11,8 @@ from pathlib import Path
 
 from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.report.markup import element, section
+from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.groups import GROUPS, check_groups
 from tenfold.chaos.selftest.history import History, HistoryError
@@ -19,7 +21,7 @@ from tenfold.chaos.selftest.models.file_check import check_file
 from tenfold.chaos.selftest.models.file_report import FileReport
 from tenfold.chaos.selftest.models.history_file import parse_history_file
 from tenfold.chaos.selftest.models.loading import BUILT_IN, find_model
-from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.experiment_page import verdict_heading, write_experiment_report
 from tenfold.chaos.selftest.verdict import EXIT_CODES, check_history, workload_names
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.cli.output import Output, note
@@ -48,8 +50,9 @@ def prepare_page(page: Path, history: Path) -> None:
 
 def check_experiment(history: History, path: Path, model: str | None, page: Path | None) -> CheckResult:
     """Check the history that was read from `path`. Raises InvalidArgument, HistoryError and OSError."""
+    is_of_file = any(map(is_workload_file, workload_names(history.header)))
     if model is not None:
-        if not any(map(is_workload_file, workload_names(history.header))):
+        if not is_of_file:
             raise invalid("model", f"{path} is the history of built-in workloads, which have their own checkers")
         history.model = find_model(model)
     if GROUPS in history.header.options:
@@ -59,8 +62,20 @@ def check_experiment(history: History, path: Path, model: str | None, page: Path
     check = check_history(history, path)
     if page is not None:
         with counting_from(check.zero_s):
-            write_experiment_report(page, history, check, ClusterTimeline())
+            if is_of_file:
+                _write_workload_page(page, history, check)
+            else:
+                write_experiment_report(page, history, check, ClusterTimeline())
     return check
+
+
+def _write_workload_page(path: Path, history: History, check: CheckResult) -> None:
+    """Draw the history of a workload file. It may come from the simulator, so the report of a real run does not fit."""
+    page = Page(history.end_ns / 1e9, [])
+    subject = f"Workload {', '.join(workload_names(history.header))} · seed {history.header.seed}"
+    heading = verdict_heading(subject, check, list(check.witnesses()), [("Operations", f"{check.result.operations:,}")])
+    findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
+    page.write(path, heading, [*check.page_sections(page), findings if check.violations else None])
 
 
 def check_other_program(

@@ -208,12 +208,13 @@ def test_the_history_of_an_experiment_is_drawn_and_needs_no_model(check, tmp_pat
 
 def test_the_history_of_a_workload_file_is_checked_under_the_named_model(check):
     Path("stack.py").write_text(STACK)
-    with Recorder(Path("run.jsonl"), make_header(1, {"loads": ["stack.py"]}, {})) as recorder:
+    with Recorder(Path("run.jsonl"), make_header(1, {"loads": ["stack.py"]}, {"nodes": 3})) as recorder:
         recorder.record(PROGRAM, "ok", "load", note="own")
         recorder.record(1, "invoke", "pop", key="", client=1)
         recorder.record(1, "ok", "pop", key="", result=7)
         recorder.record(PROGRAM, "ok", "step", client=1)
     content = Path("run.jsonl").read_bytes()
     assert check(content)[0] == 2
-    code, _, error = check(content, "--model", "stack.py")
+    code, _, error = check(content, "--model", "stack.py", "--page", "h.html")
     assert code == 1 and "pop() by client 1 returned 7" in error
+    assert "The operations that contradict each other" in Path("h.html").read_text()
