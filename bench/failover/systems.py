@@ -9,8 +9,6 @@ from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from itertools import cycle
 from typing import Protocol, cast
 
-import grpc.aio
-
 from tenfold.bench.cluster import SHARDS, RandomData
 from tenfold.bench.peers import etcd
 from tenfold.bench.peers.etcd_faults import EtcdTarget, PeerRelays
@@ -25,6 +23,7 @@ from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.power import prepare_for_power_cuts
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.types import META_SHARD
+from tenfold.cluster.wire.foreign import ForeignCallError
 
 TENFOLD = "tenfold"
 ETCD = "etcd"
@@ -130,7 +129,7 @@ class EtcdSystem:
                 await self._client.put_through(node, key, self._data.value)
         except TimeoutError:
             return False
-        except grpc.aio.AioRpcError:
+        except ForeignCallError:
             if node != self._victim:
                 await asyncio.sleep(RETRY_DELAY_S)
             return False

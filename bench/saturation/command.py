@@ -39,7 +39,7 @@ from tenfold.client.cli.lookup import require_local
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.topology import require_zone
+from tenfold.cluster.ring.zones import require_zone
 
 app = typer.Typer()
 

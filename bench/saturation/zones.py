@@ -182,7 +182,7 @@ class ZoneSurvey:
 
     async def _time_zone(self, zone: str, key: str) -> dict[str, Figure]:
         async with Client.from_directory(self.cluster.directory, zone=zone) as client:
-            requests = (
+            requests: Sequence[Callable[[], Awaitable[object]]] = (
                 partial(client.kv.put, key, self.value),
                 partial(client.kv.get, key, consistency="linearizable"),
                 partial(client.kv.get, key, consistency="lease"),

@@ -16,6 +16,8 @@ from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.channel import client_limits, options
 
 Unary = Callable[[Any], Awaitable[Any]]
+ForeignCallError = grpc.aio.AioRpcError
+"""What a failed call raises."""
 
 
 class ForeignChannel:

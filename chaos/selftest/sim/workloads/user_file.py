@@ -311,7 +311,7 @@ class SimulatedClients(BaseWorkload):
             return
         if aim.fault is ClientFault.KILL:
             self._kill(number)
-            ending.callback(lambda: self.stopping.is_set() or self._start_client(number))
+            ending.callback(lambda: None if self.stopping.is_set() else self._start_client(number))
         else:
             for link in both_ways(client_name(number), self._cluster.hosts):
                 ending.enter_context(self._cluster.network.partitioned(*link))

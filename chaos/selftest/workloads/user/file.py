@@ -49,7 +49,7 @@ class WorkloadFile:
         self.step = step
         self.setup = self._find_function("setup", "client")
         self.check = self._find_function("check", "client, history")
-        self.expected_errors = (TenfoldError, *self._find_expected_errors())
+        self.expected_errors: tuple[type[Exception], ...] = (TenfoldError, *self._find_expected_errors())
         """The exceptions that end only one step."""
         try:
             self.model = None if self._names.get("model") is None else require_model(self._names["model"])

@@ -240,7 +240,8 @@ def _name_model(model: Any) -> str | None:
     """Return the name from which `chaos check` can build the model again without running the file."""
     if model is None:
         return None
-    names = (name for name, kind in BUILT_IN_MODELS.items() if type(model) is kind and model.initial == kind().initial)
+    initial = model.initial
+    names = (name for name, kind in BUILT_IN_MODELS.items() if type(model) is kind and initial == kind().initial)
     return next(names, OWN_MODEL)
 
 
