@@ -46,7 +46,7 @@ class StepDownCounter:
 
 def changed_buckets(previous: peer_pb2.NodeHeartbeat, latest: peer_pb2.NodeHeartbeat) -> Container[int]:
     """Return the buckets in which the sender may have stepped down between two heartbeats."""
-    if previous.step_downs == latest.step_downs:
+    if previous.led_shards == latest.led_shards:  # The released field carries the count of step-downs.
         return ()
     before, after = previous.step_downs_by_bucket, latest.step_downs_by_bucket
     if len(before) != BUCKETS or len(after) != BUCKETS:

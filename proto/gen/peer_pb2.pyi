@@ -140,7 +140,7 @@ class NodeHeartbeat(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     INCARNATION_FIELD_NUMBER: _builtins.int
-    STEP_DOWNS_FIELD_NUMBER: _builtins.int
+    LED_SHARDS_FIELD_NUMBER: _builtins.int
     EPOCH_FIELD_NUMBER: _builtins.int
     QUARANTINED_FIELD_NUMBER: _builtins.int
     STOPPING_FIELD_NUMBER: _builtins.int
@@ -148,8 +148,8 @@ class NodeHeartbeat(_message.Message):
     HEALTH_FIELD_NUMBER: _builtins.int
     STEP_DOWNS_BY_BUCKET_FIELD_NUMBER: _builtins.int
     incarnation: _builtins.int
-    step_downs: _builtins.int
-    """changes whenever this node stops leading a shard; up to 0.7.0, the number that it leads"""
+    led_shards: _builtins.int
+    """Changes whenever this node stops leading a shard. Up to 0.7.0, it was the number of shards that the node leads."""
     epoch: _builtins.int
     """the epoch of the sender's shard map"""
     quarantined: _builtins.int
@@ -168,7 +168,7 @@ class NodeHeartbeat(_message.Message):
         self,
         *,
         incarnation: _builtins.int = ...,
-        step_downs: _builtins.int = ...,
+        led_shards: _builtins.int = ...,
         epoch: _builtins.int = ...,
         quarantined: _builtins.int = ...,
         stopping: _builtins.bool = ...,
@@ -178,7 +178,7 @@ class NodeHeartbeat(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "lost", b"lost", "quarantined", b"quarantined", "step_downs", b"step_downs", "step_downs_by_bucket", b"step_downs_by_bucket", "stopping", b"stopping"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "health", b"health", "incarnation", b"incarnation", "led_shards", b"led_shards", "lost", b"lost", "quarantined", b"quarantined", "step_downs_by_bucket", b"step_downs_by_bucket", "stopping", b"stopping"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -76,7 +76,7 @@ class Recorder:
         self.changed.set()
 
     def on_heartbeat(self, node, beat):
-        self.heartbeats.append((node, beat.incarnation, beat.step_downs, beat.epoch))
+        self.heartbeats.append((node, beat.incarnation, beat.led_shards, beat.epoch))
         self.beats.append(beat)
         self.changed.set()
 
