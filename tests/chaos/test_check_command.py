@@ -8,7 +8,7 @@ import pytest
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest.history import PROGRAM, Recorder, make_header
 from tenfold.client.cli.output import run_app
-from tests.chaos.test_cli import write_history
+from tests.chaos.history_files import write_history
 
 STACK = """
 class Stack:

@@ -1,6 +1,5 @@
 """`tenfold chaos check`, and the validation of all `tenfold chaos` options."""
 
-import itertools
 import json
 
 import pytest
@@ -10,6 +9,7 @@ from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.history import Recorder, make_header
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import TenfoldError
+from tests.chaos.history_files import write_history
 
 RESULT_FIELDS = [
     "verdict",
@@ -34,18 +34,6 @@ RESULT_FIELDS = [
 @pytest.fixture
 def path(tmp_path):
     return tmp_path / "history.jsonl"
-
-
-def write_history(path, final, version, final_type="ok"):
-    """Two acknowledged writes, one kill, and what was read after healing, a millisecond apart."""
-    with Recorder(path, make_header(9, {}, {}), itertools.count(step=1_000_000).__next__) as recorder:
-        for number in (1, 2):
-            recorder.record(1, "invoke", "put", key="k", value=f"v{number}", shard=1)
-            recorder.record(1, "ok", "put", key="k", version=number, shard=1)
-        recorder.record_fault("ok", "kill", node="n1")
-        recorder.record(2, "invoke", "get", key="k", shard=1, final=True)
-        response = {"value": final, "version": version} if final_type == "ok" else {}
-        recorder.record(2, final_type, "get", key="k", shard=1, final=True, **response)
 
 
 @pytest.mark.parametrize(

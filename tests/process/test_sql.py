@@ -12,11 +12,9 @@ import pytest
 
 from tenfold.chaos.base.convergence import wait_until_converged
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.programs import DATA
-from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
-from tenfold.node.engines.postgres.superuser import query
 from tests.process.experiments import run_experiment
+from tests.process.postgres_primary import find_primary
 
 KILLS = int(os.environ.get("KILLS", "2"))
 """How often the primary is killed. `KILLS=20 pytest tests/process/test_sql.py` takes five minutes."""
@@ -41,16 +39,6 @@ def test_no_transfer_is_lost_if_the_primary_dies_while_a_standby_lags(tmp_path):
     assert {fault.f for fault in history.faults if fault.type == "ok"} >= {"kill", "lag"}
     assert result["max_unavailable_ms"] > 0, "the downtime is reported"
     assert (tmp_path / "run" / "logs" / "n1-postgres.log").exists()
-
-
-async def find_primary(cluster):
-    while True:
-        for node in cluster.nodes:
-            with suppress(ServerError):
-                path = str(cluster.layout.node_directory(node) / "postgres" / SERVER_SOCKET)
-                if await query(path, "select pg_is_in_recovery()") == [(False,)]:
-                    return node
-        await asyncio.sleep(0.1)
 
 
 def cluster_state(postgres, node_directory):

@@ -163,5 +163,5 @@ def test_a_misspelled_option_gets_no_old_name_as_a_suggestion(capsys):
 def test_the_help_of_bench_lists_users_benchmarks_first_and_ours_apart(capsys):
     _, for_users, ours = re.split("Explore a design|For work on Tenfold itself", get_help("tenfold bench", capsys))
     users_names, our_names = (re.findall(r"^\W ([a-z-]+)  ", part, re.MULTILINE) for part in (for_users, ours))
-    assert users_names == ["replication", "quorums", "scale", "failover", "compare", "diff"]
+    assert users_names == ["load", "replication", "quorums", "scale", "failover", "compare", "diff"]
     assert {"wal", "report-size"} <= set(our_names) and "peers" not in our_names

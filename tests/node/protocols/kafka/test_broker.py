@@ -52,7 +52,7 @@ async def test_a_broker_that_cannot_write_names_the_new_leaders():
     async with ClusterWorld(shards=5) as world, world.client() as client:
         await world.until(lambda: all(map(world.leader, range(6))), "every shard has a leader")
         node = world.nodes["n1"]
-        broker = Broker(Mock(node=node, responsive_peers=node.peers.up, port=lambda *_: 9092), client.stream)
+        broker = Broker(Mock(node=node, serving_peers=node.peers.up, port=lambda *_: 9092), client.stream)
         world.disks["n1"].capacity = 0
         await asyncio.gather(*(client.kv.put(key, "value") for key in KEYS))
         assert node.health.has_withdrawn

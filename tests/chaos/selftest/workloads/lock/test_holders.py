@@ -19,12 +19,12 @@ import pytest
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.faults.clients import ClientFault
 from tenfold.chaos.selftest.history import Recorder, make_header, read_history
+from tenfold.chaos.selftest.workloads.generic import worker_network
 from tenfold.chaos.selftest.workloads.generic.interface import ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.worker_network import WorkerNetwork
 from tenfold.chaos.selftest.workloads.generic.workers import PARTITION_DIRECTIONS, Worker
-from tenfold.chaos.selftest.workloads.lock.clients.holders import HolderProcesses, connect_when_reachable, set_partition
+from tenfold.chaos.selftest.workloads.lock.clients.holders import HolderProcesses
 from tenfold.client.client import Client
-from tenfold.node.faults.network import Network
-from tenfold.node.faults.table import FaultTable
 from tests.client.fake_cluster import FakeCluster
 
 IDLE_PROCESS = [sys.executable, "-S", "-c", "import os\nwhile data := os.read(0, 99): os.write(1, data)"]
@@ -66,9 +66,9 @@ async def test_a_holder_gets_one_fault_at_a_time_and_recovers(
     first, second = holders.workers
     undo = [holders.pause_worker(0.0), holders.partition_worker(0.0, direction), holders.pause_worker(0.0)]
     await wait_until_paused(first, True)
-    faults_of_holder = FaultTable("holder")
-    set_partition(faults_of_holder, (await second.process.stdout.readline()).decode().strip())
-    route = Network(faults_of_holder).route("n1")
+    network = WorkerNetwork("holder", [], token="")
+    network.set_partition((await second.process.stdout.readline()).decode().strip())
+    route = network._network.route("n1")
     assert (bool(route.outbound.blocking), bool(route.inbound.blocking)) == (direction != "in", direction != "out")
     expected = ["pause-holder holder-one", "cut-holder holder-two"]
     assert faults(tmp_path) == [f"invoke {fault}" for fault in expected], "the third fault finds no free holder"
@@ -112,19 +112,21 @@ async def test_a_failed_holder_is_reported_after_all_have_exited(holders: Holder
     assert [worker.process.returncode for worker in holders.workers] == [3, 0, 0]
 
 
-async def test_a_holder_keeps_connecting_until_it_is_stopped() -> None:
+async def test_a_holder_keeps_connecting_until_it_is_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, ended, attempts = FakeCluster(nodes=1), asyncio.Event(), []
 
-    def client() -> Client:
+    def client(*_: object, **__: object) -> Client:
         attempts.append(cluster.client(deadline_s=0.01))
         cluster.down = {"n1"} if len(attempts) < 3 else set()
         return attempts[-1]
 
-    connected = await connect_when_reachable(client, ended)
+    monkeypatch.setattr(worker_network, "Client", client)
+    network = WorkerNetwork("holder", [], token="")
+    connected = await network.connect(ended)
     assert connected is attempts[2], "a node that does not answer yet is no reason to give up"
     await connected.close()
     ended.set()
-    assert await connect_when_reachable(client, ended) is None
+    assert await network.connect(ended) is None
 
 
 async def test_a_holder_that_reaches_no_node_is_reported(
