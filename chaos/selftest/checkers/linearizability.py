@@ -38,7 +38,10 @@ SPECULATION_SETBACK = 8
 
 
 class Interval(NamedTuple):
-    """When an operation was called and when it returned, as positions in the total order of events."""
+    """When an operation was called and when it returned, as positions in the total order of events.
+
+    A return precedes a call at the same position.
+    """
 
     called: int
     returned: int | None
@@ -236,7 +239,7 @@ class _RequiredOperations:
         Each is given as its bit in `ahead`, its index, and whether it is a read.
         """
         while (rank := len(self._candidates)) <= first:
-            while self._not_called and self._calls[self._not_called[-1]] <= self.returns[rank]:
+            while self._not_called and self._calls[self._not_called[-1]] < self.returns[rank]:
                 self._pending.append(self._not_called.pop())
             self._pending.sort()
             pending = [(other - rank, self.by_rank[other]) for other in self._pending]
@@ -259,13 +262,13 @@ class _OptionalOperations:
             self.chains[chain] = self.chains.get(chain, 0) | 1 << position
 
     def candidates(self, chains: Iterable[int], used: int, now: int) -> Iterable[tuple[int, int]]:
-        """Yield the next operation of each chain if it was called by `now`, with the bit that marks it as used."""
+        """Yield the next operation of each chain if it was called before `now`, with the bit that marks it as used."""
         for chain in chains:
             if unused := self.chains[chain] & ~used:
                 lowest_bit = unused & -unused
                 operation = self._by_position[lowest_bit.bit_length() - 1]
                 interval = self._intervals[operation]
-                if interval.called <= now:
+                if interval.called < now:
                     yield operation, 0 if interval.is_repeatable else lowest_bit
 
 

@@ -186,3 +186,14 @@ def test_the_cache_keeps_a_hopeless_search_short():
 def test_a_long_history_needs_no_recursion():
     outcome = find_linearization([Interval(2 * i, 2 * i + 1) for i in range(5_000)], lambda state, i: i, -1)
     assert outcome.verdict is Verdict.OK and outcome.steps == 5_000
+
+
+@pytest.mark.parametrize("write_returned", [3, None])
+@pytest.mark.parametrize(("write_called", "verdict"), [(1, Verdict.OK), (2, Verdict.VIOLATION)])
+def test_a_return_precedes_a_call_at_the_same_position(write_called, write_returned, verdict):
+    """A read, which returns at position 2, has seen a write."""
+
+    def step(state, i):
+        return "written" if i == 1 or state == "written" else None
+
+    assert find_linearization([Interval(0, 2), Interval(write_called, write_returned)], step, "").verdict is verdict
