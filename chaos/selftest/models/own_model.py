@@ -105,6 +105,13 @@ class OwnModel:
         return Encoding(operations, intervals, step, self.initial(), observations)
 
 
+def show_state(kept: Any) -> str:
+    """Return a state of the search as the user's model has it."""
+    state = kept.state if type(kept) is _Snapshot else kept[0]
+    has_only_an_address = type(state).__repr__ is object.__repr__
+    return show(state.__getstate__() if has_only_an_address else state)
+
+
 def is_right(result: Any, right_result: Any) -> bool:
     """Compare a recorded result with a model's. The record may have passed through JSON, which has no sets."""
     if result == right_result:

@@ -3,7 +3,8 @@
 The search names the *culprit*: the operation whose return no order of the history gets past. For the built-in models,
 the common mistakes have *direct proofs*, such as two additions with the same total. Each is a contradiction by itself,
 which a reader can verify without the search. Otherwise the explanation shows the longest valid order, as Porcupine
-does, and the operations that overlap the culprit.
+does, and the operations that overlap the culprit. If a proof depends on earlier operations that it leaves out, its
+sentence says what they amount to.
 """
 
 from __future__ import annotations
@@ -11,13 +12,16 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple
 
+from tenfold.chaos.selftest.checkers.linearizability import find_linearization
 from tenfold.chaos.selftest.models import builtin
 from tenfold.chaos.selftest.models.encodings import register_access
 from tenfold.chaos.selftest.models.operation import Model, Operation, comparable, mention, show
-from tenfold.chaos.selftest.models.own_model import OwnModel
+from tenfold.chaos.selftest.models.own_model import FIELDS, OwnModel, show_state
 
 PRECEDING_MAX = 3
 OVERLAPPING_MAX = 5
+PROOF_STEPS_MAX = 20_000
+"""The limit of a search that tests whether some operations are a proof."""
 
 Proof = tuple[str, list[Operation]]
 """A sentence, and the operations that it rests on. The last of them is the culprit."""
@@ -67,14 +71,24 @@ def _prove_counter(model: builtin.Counter, others: list[Operation], culprit: Ope
             other = max(higher, key=totals.__getitem__)
             return f"{claim}, although {mention(other)} had returned {totals[other]} before it began", [other, culprit]
     adds = [operation for operation in possible if builtin.amount_added(operation)]
-    certain = model.initial + amount + sum(builtin.amount_added(add) for add in adds if _precedes(add, culprit))
-    uncertain = [builtin.amount_added(add) for add in adds if not _precedes(add, culprit)]
-    lowest = certain + sum(amount for amount in uncertain if amount < 0)
-    highest = certain + sum(amount for amount in uncertain if amount > 0)
+    lowest, highest = _bound_total(model.initial + amount, adds, culprit)
     if lowest <= total <= highest:
         return None
-    bound = f"at least {lowest}" if total < lowest else f"at most {highest}"
-    return f"{claim}, but the additions until then make {bound}", [*adds[-PRECEDING_MAX:], culprit]
+
+    def show_bound(lowest_total: int, highest_total: int) -> str:
+        return f"at least {lowest_total}" if total < lowest else f"at most {highest_total}"
+
+    text = f"{claim}, but the additions until then make {show_bound(lowest, highest)}"
+    if omitted := adds[:-PRECEDING_MAX]:
+        text += f"; those that are not shown make {show_bound(*_bound_total(model.initial, omitted, culprit))}"
+    return text, [*adds[-PRECEDING_MAX:], culprit]
+
+
+def _bound_total(initial: int, adds: list[Operation], culprit: Operation) -> tuple[int, int]:
+    """Return the lowest and the highest total that the culprit can have found."""
+    certain = initial + sum(builtin.amount_added(add) for add in adds if _precedes(add, culprit))
+    uncertain = [builtin.amount_added(add) for add in adds if not _precedes(add, culprit)]
+    return certain + sum(min(amount, 0) for amount in uncertain), certain + sum(max(amount, 0) for amount in uncertain)
 
 
 def _prove_register(model: builtin.Register, others: list[Operation], culprit: Operation) -> Proof | None:
@@ -84,23 +98,29 @@ def _prove_register(model: builtin.Register, others: list[Operation], culprit: O
     value = comparable(expects[0])
     claim = f"{mention(culprit)} {'returned' if culprit.name == 'read' else 'found'} {show(expects[0])}"
 
-    def writes_value(operation: Operation) -> bool:
-        writes = register_access(operation).writes
-        return writes is not None and comparable(writes[0]) == value
-
     def shows_another_value(operation: Operation) -> bool:
         access = register_access(operation)
         left_behind = access.writes or access.expects
         return left_behind is not None and comparable(left_behind[0]) != value
 
-    writers = list(filter(writes_value, others))
+    writers = _writers_of(expects[0], others)
     sources = _possibly_before(writers, culprit)
     if not sources and value != comparable(model.initial):
         return _without_source(claim, "wrote", writers, culprit)
     if (successor := _superseding(sources, filter(shows_another_value, others), culprit)) is None:
         return None
-    evidence = f"returned {show(successor.result)}" if successor.name == "read" else "replaced that value"
-    return f"{claim}, although {mention(successor)} had {evidence} before it began", [*sources[-1:], successor, culprit]
+    evidence, context = "replaced that value", [*sources[-1:], successor]
+    if successor.name == "read":
+        evidence = f"returned {show(successor.result)}"
+        origins = _possibly_before(_writers_of(successor.result, others), successor)
+        # A write that ended before the source began cannot be the one that was read.
+        context += [origin for origin in origins if not (sources and _precedes(origin, sources[-1]))][-1:]
+    return f"{claim}, although {mention(successor)} had {evidence} before it began", [*_by_start(context), culprit]
+
+
+def _writers_of(value: Any, operations: list[Operation]) -> list[Operation]:
+    wanted = comparable(value)
+    return [op for op in operations if (writes := register_access(op).writes) and comparable(writes[0]) == wanted]
 
 
 def _prove_set(model: builtin.Set, others: list[Operation], culprit: Operation) -> Proof | None:
@@ -147,27 +167,61 @@ def _superseding(sources: list[Operation], candidates: Iterable[Operation], culp
 
 
 def explain_by_order(model: Model, history: Sequence[Operation], culprit: Operation, order: list[Operation]) -> Proof:
-    """Say what the culprit should have returned at the end of the longest valid order."""
+    """Say what the culprit should have returned at the end of the longest valid order.
+
+    The proof starts at a state of that order. It has every change from there on, and the results that fix their order.
+    """
     own = OwnModel(model)
-    state = own.initial()
-    changes = []
+    states = [own.initial()]
     for operation in order:
-        following, _ = own.apply(state, operation)
-        if following != state:
-            changes.append(operation)
-        state = following
-    _, right_result = own.apply(state, culprit)
+        states.append(own.apply(states[-1], operation)[0])
+    changes = {op: position for position, op in enumerate(order) if states[position] != states[position + 1]}
+
+    def is_rival(operation: Operation) -> bool:
+        """Two operations that claim the same thing are the likeliest conflict."""
+        return operation.name == culprit.name and comparable(operation.result) == comparable(culprit.result)
+
     others = [other for other in history if other is not culprit]
     overlapping = [op for op in _possibly_before(others, culprit) if not _precedes(op, culprit) and op.outcome == "ok"]
-    # Two operations that claim the same thing are the likeliest conflict.
-    overlapping.sort(key=lambda op: (op.name != culprit.name, comparable(op.result) != comparable(culprit.result)))
-    context = dict.fromkeys([*changes[-PRECEDING_MAX:], *overlapping[:OVERLAPPING_MAX]])
-    place = f"after {mention(changes[-1])}" if changes else "in the initial state"
+    overlapping.sort(key=lambda op: (not is_rival(op), op.name != culprit.name))
+    rivals = [changes[op] for op in overlapping if op in changes and is_rival(op)]
+    start = min([*list(changes.values())[-PRECEDING_MAX:], *rivals[-1:]], default=0)
+    earlier = set(order[:start])
+    overlapping = [op for op in overlapping if op not in earlier][:OVERLAPPING_MAX]
+    context = {*(op for op in changes if op not in earlier), *overlapping}
+
+    def contradict_culprit(operations: list[Operation]) -> bool:
+        encoding = own.encode(_by_start([*operations, culprit]), FIELDS)
+        blocked = find_linearization(encoding.intervals, encoding.step, states[start], PROOF_STEPS_MAX).blocked
+        return blocked is not None and encoding.operations[blocked] is culprit
+
+    spare = [operation for operation in order[start:] if operation not in context]
+    context.update(_find_needed(list(context), spare, contradict_culprit))
+    place = f"after {mention(list(changes)[-1])}" if changes else "in the initial state"
     text = (
         f"no order of the operations explains that {mention(culprit)} returned {show(culprit.result)}; "
-        f"{place}, the model returns {show(right_result)}"
+        f"{place}, the model returns {show(own.apply(states[-1], culprit)[1])}"
     )
-    return text, [*sorted(context, key=lambda operation: operation.invoked), culprit]
+    if states[start] != states[0]:
+        text += f"; the operations shown start from the state {show_state(states[start])}"
+    return text, [*_by_start(context), culprit]
+
+
+def _find_needed(
+    kept: list[Operation], spare: list[Operation], suffice: Callable[[list[Operation]], bool]
+) -> list[Operation]:
+    """Return a few of `spare` that suffice together with `kept`, given that all do (Junker, "QuickXplain", 2004)."""
+    if not spare or suffice(kept):
+        return []
+    if len(spare) == 1:
+        return spare
+    first, second = spare[: len(spare) // 2], spare[len(spare) // 2 :]
+    of_second = _find_needed(kept + first, second, suffice)
+    return _find_needed(kept + of_second, first, suffice) + of_second
+
+
+def _by_start(operations: Iterable[Operation]) -> list[Operation]:
+    return sorted(operations, key=lambda operation: operation.invoked)
 
 
 DIRECT_PROOFS: dict[type, Callable[[Any, list[Operation], Operation], Proof | None]] = {

@@ -82,6 +82,39 @@ def test_a_violation_is_explained(model, calls, text):
     assert violation.text.startswith("key k: ") and text in violation.text
 
 
+def test_a_proof_has_the_write_of_a_value_that_it_shows_being_read():
+    operations = sequential(("write", "a"), ("write", "b"), ("read", None, "b"), ("read", None, "a"))
+    operations[1].invoked = -1  # The writes overlap, so only the first read shows which came last.
+    [violation] = check_model(Register(), operations).violations
+    assert set(violation.operations) == set(operations)
+
+
+def test_a_proof_has_the_read_that_fixes_the_order_of_two_writes():
+    operations = sequential(("write", "a"), ("write", "b"), *[("read", None, value) for value in "bbba"])
+    operations[1].invoked = -1
+    [violation] = check_model(type("Own", (Register,), {})(), operations).violations
+    assert [op.value or op.result for op in violation.operations] == ["b", "a", "b", "a"]
+
+
+@pytest.mark.parametrize(
+    ("model", "ending"),
+    [(Counter(), "those that are not shown make at least 7"), (type("Own", (Counter,), {})(), "from the state 7")],
+)
+def test_a_proof_says_what_the_omitted_operations_amount_to(model, ending):
+    [violation] = check_model(model, sequential(*[("add", 1)] * 10, ("read", None, 9))).violations
+    assert violation.text.endswith(ending) and len(violation.operations) == 4
+
+
+@pytest.mark.parametrize("count", [25, pytest.param(1000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("kind", MODELS)
+def test_a_proof_that_leaves_nothing_out_is_a_violation_by_itself(kind, count):
+    for operations in small_histories(random.Random(count), kind, count, length_max=8):
+        for model in (MODELS[kind](), type("Own", (MODELS[kind],), {})()):
+            for _, text, proof in check_model(model, operations).violations:
+                if "shown" not in text:
+                    assert not is_linearizable_by_brute_force(kind, proof), text
+
+
 def test_an_unknown_write_takes_effect_at_most_once():
     calls = [("write", 1, None, "unknown"), ("read", None, 1), ("write", 2), ("read", None, 1)]
     assert check_model(Register(), sequential(*calls)).verdict is Verdict.VIOLATION
