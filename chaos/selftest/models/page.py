@@ -16,7 +16,18 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
-from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, omission, section, shorten, table
+from tenfold.chaos.base.report.markup import (
+    Content,
+    Html,
+    badge,
+    details,
+    element,
+    format_count,
+    omission,
+    section,
+    shorten,
+    table,
+)
 from tenfold.chaos.base.report.page import FIRST_TONE, Heading, Lane, LaneChart, LegendEntry, Mark, Page, Span
 from tenfold.chaos.selftest.models.operation import Operation, mention, show_call, show_name, show_outcome
 from tenfold.chaos.selftest.models.proofs import Violation
@@ -24,6 +35,7 @@ from tenfold.chaos.selftest.models.proofs import Violation
 # These limits keep the page small, however long the history is.
 SCENES_MAX = 3
 FAULTS_PER_SCENE_MAX = 3
+FAULTS_PER_ASSERTION_MAX = 5
 BANDS_PER_SCENE_MAX = 10
 LATER_OPERATIONS_MAX = 2
 """The scene of a lapse shows this many operations that other clients completed after it."""
@@ -48,6 +60,8 @@ class Fault(NamedTuple):
     start_ns: int
     end_ns: int
     client: int | str | None = None
+    place: str = ""
+    """Where the client was, such as `before the request at design.py:7`."""
 
 
 class Lease(NamedTuple):
@@ -107,12 +121,23 @@ def history_sections(page: Page, run: Run) -> list[Html]:
     return [*sections, _history_section(page, run)]
 
 
-def story(run: Run, violation: Violation | None) -> list[str]:
-    """Return what happened around a violation, or else around the last lapse, as one sentence for each event."""
-    if violation is not None:
-        return _tell(run, _violation_scene(run, violation))
-    lapses = _lapses(run)
-    return _tell(run, _lapse_scene(run, *lapses[-1])) if lapses else []
+def story(run: Run, violation: Violation) -> list[str]:
+    """Return what happened around a violation, as one sentence for each event."""
+    return _tell(run, _events(_violation_scene(run, violation)))
+
+
+def assertion_story(run: Run, failed_ns: int) -> list[str]:
+    """Return the last faults and the last lapse before an assertion failed, as one sentence for each event."""
+    faults = sorted((fault for fault in run.faults if fault.start_ns < failed_ns), key=lambda fault: fault.start_ns)
+    if not faults:
+        return []
+    lapses = [_lapse_scene(run, fault, lease) for fault, lease in _lapses(run) if lease.end_ns <= failed_ns]
+    scene = lapses[-1] if lapses else _Scene([], [], [])
+    shown = list(dict.fromkeys([*scene.faults, *faults[-FAULTS_PER_ASSERTION_MAX:]]))
+    events = [event for event in _events(scene._replace(faults=shown), with_places=True) if event[0] < failed_ns]
+    omitted = len(faults) - len(shown)
+    preface = [f"This leaves out {format_count(omitted, 'earlier fault')}."] if omitted > 0 else []
+    return [*preface, *_tell(run, [*events, (failed_ns, "the assertion fails")])]
 
 
 def _start(operation: Operation) -> int:
@@ -179,7 +204,11 @@ def _complete_scene(run: Run, operations: list[Operation], faults: list[Fault], 
     return _Scene(ordered, faults, list(dict.fromkeys(leases)), culprit)
 
 
-def _tell(run: Run, scene: _Scene) -> list[str]:
+def _tell(run: Run, events: list[tuple[int, str]]) -> list[str]:
+    return [f"At {run.show_moment(moment)}, {text}." for moment, text in sorted(events, key=lambda event: event[0])]
+
+
+def _events(scene: _Scene, *, with_places: bool = False) -> list[tuple[int, str]]:
     events: list[tuple[int, str]] = []
     for lease in scene.leases:
         client, lock = f"client {show_name(lease.client)}", show_name(lease.name)
@@ -188,18 +217,21 @@ def _tell(run: Run, scene: _Scene) -> list[str]:
             events.append((lease.end_ns, f"the lease of {client} on {lock} runs out"))
     for fault in scene.faults:
         client = f"client {show_name(fault.client or 0)}"
-        if fault.label == "kill":
-            events.append((fault.start_ns, f"{client} is killed"))
+        duration = f" for {(fault.end_ns - fault.start_ns) / 1e9:.1f} s" if fault.end_ns > fault.start_ns else ""
+        place = f" {fault.place}" if with_places and fault.place else ""
+        if fault.client is None:
+            events.append((fault.start_ns, f"a fault hits the cluster{duration}: {fault.label}"))
+        elif fault.label == "kill":
+            events.append((fault.start_ns, f"{client} is killed{place}"))
         else:
-            duration_s = (fault.end_ns - fault.start_ns) / 1e9
-            events.append((fault.start_ns, f"{client} is {_participle(fault)} for {duration_s:.1f} s"))
+            events.append((fault.start_ns, f"{client} is {_participle(fault)}{duration}{place}"))
             events.append((fault.end_ns, f"{client} {'resumes' if fault.label == 'pause' else 'is connected again'}"))
     for operation in scene.operations:
         returns = "succeeds" if show_outcome(operation) == "ok" else f"returns {show_outcome(operation)}"
         unknown = "begins, and never ends" if operation.completed is None else "ends with an unknown outcome"
         ending = {"ok": returns, "failed": "fails", "unknown": unknown}[operation.outcome]
         events.append((_end(operation), f"{mention(operation)} {ending}"))
-    return [f"At {run.show_moment(moment)}, {text}." for moment, text in sorted(events, key=lambda event: event[0])]
+    return events
 
 
 def _participle(fault: Fault) -> str:
@@ -233,7 +265,7 @@ def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
         "article",
         element("h3", title) if title else None,
         page.chart(chart),
-        element("ol", (element("li", sentence) for sentence in _tell(run, scene))) if periods else None,
+        element("ol", (element("li", sentence) for sentence in _tell(run, _events(scene)))) if periods else None,
         _operations_table(run, scene.operations, [scene.culprit]) if scene.operations else None,
     )
 

@@ -19,7 +19,7 @@ from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_r
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.chaos.selftest.models.check import ModelCheck, check_model
 from tenfold.chaos.selftest.models.operation import Operation
-from tenfold.chaos.selftest.models.page import Fault, Lease, Run, history_sections, story
+from tenfold.chaos.selftest.models.page import Fault, Lease, Run, assertion_story, history_sections, story
 from tenfold.chaos.selftest.workloads.user.program import BUILT_IN_MODELS, EVENT_TYPES, STOP_GRACE_S
 
 LINEARIZABLE = Guarantee(
@@ -94,7 +94,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
         figures=list(_figures(history, run)),
         low_confidence_reasons=doubts,
         ended_early=has_ended_early,
-        witnesses=lambda: _with_story(violations, run),
+        witnesses=lambda: _with_story(violations, history, run),
         page_sections=lambda page: history_sections(page, run),
     )
     return check, run
@@ -192,19 +192,22 @@ def _low_confidence_reasons(history: History, run: Run) -> Iterator[str]:
         yield f"{format_count(cancelled, 'step')} had to be cancelled at the end of the run"
 
 
-def _with_story(violations: list[Witness], run: Run) -> list[Witness]:
+def _with_story(violations: list[Witness], history: History, run: Run) -> list[Witness]:
     if not violations:
         return []
-    steps = story(run, run.violations[0] if run.violations else None)
-    headline = "The operations contradict the model" if run.violations else "An assertion failed"
+    if run.violations:
+        headline, steps = "The operations contradict the model", story(run, run.violations[0])
+    else:
+        headline, steps = "An assertion failed", assertion_story(run, failures(history, "assertion")[0].time)
     return [violations[0]._replace(headline=headline, story=steps), *violations[1:]]
 
 
 def _find_faults(history: History) -> Iterator[Fault]:
-    numbers = {event.node: event.client for event in history.faults}
+    starts = {(event.node, event.time): event for event in history.faults if event.type == "invoke"}
     for period in find_reported_faults(history):
         if period.kind in FAULTS_BY_STEP_OF_CLIENT:
-            yield Fault(FAULTS_BY_STEP_OF_CLIENT[period.kind], period.start_ns, period.end_ns, numbers[period.target])
+            label, start = FAULTS_BY_STEP_OF_CLIENT[period.kind], starts[period.target, period.start_ns]
+            yield Fault(label, period.start_ns, period.end_ns, start.client, start.note or "")
         else:
             yield Fault(period.label, period.start_ns, period.end_ns)
     for event in history.faults:

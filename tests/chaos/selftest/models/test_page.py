@@ -7,7 +7,7 @@ from tenfold.chaos.base.report.page import Heading
 from tenfold.chaos.selftest.models.builtin import Counter
 from tenfold.chaos.selftest.models.check import check_model
 from tenfold.chaos.selftest.models.operation import Operation
-from tenfold.chaos.selftest.models.page import Fault, Lease, Run, story, write_history_page
+from tenfold.chaos.selftest.models.page import Fault, Lease, Run, assertion_story, story, write_history_page
 
 S = 10**9
 
@@ -38,8 +38,18 @@ def test_the_story_has_the_pause_the_end_of_the_lease_and_both_operations():
         "At 15.500 s, client 1 resumes.",
         "At 16.000 s, add(1) by client 1 returns 1.",
     ]
-    assert story(run, None) == story(run, run.violations[0])
-    assert story(run._replace(leases=[]), None) == []
+    assert assertion_story(run, 20 * S)[-8:-1] == story(run, run.violations[0])
+
+
+def test_the_story_of_an_assertion_has_the_last_faults_before_it():
+    faults = [Fault("kill n2", S, 3 * S), Fault("kill", 2 * S, 3 * S, 1, "before the request at a.py:7")]
+    assert assertion_story(Run([], faults=[*faults, Fault("pause", 5 * S, 6 * S, 2)]), 4 * S) == [
+        "At 1.000 s, a fault hits the cluster for 2.0 s: kill n2.",
+        "At 2.000 s, client 1 is killed before the request at a.py:7.",
+        "At 4.000 s, the assertion fails.",
+    ]
+    many = [Fault("kill n2", number * S, number * S) for number in range(7)]
+    assert assertion_story(Run([], faults=many), 9 * S)[0] == "This leaves out 2 earlier faults."
 
 
 def test_the_chart_shows_the_lease_ending_within_the_pause(tmp_path):
