@@ -71,6 +71,8 @@ def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path |
         note(f"wrote {page}; open it in a browser")
     if not report.has_stopped:
         return Finding({}, [])
+    if result.verdict is Verdict.UNKNOWN:  # The file has a mistake, and its line is all that the user needs.
+        return Finding({}, [*_state_reason(result), f"reproduce with: {report.command_for(case)}"])
     if case.options.schedule is not None:  # It is a saved case.
         return Finding({}, _explain(case, result))
     return _shrink_and_save(case, result)
@@ -82,29 +84,39 @@ def _is_failure(result: SeedResult) -> bool:
 
 
 def _shrink_and_save(case: Case, result: SeedResult) -> Finding:
+    """Shrinking can take minutes, so the failure is first reported and saved as it was found."""
+    for line in _state_reason(result):
+        note(f"seed {result.seed} before shrinking: {line}")
+    options = msgspec.structs.replace(case.options, schedule=case.options.faults())
+    saved = _save(msgspec.structs.replace(case, options=options, expected=cases.expected_from(result)), result)
+    if saved.fields:
+        note(f"saved it as {saved.fields['case']}")
     with Worker() as worker:
-        repeats = worker.run(case).trace_hash == result.trace_hash
-        if repeats:
-            note(f"seed {result.seed} repeats in a new process; shrinking it")
-            shrinker = Shrinker(case, lambda line: None, SHRINK_TRIES, worker.run)
-            case, result = shrinker.run(), shrinker.result
-        else:
+        if worker.run(case).trace_hash != result.trace_hash:
             note(f"warning: seed {result.seed} failed, but {DOES_NOT_REPEAT}")
-            options = msgspec.structs.replace(case.options, schedule=case.options.faults())
-            case = msgspec.structs.replace(case, options=options, expected=cases.expected_from(result))
+            return Finding({**saved.fields, "repeats": False}, [*_explain(case, result), *saved.lines])
+        note(f"seed {result.seed} repeats in a new process; shrinking it in at most {SHRINK_TRIES} runs")
+        shrinker = Shrinker(case, lambda line: note(f"  {line}"), SHRINK_TRIES, worker.run)
+        shrunk = shrinker.run()
+    saved = _save(shrunk, shrinker.result)
+    label = f"The table above is of the original run, with {_describe_size(case, result)}. After shrinking:"
+    return Finding({**saved.fields, "repeats": True}, [label, *_explain(shrunk, shrinker.result), *saved.lines])
+
+
+def _save(case: Case, result: SeedResult) -> Finding:
+    """Write the case, its history and its page, and return where they are."""
     directory = RESULTS / f"{to_directory_name(Path(case.options.workload).stem)}-{result.seed}"
     files = {"case": directory / "case.json", "history": directory / "history.jsonl", "page": directory / "report.html"}
     replay = shlex.join(["tenfold", "sim", "run", "--case", str(files["case"])])
-    lines = _explain(case, result)
     try:
         cases.write(case, files["case"])
         files["history"].write_bytes(result.history)
         _draw(files["page"], case, result, replay)
     except OSError as error:  # The finding matters more than its files.
         note(f"warning: cannot save the case: {error.filename}: {error.strerror}")
-        return Finding({"repeats": repeats}, lines)
-    lines += [f"history: {files['history']}", f"page: {files['page']}", f"replay with: {replay}"]
-    return Finding({**{name: str(path) for name, path in files.items()}, "replay": replay, "repeats": repeats}, lines)
+        return Finding({}, [])
+    lines = [f"history: {files['history']}", f"page: {files['page']}", f"replay with: {replay}"]
+    return Finding({**{name: str(path) for name, path in files.items()}, "replay": replay}, lines)
 
 
 def _read_history(case: Case, result: SeedResult) -> History:
@@ -119,12 +131,18 @@ def _check(case: Case, result: SeedResult) -> CheckResult:
 
 def _explain(case: Case, result: SeedResult) -> list[str]:
     """Return the failure, the size of the case, and how the failure came about."""
-    lines = [f"{result.verdict}: {reason.splitlines()[0]}" for reason in result.reasons[:1]]
-    size = f"{format_count(case.options.clients, 'client')} and {format_count(result.faults, 'fault')}"
-    lines.append(f"seed {result.seed} fails with {size}")
+    lines = [*_state_reason(result), f"seed {result.seed} fails with {_describe_size(case, result)}"]
     if result.failure_kind not in FAILURES_OF_FILE:
         return [*lines, "this is a failure of Tenfold, and not of the workload file"]
     return [*lines, *story_lines(_check(case, result))]
+
+
+def _state_reason(result: SeedResult) -> list[str]:
+    return [f"{result.verdict}: {reason.splitlines()[0]}" for reason in result.reasons[:1]]
+
+
+def _describe_size(case: Case, result: SeedResult) -> str:
+    return f"{format_count(case.options.clients, 'client')} and {format_count(result.faults, 'fault')}"
 
 
 def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:

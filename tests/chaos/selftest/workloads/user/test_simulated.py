@@ -138,6 +138,7 @@ def test_the_verdict_names_the_users_line(simulate, statement, verdict, reason):
     """
     result = simulate(source)
     assert result.verdict == verdict and reason in result.reasons[0]
+    assert any(row.result == "violated" for row in result.guarantees) == (verdict == "violation")
 
 
 @pytest.mark.parametrize(
