@@ -135,7 +135,7 @@ def outlast_client_sessions(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
 
 
 def force_snapshot(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
-    """Partition a follower for `fault.for_s`, after which it probably needs a snapshot, and disturb its recovery.
+    """Partition a follower until it probably needs a snapshot, and disturb its recovery.
 
     When the follower returns, one of three things happens: the leader's state engine stalls; the follower's state
     engine stalls, so that it hears the leader but lags; or the leader is muted in the middle of the snapshot.

@@ -27,7 +27,7 @@ LAGGARD_SHARE = 0.5
 
 
 def corrupt_file(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
-    """Damage one file. If there is a laggard, all other nodes are down for `fault.for_s`, so the two start alone."""
+    """Damage one file of a stopped node. If another node is behind, only those two run at first."""
     host = pick_victim(toolkit, fault)
     older_files = host.storage.read_files()
     laggard = yield from _let_victim_advance(toolkit, fault, host)
