@@ -92,8 +92,16 @@ def test_the_default_command_becomes_healthy_and_serves(shell):
     shell("docker exec tenfold tenfold kv put greeting hello --dir /data/host")
 
 
-def test_an_exploration_of_a_mounted_project_finds_the_bug_of_the_readme(shell, tmp_path):
-    example = documented("README.md", "tenfold chaos explore -- python deposit.py")
+DEPOSIT = """\
+import os, redis
+
+bank = redis.Redis.from_url(os.environ["REDIS_URL"], retry_on_error=[redis.ConnectionError])
+bank.incrby("balance", 100)
+"""
+
+
+def test_an_exploration_of_a_mounted_project_finds_a_repeated_deposit(shell, tmp_path):
+    example = f"cat > deposit.py <<'END'\n{DEPOSIT}END\ntenfold chaos explore -- python deposit.py"
     output = shell('docker run --rm -v "$PWD:/project" -w /project tenfold bash -c "$1"', example, exit_code=1)
     assert 'is "200" instead of "100"' in output
     assert (tmp_path / "project/build/chaos/explore-deposit/report.html").is_file()
