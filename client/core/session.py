@@ -232,7 +232,9 @@ class ShardQueue:
         del self.in_flight[group]
         group.error = error
         is_leaderless = self.failures > 0 and error.code in (Code.NOT_LEADER, Code.UNREACHABLE)
-        self.is_half_open = is_leaderless or self.is_congested
+        # Such a leader gets everything. Otherwise, one request that keeps failing would hold up all the others.
+        has_prompt_leader = bool(leader_hint) and not self.slow_failures
+        self.is_half_open = (is_leaderless and not has_prompt_leader) or self.is_congested
         if self._history is None:
             self._history = FailureHistory(self._clock.monotonic())
         self._history.add(error, leader_hint)

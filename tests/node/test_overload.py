@@ -5,6 +5,7 @@ Virtual time passes while a node works, as if all processes shared one slow core
 
 import asyncio
 from dataclasses import replace
+from random import Random
 
 import pytest
 
@@ -99,7 +100,9 @@ class OpenLoop:
         self.served = 0
         self.failed = 0
         self.clients = [
-            Client(list(world.addresses.values()), dial=world.dial(world.process(f"client{number}")))
+            Client(
+                list(world.addresses.values()), dial=world.dial(world.process(f"client{number}")), random=Random(number)
+            )
             for number in range(self.CLIENTS)
         ]
         self._world = world
