@@ -115,6 +115,7 @@ class Nodes:
         node = SimpleNamespace(config=config, ports=ports, shards=shards, limits=DEFAULT)
         node.faults = SimpleNamespace(disk=None)
         node.peers = SimpleNamespace(all_support=lambda feature: True)
+        node.health = SimpleNamespace(hang="")
         node.is_backing_up = False
         return SimpleNamespace(client=client, node=node, peer_streams=None)
 
