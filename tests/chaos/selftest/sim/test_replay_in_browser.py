@@ -69,7 +69,8 @@ def test_a_lesson_opens_at_its_violation_and_can_be_stepped_through(pages, page,
     expect(page.locator("section", has_text="Why Raft has this rule")).to_contain_text("section 5.4.1")
     leader = page.locator(".logs tbody tr", has_text="leader").filter(has_text="term 2")
     voter = page.locator(".logs tbody tr", has_text="follower").filter(has_text="term 2")
-    assert leader.locator(".committed").count() < voter.locator(".committed").count()
+    assert leader.get_by_title("of term 1").count() < voter.get_by_title("of term 1").count()
+    assert voter.locator(".committed").count() > 0
     assert page.locator(".message").count() > 2
     rows, picture = (page.locator(f".rows > {part}").bounding_box() for part in ("ol", "svg"))
     assert rows["height"] == picture["height"], "each dot and arrow must be beside its own step"
