@@ -36,7 +36,9 @@ REPLICA_SETS = {replicas: initial_replica_sets(replicas) for replicas in (1, 3, 
 def test_a_minute_has_twenty_faults_and_each_comes_once_before_any_repeats(seed, kinds):
     planned = list(plan_faults(seed, 60, kinds))
     assert planned == list(plan_faults(seed, 60, kinds)) != list(plan_faults(seed + 1, 60, kinds))
-    assert len(planned) >= 20 and planned[-1].at_s < 60 and {entry.target for entry in planned} == {"leader", "node"}
+    assert len(planned) >= 20 and planned[-1].at_s < 60
+    aims_only_at_leaders = all(form.aims_at_leader for kind in kinds for form in FAULTS[kind].forms())
+    assert {entry.target for entry in planned} == ({"leader"} if aims_only_at_leaders else {"leader", "node"})
     assert all(DOWN_S[0] <= entry.down_s <= DOWN_S[1] and 0 <= entry.victim_draw < 1 for entry in planned)
     assert all(INTERVAL_S[0] <= b.at_s - a.at_s <= INTERVAL_S[1] for a, b in pairwise(planned))
     expected_faults = {form.name for kind in kinds for form in FAULTS[kind].forms()}

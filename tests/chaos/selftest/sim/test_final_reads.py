@@ -10,7 +10,7 @@ from tenfold.chaos.selftest.sim.run import CHECK_INTERVAL_S, Options, Run
 @pytest.mark.parametrize(("loses_message", "verdict"), [(False, "ok"), (True, "violation")])
 @pytest.mark.long
 def test_a_message_counts_as_lost_only_when_the_final_reads_are_over(loses_message, verdict, monkeypatch):
-    monkeypatch.setattr("tenfold.chaos.selftest.sim.run.HISTORY_CHECK_EVERY", 1)
+    monkeypatch.setattr("tenfold.chaos.selftest.sim.run.HISTORY_CHECK_INTERVAL_S", CHECK_INTERVAL_S)
     monkeypatch.setattr("tenfold.chaos.selftest.sim.workloads.base.HISTORY_GROWTH_FACTOR", 0)
     run = Run(Options(1, duration_s=0.3, kinds=(), workload="queue"))
     read_back = run.workload.read_back
