@@ -17,6 +17,7 @@ EQUAL_DEFAULTS = {
     "jitter": ("0", "'0ms'"),
     "wait": ("None", "'forever'"),
     "--wait": ("0.0", "'never'"),
+    "--kills": ("50", "None"),
     "--owner": ("None", "..."),
     **dict.fromkeys(("replicas", "--replicas"), ("3", "None")),
     **dict.fromkeys(("--prefix", "--start", "--end"), ("''", "b''")),

@@ -37,7 +37,7 @@ async def trouble_of(cluster, node):
         status = next(status for status in await cluster.status() if status.node == node)
         if trouble := status.trouble or (status.reply and status.reply.trouble):
             return trouble
-        await asyncio.sleep(0.2)
+        await asyncio.sleep(0.1)
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,9 @@ async def test_waiting_clients_and_blobs_move_on_and_the_status_names_the_disk(b
         waits += [other.queue.receive(name, wait=2 * WITHIN_S) for name in NAMES]
         waits += [other.stream.read(name, 0, 1, wait=2 * WITHIN_S) for name in NAMES]
         waiting = asyncio.gather(*waits)
-        await asyncio.sleep(1)  # The test also holds for requests that arrive later, but would prove less.
+        # The test also holds for requests that arrive later, but would prove less.
+        while not all([(await client.lock.check(name)).waiters for name in NAMES]):
+            await asyncio.sleep(0.1)
 
         async with hanging_disk(cluster, "n1", blocks_loop=blocks_loop):
             await asyncio.gather(*(client.kv.put(name, "value") for name in NAMES))
@@ -113,11 +115,11 @@ async def test_the_postgres_primary_leaves_a_node_whose_disk_hangs():
 
         await execute("create table rows as select 1 as number")
         while any(status.reply.behind for status in await cluster.status()):
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.1)
         stalled = await find_primary(cluster)
         async with hanging_disk(cluster, stalled):
             while await find_primary(cluster) == stalled:
-                await asyncio.sleep(0.2)
+                await asyncio.sleep(0.1)
             while True:
                 with suppress(psycopg.OperationalError):
                     assert await execute("update rows set number = 2") == 1

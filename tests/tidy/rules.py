@@ -12,6 +12,7 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 ADAPTERS = (
     "chaos/programs/against/",
     "chaos/nemesis/real_target.py",
+    "chaos/selftest/recovery/node_watch.py",
     "chaos/programs/chaos_test/injector.py",
     "chaos/programs/in_process/",
     "chaos/programs/isolation/relay.py",
@@ -67,8 +68,10 @@ FILE_OPENERS = (
     "bench/explore/programs/",
     "bench/fixture.py",
     "bench/paired/",
+    "bench/saturation/utilization.py",
     "bench/suite/",
     "node/backup/",
+    "node/transport/hang_watchdog.py",
     "node/engines/graph/values/time_zones.py",
     "node/engines/graph/worker_pool.py",
     "node/engines/search/",

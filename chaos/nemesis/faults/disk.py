@@ -162,7 +162,7 @@ class Corruptions(FaultRounds):
     async def _corrupt(self, node: str) -> str:
         await self._cluster.kill(node)
         rng = Random(self._random.random())  # The number of files must not change the victims of later rounds.
-        return await asyncio.to_thread(damage_directory, self._cluster.layout.node_directory(node), rng)
+        return damage_directory(self._cluster.layout.node_directory(node), rng)
 
 
 DAMAGED = "damaged"

@@ -68,7 +68,8 @@ def test_flapping_links_fail_and_return_until_the_fault_is_undone():
 
     async def count_changes():
         changes = 0
-        for _ in range(100):
+        end = simulation.cluster.loop.now + 10
+        while simulation.cluster.loop.now < end:
             was_open = simulation.is_open("n1", "n2")
             await asyncio.sleep(0.1)
             changes += was_open != simulation.is_open("n1", "n2")
@@ -92,11 +93,10 @@ def test_a_stalled_sync_returns_only_when_the_fault_ends():
         fault = simulation.fault("stalled-disk", "n1")
         await fault.inject()
         sync = asyncio.ensure_future(cluster.hosts["n1"].storage.wait_for_sync(lambda: cluster.loop.now))
-        await asyncio.sleep(60)
-        assert not sync.done()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(asyncio.shield(sync), 60)
         await fault.undo()
-        await asyncio.sleep(0.2)
-        assert sync.done()
+        await asyncio.wait_for(sync, 0.2)
 
     simulation.run(main())
 
