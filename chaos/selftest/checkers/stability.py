@@ -73,7 +73,7 @@ def describe_deposition(shard: int, term: int, leader: str, candidate: str, caus
 
 
 def describe_returns(count: int) -> str:
-    return f"a follower returned to a healthy leader {format_count(count, 'time')}, and deposed none"
+    return f"a follower returned to a healthy leader {format_count(count, 'time')}, counted by shard, and deposed none"
 
 
 def check_stability(history: History, health: NodeHealth) -> tuple[Assessment, list[Witness]]:

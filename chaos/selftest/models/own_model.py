@@ -108,7 +108,7 @@ class OwnModel:
 def show_state(kept: Any) -> str:
     """Return a state of the search as the user's model has it."""
     state = kept.state if type(kept) is _Snapshot else kept[0]
-    has_only_an_address = type(state).__repr__ is object.__repr__
+    has_only_an_address = repr(state) == object.__repr__(state)
     return show(state.__getstate__() if has_only_an_address else state)
 
 
