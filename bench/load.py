@@ -32,6 +32,9 @@ from tenfold.chaos.base.statistics import percentile
 from tenfold.client.cli.output import note
 from tenfold.cluster.errors import TenfoldError
 
+IN_FLIGHT_MAX = 8192
+"""Starting a request costs this process about as much as finishing one. Without a limit, an overloaded generator would
+spend its time on requests that can only wait (receive livelock). This many are still enough to overload a cluster."""
 DRAIN_SECONDS_MAX = 30.0
 """How long requests in flight may take to finish after a measurement."""
 STALL_SECONDS_MAX = 10.0
@@ -300,7 +303,7 @@ async def record_open_loop(
 
     with suppress(TimeoutError):
         async with timeout:
-            await run_open_loop(send, offsets_s)
+            await run_open_loop(send, offsets_s, IN_FLIGHT_MAX)
     if crashes:
         raise crashes[0]
     now = clock()

@@ -7,6 +7,7 @@ slow requests that real users would have met. That error is called coordinated o
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Coroutine, Iterable
 
@@ -19,10 +20,13 @@ BURST_MAX = 256
 requests, and none on their replies."""
 
 
-async def run_open_loop(send: Callable[[float], Coroutine[object, None, None]], offsets_s: Iterable[float]) -> None:
+async def run_open_loop(
+    send: Callable[[float], Coroutine[object, None, None]], offsets_s: Iterable[float], in_flight_max: float = math.inf
+) -> None:
     """Start `send` at each of the rising offsets from now, and wait until all have ended. Their errors are raised.
 
-    `send` gets the `time.perf_counter` at which it was due, from which it should count its latency.
+    `send` gets the `time.perf_counter` at which it was due, from which it should count its latency. While
+    `in_flight_max` requests are unfinished, the next one starts late, but stays due at its offset.
     """
     start = time.perf_counter()
     unfinished: set[asyncio.Task[None]] = set()
@@ -38,6 +42,8 @@ async def run_open_loop(send: Callable[[float], Coroutine[object, None, None]], 
             while (early_s := due - time.perf_counter()) > 0 or burst == BURST_MAX:
                 await asyncio.sleep(max(early_s, TIMER_RESOLUTION_S) if early_s > 0 else 0)
                 burst = 0
+            while len(unfinished) >= in_flight_max:
+                await asyncio.sleep(TIMER_RESOLUTION_S)
             burst += 1
             request = asyncio.create_task(send(due))
             request.add_done_callback(forget_if_successful)

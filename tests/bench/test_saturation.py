@@ -106,6 +106,20 @@ async def test_an_open_loop_that_is_behind_lets_its_requests_run():
     assert drawn_at_first_send[0] <= open_loop.BURST_MAX + 1
 
 
+async def test_a_request_that_waits_for_a_place_stays_due_at_its_offset():
+    in_flight, due_times, peaks = [], [], []
+
+    async def send(due):
+        in_flight.append(due)
+        due_times.append(due)
+        peaks.append(len(in_flight))
+        await asyncio.sleep(0)
+        in_flight.pop()
+
+    await open_loop.run_open_loop(send, [0] * 10, in_flight_max=3)
+    assert max(peaks) == 3 and due_times == [due_times[0]] * 10
+
+
 # -- the limit ---------------------------------------------------------------------------------------------------------
 
 BUSY = LoopTime(running=0.95, waiting=0.02)
