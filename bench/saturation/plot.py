@@ -29,6 +29,7 @@ def write_plot(path: Path, results: Results) -> bool:
         panel.set(xlabel="requests served a second", ylabel=f"{name} latency (ms)", yscale="log")
         panel.set_xlim(left=0)
         panel.minorticks_off()
+        panel.locator_params(axis="x", nbins=5)  # More labels of five digits would touch.
         panel.xaxis.set_major_formatter("{x:,g}")
         panel.yaxis.set_major_formatter("{x:,g}")
         panel.grid(True, linewidth=0.3)
