@@ -19,9 +19,9 @@ async def advance_time(seconds):
     """Sleep in virtual time. This takes no real time, so it cannot be used to wait for another process."""
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
-    elapsed = loop.create_future()
-    loop.call_later(seconds, elapsed.set_result, None)
-    await elapsed
+    elapsed = asyncio.Event()  # Unlike a future, it may be set after its waiter was cancelled.
+    loop.call_later(seconds, elapsed.set)
+    await elapsed.wait()
 
 
 def block_loop(seconds):
