@@ -26,6 +26,10 @@ KILLS = 50
 ROUNDS = 3
 JITTER_MS = 400
 JITTER_MS_MAX = 5000
+LEGEND = (
+    "A wait is the time that one put took, including the client's timeouts and retries.\n"
+    "A gap is the time in which a shard acknowledged no put, and so compares the servers alone."
+)
 
 
 @command(app)
@@ -110,7 +114,7 @@ def make_plan(
 
 
 def render_text(results: Results) -> str:
-    sections = [render_table(*results.fault_table())]
+    sections = [render_table(*results.fault_table()), LEGEND]
     if results.jitter:
         sections.append(render_table(*results.jitter_table()))
     if gaps_ms := results.kill_gaps_ms():

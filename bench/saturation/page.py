@@ -104,7 +104,7 @@ def _render_zones(results: Results) -> Html | None:
         return None
     return section(
         "What each zone waits",
-        f"One caller at a time. {results.describe_zones()} Any others are marked.",
+        f"One caller at a time. {results.describe_zones()}",
         [_render_placement(results, placement) for placement in results.placements],
     )
 

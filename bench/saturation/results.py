@@ -42,8 +42,9 @@ def format_step(step: Step) -> list[str]:
 
 
 def format_zone_latency(latency: ZoneLatency) -> str:
-    """Return the median with its minimum, such as "12.4 ms (10)"."""
-    return f"{format_ms(latency.measured.median)} ({latency.minimum_ms:g})"
+    """Return the median with its minimum, such as "12.4 ms (10)", and an asterisk if it is beyond the tolerance."""
+    mark = "" if latency.is_within else " *"
+    return f"{format_ms(latency.measured.median)} ({latency.minimum_ms:g}){mark}"
 
 
 def group_by_zone(placement: Placement) -> dict[str, list[ZoneLatency]]:
@@ -104,7 +105,7 @@ class Results:
         return (
             "The theoretical minimum, in parentheses, counts only the round trips, and no CPU time or fsync. "
             f"{sum(latency.is_within for latency in latencies)} of {len(latencies)} median latencies are within "
-            f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms of it."
+            f"{TOLERANCE_SHARE:.0%} or {TOLERANCE_MS:g} ms of it. Any others have an asterisk."
         )
 
     def _render_zones(self) -> str:
