@@ -157,6 +157,7 @@ async def _wait_until_settled(cluster: BenchCluster) -> None:
         return usage.cpu_seconds() - before_s < SETTLED_CORES * SETTLED_S
 
     await poll_until(is_settled, SETTLE_TIMEOUT_S, "the nodes did not become idle")
+    await asyncio.to_thread(os.sync)  # Otherwise a put's fsync waits for the files that were just written or deleted.
 
 
 async def _wipe_a_follower(cluster: BenchCluster) -> str:
