@@ -4,7 +4,7 @@ import re
 
 import yaml
 
-from tenfold.chaos.cli import ALL_SERVICES
+from tenfold.chaos.run_command.presets import ALL_SERVICES
 from tenfold.cluster.protocols import CATALOGUES, PROTOCOLS
 from tests.process.command import REPOSITORY
 

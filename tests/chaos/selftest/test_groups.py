@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from tenfold.chaos.cli import ALL_INFRASTRUCTURE_FAULTS, ALL_SERVICES
+from tenfold.chaos.run_command.presets import ALL_INFRASTRUCTURE_FAULTS, ALL_SERVICES
 from tenfold.chaos.selftest.experiment import HISTORY, Options, Outcome
 from tenfold.chaos.selftest.groups import GROUP_SIZE_MAX, HEAVY_WORKLOADS, check_groups, plan_groups, run_in_groups
 from tenfold.chaos.selftest.history import CLUSTER, Recorder, make_header, read_history

@@ -1,0 +1,199 @@
+"""The options of `tenfold chaos run`, and their parsers. `chaos check` and `chaos nemesis` share some of them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tenfold.chaos.nemesis.catalog import FAULTS
+from tenfold.chaos.selftest.workloads.registry import (
+    find_workload_file,
+    workloads_with,
+)
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import RUN, describe_other_commands
+from tenfold.cluster.renamed import standard_fault_name, stored_fault_name
+from tenfold.cluster.ring.zones import ZONES_MIN
+from tenfold.cluster.topology import Topology
+
+if TYPE_CHECKING:
+    pass
+
+WORKLOAD_NAMES = ", ".join(workloads_with("workload"))
+WORKLOADS_BY_SERVICE = {"cache": "redis", "sql": "postgres"}
+"""The services whose workload has another name."""
+
+
+def _list_faults(*, in_rounds: bool) -> str:
+    return ", ".join(name for name, fault in FAULTS.items() if bool(fault.rounds) == in_rounds)
+
+
+Duration = Annotated[
+    str, typer.Option(help="Inject faults for this long, such as 60s or 5m. A round that has started is finished.")
+]
+File = Annotated[
+    Path | None,
+    typer.Argument(help="An experiment file in YAML, with a timeline of faults. Options replace its values."),
+]
+Workloads = Annotated[
+    str,
+    typer.Option(
+        "--workload",
+        metavar="NAMES",
+        help=f"Run your own workload file, FILE.py, or these comma-separated workloads: {WORKLOAD_NAMES}.",
+    ),
+]
+Faults = Annotated[
+    str,
+    typer.Option(
+        help=f"Inject these comma-separated faults: {_list_faults(in_rounds=False)}. These run in rounds after the "
+        f"others: {_list_faults(in_rounds=True)}. `tenfold docs reference/faults` describes them. A workload file "
+        "gets kill, pause and partition by default, of nodes and of clients."
+    ),
+]
+Seed = Annotated[
+    int | None,
+    typer.Option(help="Use this seed to repeat a workload and fault schedule. Default: a random seed.", min=0),
+]
+Out = Annotated[
+    Path | None, typer.Option(help="Write the results to this directory. Default: a directory under build/chaos.")
+]
+Require = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAMES",
+        help="Give the verdict unknown unless these comma-separated guarantees were exercised. `all` means those of "
+        "the workloads, and `cluster` those of the cluster. Default: none.",
+    ),
+]
+Rounds = Annotated[
+    int,
+    typer.Option(
+        help="Run this many rounds of each fault that runs in rounds. 0 runs as many as start within --duration.",
+        min=0,
+    ),
+]
+Replicas = Annotated[
+    int | None,
+    typer.Option(help="Keep this many replicas of each shard. Default: 3, or the number of nodes if there are fewer."),
+]
+Fencing = Annotated[
+    bool,
+    typer.Option(
+        help="Check fencing tokens on writes under a lock. Turn this off to see the stale writes that fencing prevents."
+    ),
+]
+StrictTiming = Annotated[
+    bool,
+    typer.Option(
+        "--strict-timing",
+        help="Also report a lock that is freed over 500 ms late, or a short lease that a rolling restart costs. "
+        "This needs a quiet host.",
+    ),
+]
+PlantedBug = Annotated[
+    str | None,
+    typer.Option(
+        metavar="NAME",
+        help="Plant this bug in the temporary cluster, to see a check fail. `tenfold docs reference/guarantees` "
+        "names one for each guarantee. Default: none.",
+    ),
+]
+Sync = Annotated[
+    bool,
+    typer.Option(
+        help="Sync the log before acknowledging a write. Turn this off in a temporary cluster to see what "
+        "--faults power then loses."
+    ),
+]
+ShippedLimits = Annotated[
+    bool,
+    typer.Option(
+        "--shipped-limits",
+        help="Keep the usual sizes of the log and the change feed. By default, a temporary cluster gets small ones, "
+        "so that a short run reaches flushes and snapshots.",
+    ),
+]
+Rate = Annotated[
+    int | None,
+    typer.Option(
+        help="Share this many operations per second among the workloads. Those with their own processes or large "
+        "objects keep their own pace. Default: 800, in `all` 60 for each workload, and 200 steps for a workload file.",
+        min=1,
+    ),
+]
+RunningCluster = Annotated[
+    Path | None,
+    typer.Option(
+        "--dir",
+        help="Use the empty, running cluster in this directory. Default: that of TENFOLD_ADDRESS, or else a temporary "
+        "one.",
+    ),
+]
+
+
+def parse_names(field: str, text: str, choices: Iterable[str]) -> tuple[str, ...]:
+    """Split a comma-separated list of `choices` and drop duplicates. Raises InvalidArgument for the option `field`."""
+    valid_names = list(choices)
+    names = tuple(dict.fromkeys(word.strip() for word in text.split(",") if word.strip()))
+    if not names:
+        raise invalid(field, f"the list is empty; choose from {', '.join(valid_names)}")
+    if unknown := [name for name in names if name not in valid_names]:
+        raise invalid(field, f"{unknown[0]!r} is not one of {', '.join(valid_names)}")
+    return names
+
+
+def parse_faults(text: str) -> tuple[str, ...]:
+    """Parse `--faults`, which accepts old names too. Return the names that histories store. Raises InvalidArgument."""
+    names = [standard_fault_name(name.strip()) for name in text.split(",")]
+    for name in names:
+        if name not in FAULTS and (advice := describe_other_commands(name, RUN)):
+            raise invalid("faults", advice)
+    return tuple(map(stored_fault_name, parse_names("faults", ",".join(names), FAULTS)))
+
+
+def check_cluster(
+    nodes: int, replicas: int, shards: int, zone_names: list[str], topology: Topology, kinds: tuple[str, ...]
+) -> None:
+    """Raise InvalidArgument unless such a cluster is valid and suits these kinds of faults."""
+    from tenfold.cluster.local.cluster_file import check_settings
+
+    check_settings(nodes, replicas, shards, zone_names, topology)
+    if "zone" in kinds and min(replicas, len(set(zone_names[:nodes]))) < ZONES_MIN:
+        raise invalid("zones", f"the fault zone needs {ZONES_MIN} replicas and as many zones, as in --zones a,b,c")
+    if "replicas" in kinds and replicas == nodes:
+        raise invalid("nodes", f"{nodes}, must be more than --replicas so that the replication factor can rise")
+
+
+def parse_workloads(text: str) -> tuple[str, ...]:
+    """Parse `--workload`. Raises InvalidArgument for an unknown name, or if libraries are missing."""
+    from tenfold.chaos.selftest.workloads.requirements import load_model, require_libraries
+
+    if path := find_workload_file(text):
+        load_model(path)  # Its mistakes are reported before anything starts.
+        return (text,)
+    names = (WORKLOADS_BY_SERVICE.get(name.strip(), name) for name in text.split(","))
+    workloads = parse_names("load", ",".join(names), workloads_with("workload"))
+    require_libraries(workloads)
+    return workloads
+
+
+def parse_required(text: str | None, workloads: Iterable[str]) -> tuple[str, ...]:
+    """Parse `--require`. Raises InvalidArgument for a guarantee that none of the workloads checks."""
+    from tenfold.chaos.selftest.verdict import requirable_names
+
+    return () if text is None else parse_names("require", text, requirable_names(workloads))
+
+
+def parse_bug(name: str | None) -> str:
+    """Return the value of `--bug`, or "" for none. Raises InvalidArgument if the catalogue has no such bug."""
+    if name is None:
+        return ""
+    from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
+
+    if name not in ALL_BUGS:
+        raise invalid("bug", f"{name!r} is not a planted bug; `tenfold docs reference/guarantees` lists them")
+    return name

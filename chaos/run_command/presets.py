@@ -1,0 +1,219 @@
+"""The subcommands of `tenfold chaos run`.
+
+Each is a preset: the function `run` with its own defaults and a subset of its options. Most faults follow a random
+schedule. The others run in rounds, which are fixed sequences of steps, such as a restart of every node in turn.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Annotated, Any, NamedTuple
+
+import typer
+
+from tenfold.chaos.run_command.options import (
+    WORKLOADS_BY_SERVICE,
+)
+from tenfold.chaos.run_command.run import arguments_from_file, run
+from tenfold.chaos.selftest.workloads.registry import (
+    is_workload_file,
+    load_modules,
+    workloads_with,
+)
+from tenfold.client.cli.command import Group, command
+from tenfold.cluster.renamed import standard_fault_name
+
+if TYPE_CHECKING:
+    pass
+
+INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
+ALL_SERVICES = ",".join(workloads_with("workload"))
+ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
+RUN_HELP = (
+    "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
+    "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
+    "it injects faults, heals the cluster, and checks the recorded history. "
+    "Without arguments, it runs `core`. Otherwise name a preset, a workload or an experiment file, "
+    "or pass the options of `any`.\n\n"
+    "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
+    "recover, and 4 if the experiment itself crashed."
+)
+
+
+class PresetGroup(Group):
+    """The `chaos run` group. It runs `core` without arguments, and `any` for options or the name of a workload."""
+
+    def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
+        """Parse the command line, after inserting the preset if it names none."""
+        from tenfold.chaos.nemesis.file_format import SUFFIXES
+
+        if not arguments and not context.resilient_parsing:  # The latter is shell completion.
+            arguments = ["core"]
+        first = arguments[0] if arguments else ""
+        if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
+            arguments = ["any", *arguments]
+        elif is_workload_file(first) or (
+            first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE)
+        ):
+            arguments = ["any", "--workload", *arguments]
+        return super().parse_args(context, arguments)
+
+    def format_help(self, context: Any, formatter: Any) -> None:
+        """List the presets, and then the options of `any`."""
+        super().format_help(context, formatter)
+        default = self.commands["any"]
+        # The new context has this group's name and parent, so that the usage line does not show the word `any`.
+        default.format_help(type(context)(default, parent=context.parent, info_name=context.info_name), formatter)
+
+
+class Preset(NamedTuple):
+    """A command under `chaos run`."""
+
+    name: str
+    help: str
+    defaults: Iterable[tuple[str, object]]
+    """Parameters of `run` with their defaults in this preset. `load` is the parameter behind --workload."""
+    hidden_options: str
+    """The parameters of `run` that the user cannot set, separated by spaces."""
+
+
+CLUSTER_PRESETS = (
+    Preset(
+        "core",
+        """Check keys and locks under kills, pauses, partitions and a power cut, in about a minute.
+
+        This is what `tenfold chaos run` does without arguments.
+        """,
+        defaults=(
+            ("load", "kv,lock"),
+            ("faults", "kill,pause,cut,power"),
+            ("nodes", 3),
+            ("shards", 2),
+            ("duration", "40s"),
+            ("rounds", 1),
+        ),
+        hidden_options="load faults",
+    ),
+    Preset(
+        "any",
+        """Run any combination of workloads and faults.
+
+        For example, run `tenfold chaos run --workload kv,queue --faults kill,partition`. The word `any` is optional.
+        """,
+        defaults=(),
+        hidden_options="",
+    ),
+    Preset(
+        "all",
+        """Run every workload under every infrastructure fault, and give one verdict.
+
+        Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
+        them are killed at once, and lose power. The workloads run in small groups, each for --duration, so that the
+        host is not overloaded. This takes about 20 minutes.
+        """,
+        defaults=(
+            ("load", ALL_SERVICES),
+            ("faults", ALL_INFRASTRUCTURE_FAULTS),
+            ("nodes", 3),
+            ("shards", 4),
+            ("in_groups", True),
+        ),
+        hidden_options="load faults rounds fencing",
+    ),
+    Preset(
+        "kill",
+        """Kill nodes under load and check that no acknowledged write is lost.""",
+        defaults=(),
+        hidden_options="load faults rounds fencing",
+    ),
+    Preset(
+        "members",
+        """Add, destroy and drain nodes under load, and check that no acknowledged write is lost.
+
+        In each round, two nodes join and receive replicas. One node is then killed and its data deleted, so that its
+        replicas are rebuilt elsewhere, and another is drained. Both are removed.
+        """,
+        defaults=(("faults", "members"), ("nodes", 3)),
+        hidden_options="load faults fencing",
+    ),
+    Preset(
+        "zone",
+        """Kill each zone in turn under load, and check that every shard keeps a leader and loses no write.""",
+        defaults=(("faults", "zone"), ("nodes", 6), ("zones", "a,b,c")),
+        hidden_options="faults fencing",
+    ),
+    Preset(
+        "replicas",
+        """Change the replication factor under load and kills, and check that no acknowledged write is lost.
+
+        Each round adds two replicas to every shard and removes two again. A node is killed during each change.
+        """,
+        defaults=(("faults", "replicas"),),
+        hidden_options="faults fencing",
+    ),
+    Preset(
+        "rolling",
+        """Restart one node at a time under load and check that clients see no errors.
+
+        The exit code is also 1 if an operation failed, and 2 if an operation's outcome is unknown.
+        """,
+        defaults=(("faults", "rolling"), ("nodes", 3)),
+        hidden_options="load faults fencing",
+    ),
+)
+"""The presets that belong to no single service. A service defines its own in `experiment.py` beside its workload."""
+
+
+def _with_default(parameter: inspect.Parameter, default: Any) -> inspect.Parameter:
+    """Return the parameter with another default.
+
+    A default for --faults may contain old names, such as `cut`. It is kept as it is, but the help shows the standard
+    names, such as `partition`.
+    """
+    if parameter.name == "faults":
+        shown = ",".join(map(standard_fault_name, default.split(",")))
+        if shown != default:
+            original_option = parameter.annotation.__metadata__[0]  # the typer.Option in `Annotated`
+            option = typer.Option(help=original_option.help, show_default=shown)
+            parameter = parameter.replace(annotation=Annotated[str, option])
+    return parameter.replace(default=default)
+
+
+def _find_preset(name: str) -> Preset:
+    """Return the preset in the `experiment.py` of a service, or one of those for the cluster itself."""
+    if module := load_modules("experiment").get(name):
+        return Preset(name, module.__doc__ or "", module.DEFAULTS, module.HIDDEN_OPTIONS)
+    return next(preset for preset in CLUSTER_PRESETS if preset.name == name)
+
+
+def _load_preset(name: str) -> typer.Typer:
+    """Return an app whose command calls `run` with a preset's defaults, and offers only its visible options."""
+    preset = _find_preset(name)
+    defaults: dict[str, Any] = {"name": "" if preset.name == "any" else preset.name, **dict(preset.defaults)}
+    hidden = {"name", "in_groups", *preset.hidden_options.split()}
+    if preset.name != "any":
+        hidden.add("file")
+    if "fencing" in hidden:  # Both concern only locks.
+        hidden.add("strict_timing")
+
+    async def run_preset(**arguments: Any) -> int:
+        if file := arguments.get("file"):
+            arguments |= arguments_from_file(file, arguments["context"])
+        return await run(**(defaults | arguments))
+
+    parameters = [
+        _with_default(parameter, defaults.get(parameter.name, parameter.default))
+        for parameter in inspect.signature(run, eval_str=True).parameters.values()
+        if parameter.name not in hidden
+    ]
+    # Typer reads the options from this attribute, which function types do not declare.
+    run_preset.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
+    run_preset.__doc__ = preset.help
+    preset_app = typer.Typer()
+    command(preset_app, name, interrupted=INTERRUPTED_MESSAGE)(run_preset)
+    return preset_app
+
+
+PRESET_NAMES = (*(preset.name for preset in CLUSTER_PRESETS), *workloads_with("experiment"))
+run_app = typer.Typer(no_args_is_help=True, cls=PresetGroup.with_late_commands(PRESET_NAMES, _load_preset))

@@ -1,0 +1,324 @@
+"""Turns the options of `tenfold chaos run` into an experiment, runs it, and prints its verdict."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from tenfold.chaos.base.run_directory import create_run_directory, to_directory_name
+from tenfold.chaos.nemesis.catalog import fault_named, has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.outages import KillAll, PowerCut
+from tenfold.chaos.run_command.options import (
+    Duration,
+    Faults,
+    Fencing,
+    File,
+    Out,
+    PlantedBug,
+    Rate,
+    Replicas,
+    Require,
+    Rounds,
+    RunningCluster,
+    Seed,
+    ShippedLimits,
+    StrictTiming,
+    Sync,
+    Workloads,
+    check_cluster,
+    parse_bug,
+    parse_faults,
+    parse_names,
+    parse_required,
+    parse_workloads,
+)
+from tenfold.chaos.selftest.duration import parse_duration
+from tenfold.chaos.selftest.workloads.registry import (
+    DEFAULT_WORKLOAD,
+    FILE_FAULTS,
+    is_workload_file,
+    workloads_with,
+)
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
+from tenfold.client.cli.command import was_passed
+from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
+from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.faults.commands import RUN
+from tenfold.cluster.remote.target import target_in_environment
+from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology, parse_topology
+
+if TYPE_CHECKING:
+    from tenfold.chaos.selftest.checkers.result import CheckResult
+    from tenfold.chaos.selftest.experiment import Options, Outcome
+    from tenfold.chaos.selftest.groups import RunExperiment
+    from tenfold.cluster.handle import ClusterHandle
+
+DEFAULT_REPLICAS = 3
+FILE_STEPS_PER_S = 200
+
+# Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
+
+
+async def _perform(
+    run_one: RunExperiment, options: Options, results: Path, output: Output, *, in_groups: bool
+) -> Outcome:
+    """Run an experiment, or its groups. After an interruption or a crash, report what the history shows so far."""
+    from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+    from tenfold.chaos.selftest import experiment, groups
+
+    try:
+        if in_groups:
+            return await groups.run_in_groups(run_one, options, results, note)
+        return await run_one(options, results, note)
+    except (Exception, asyncio.CancelledError) as error:
+        first_run = results / next(iter(groups.plan_groups(options))) if in_groups else results
+        if not (first_run / experiment.HISTORY).exists():
+            raise
+        if in_groups:
+            findings = groups.check_grouped_run(results, note)
+        else:
+            findings = experiment.check_run(results, note, ClusterTimeline())
+        is_interrupted = isinstance(error, asyncio.CancelledError)
+        if findings.violations or is_interrupted:
+            print_verdict(findings, output, results / experiment.REPORT)
+        if findings.violations and not is_interrupted:
+            fail(Exit.FAILED, f"the run ended early: {error!r}")
+        if is_interrupted and not findings.violations:
+            fail(Exit.UNKNOWN, "interrupted")
+        raise
+
+
+async def run(
+    output: Output,
+    context: typer.Context,
+    name: str = "",
+    in_groups: bool = False,
+    file: File = None,
+    load: Workloads = DEFAULT_WORKLOAD,
+    faults: Faults = "kill",
+    nodes: Annotated[int, typer.Option(help="Start this many nodes.")] = 5,
+    duration: Duration = "60s",
+    rounds: Rounds = 0,
+    seed: Seed = None,
+    out: Out = None,
+    replicas: Replicas = None,
+    shards: Annotated[int, typer.Option(help="Split the data into this many shards.")] = 12,
+    fencing: Fencing = True,
+    strict_timing: StrictTiming = False,
+    directory: RunningCluster = None,
+    zones: Zones = None,
+    zone_rtt: ZoneRtt = None,
+    leaders: Leaders = None,
+    election_timeout: ElectionTimeout = None,
+    require: Require = None,
+    bug: PlantedBug = None,
+    sync: Sync = True,
+    shipped_limits: ShippedLimits = False,
+    rate: Rate = None,
+) -> int:
+    """Run an experiment and return the exit code. Each preset offers a subset of these options.
+
+    `name` is the preset's name, after which the directory of the results is named. If it is empty, the names of the
+    workloads are used. `load` is the value of --workload; the parameter keeps the option's old name, --load.
+    """
+    from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
+
+    replicas = min(DEFAULT_REPLICAS, nodes) if replicas is None else replicas
+    zone_names = parse_zones(zones)
+    if is_workload_file(load):
+        name = name or to_directory_name(Path(load).stem)
+        rate = rate or FILE_STEPS_PER_S
+        if file is None and faults == "kill" and not was_passed(context, "faults"):
+            faults = FILE_FAULTS
+    kinds = () if (file or is_workload_file(load)) and faults in ("", "none") else parse_faults(faults)
+    topology = parse_topology(zone_names, zone_rtt, leaders, election_timeout)
+    check_cluster(nodes, replicas, shards, zone_names, topology, kinds)
+    workloads = parse_workloads(load)
+    require_file_for_client_faults(workloads, kinds)
+    if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
+        raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
+    options = experiment.Options(
+        nodes=nodes,
+        replicas=replicas,
+        shards=shards,
+        duration_s=parse_duration(duration),
+        seed=seed if seed is not None else experiment.draw_seed(),
+        rounds=rounds,
+        fencing=fencing,
+        strict_timing=strict_timing,
+        faults=kinds,
+        workloads=workloads,
+        zones=tuple(zone_names),
+        topology=topology,
+        require=parse_required(require, workloads),
+        bug=parse_bug(bug),
+        sync=sync,
+        rate=rate,
+        file=str(file or ""),
+        has_faults_of_file=file is not None and not was_passed(context, "faults"),
+        small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
+    )
+    run_name = f"{name or '-'.join(workloads)}-{options.seed}"
+    return await _run_and_report(
+        options, directory, partial(create_run_directory, out, run_name), context, output, in_groups=in_groups
+    )
+
+
+async def _run_and_report(
+    options: Options,
+    directory: Path | None,
+    create_results: Callable[[], Path],
+    context: typer.Context,
+    output: Output,
+    *,
+    in_groups: bool,
+) -> int:
+    """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
+    from tenfold.chaos.selftest import experiment
+    from tenfold.chaos.selftest.workloads.requirements import require_postgres
+
+    if directory is None and not target_in_environment():
+        nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
+        options = _with_timeline(options, nodes, options.zones[: options.nodes])
+        results = create_results()
+        require_postgres(options.workloads, results)
+        outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
+        advice = f"its files are in {results if in_groups else results / 'cluster'}"
+    else:
+        async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
+            options = await _prepare_running_cluster(cluster, options, context)
+            results = create_results()
+            outcome = await _perform(partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups)
+        advice = "see `tenfold status`"
+    code = print_verdict(outcome.check, output, results / experiment.REPORT)
+    if outcome.recovery_error:
+        note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
+        if code != Exit.FAILED:  # the exit code of a violation takes precedence
+            return Exit.NEVER_HEALED
+    return code
+
+
+def arguments_from_file(path: Path, context: typer.Context) -> dict[str, object]:
+    """Return the arguments of `run` that an experiment file sets, except those that the user passed as options."""
+    from tenfold.chaos.selftest.experiment_file import ExperimentFile
+
+    file = ExperimentFile(path, RUN)
+    arguments = {
+        "nodes": file.cluster.nodes,
+        "shards": file.cluster.shards,
+        "replicas": file.cluster.replicas,
+        **file.cluster.topology.arguments(),
+        "zones": ",".join(file.cluster.zones) or None,
+        "name": to_directory_name(file.name),
+        "load": ",".join(file.workloads(lambda name: parse_names("workload", name, workloads_with("workload")))),
+        "faults": ",".join(file.faults),
+        "duration": f"{file.duration_s:f}s",
+        "seed": file.seed,
+    }
+    return {name: value for name, value in arguments.items() if not was_passed(context, name)}
+
+
+def _with_timeline(options: Options, nodes: list[str], zones: Iterable[str]) -> Options:
+    """Add the timeline of the experiment file, if there is one. Raises InvalidArgument unless it suits the cluster."""
+    import msgspec
+
+    from tenfold.chaos.selftest.experiment_file import ExperimentFile
+
+    if options.file:
+        file = ExperimentFile(Path(options.file), RUN)
+        if not options.has_faults_of_file:
+            file.replace_faults(options.faults)
+        timeline = file.timeline(nodes, zones, options.duration_s, options.seed)
+        options = msgspec.structs.replace(options, timeline=timeline)
+    if any(map(is_workload_file, options.workloads)) and "client-partition" in map(
+        standard_fault_name, options.all_faults
+    ):
+        raise invalid(
+            "faults", "client-partition does not reach the processes of a workload file; use partition:client"
+        )
+    return options
+
+
+async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, context: typer.Context) -> Options:
+    """Mark a running cluster as used by an experiment, and return the options with its size and the faults it allows.
+
+    Kills and pauses need control of the nodes' processes. Without that control they are dropped, provided that other
+    faults remain and that the user did not pass --faults.
+
+    Raises InvalidArgument if the user passed a cluster size or if a remaining fault cannot be injected into this
+    cluster. Raises ConditionFailed if the cluster holds data.
+    """
+    import msgspec
+
+    from tenfold.chaos.base import running_cluster
+    from tenfold.chaos.nemesis.real_target import require_injectable
+    from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
+
+    if options.bug:
+        raise invalid("bug", "needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+    if not options.sync:
+        raise invalid("sync", "--no-sync needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+    for size_option in ("nodes", "replicas", "shards", "zones"):
+        if was_passed(context, size_option):
+            raise invalid(size_option, f"sets the size of a temporary cluster, but the one {cluster.location} is used")
+    topology = Topology.of(await cluster.shard_map())
+    for name, value in options.topology.arguments().items():
+        if was_passed(context, name) or value not in (None, topology.arguments()[name]):
+            raise invalid(name, f"is a setting of a temporary cluster, but the one {cluster.location} is used")
+    if topology != DEFAULT_TOPOLOGY:  # The command that repeats the run needs the zones too.
+        node_zones = list(cluster.faults.zones().values())
+        zones = (*node_zones, *sorted(topology.distant_zones - set(node_zones))) if all(node_zones) else ()
+        options = msgspec.structs.replace(options, zones=zones, topology=topology)
+    faults = options.faults
+    are_defaults = not was_passed(context, "faults") and not options.file
+    joint_faults = [fault for fault in faults if fault in (KillAll.name, PowerCut.name)]
+    if joint_faults and are_defaults:
+        note(f"only a temporary cluster gets {' and '.join(joint_faults)}")
+        faults = tuple(fault for fault in faults if fault not in joint_faults)
+    if round_faults := [fault for fault in faults if fault_named(fault).rounds]:
+        name = standard_fault_name(round_faults[0])
+        raise invalid("faults", f"{name} needs a temporary cluster; omit --dir, and unset TENFOLD_ADDRESS")
+    non_process_faults = tuple(fault for fault in faults if not has_effect(fault, Effect.STOPS))
+    has_both_kinds = bool(non_process_faults) and non_process_faults != faults
+    if has_both_kinds and not cluster.controls_processes and are_defaults:
+        note(f"no node is killed or paused: {NO_CONTROL_MESSAGE}")
+        faults = non_process_faults
+    options = _with_timeline(options, cluster.nodes, cluster.faults.zones().values())
+    require_injectable(cluster, [*faults, *(entry.kind for entry in options.timeline)])
+    await running_cluster.claim_empty_cluster(cluster)
+    settings = cluster.settings
+    size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
+    return msgspec.structs.replace(options, faults=faults, small_limits=False, **size)
+
+
+def print_verdict(findings: CheckResult, output: Output, report_path: Path | None = None) -> int:
+    """Print the verdict and return its exit code. Unless it is ok, also print its main reason as an error."""
+    import msgspec
+
+    from tenfold.chaos.selftest.report import summary
+    from tenfold.chaos.selftest.verdict import EXIT_CODES, has_only_failed_to_recover
+
+    document = msgspec.to_builtins(findings.result)
+    document["guarantees"] = msgspec.to_builtins(findings.guarantees)
+    if findings.timeline:
+        document["timeline"] = msgspec.to_builtins(findings.timeline)
+    if findings.situations:
+        document["situations"] = dict(findings.situations)
+    if findings.faults_not_run:
+        document["faults_not_run"] = findings.faults_not_run
+    output.result(document, summary.format_summary(findings, report_path))
+    if reasons := [*findings.violations, *findings.undecided]:
+        reason = reasons[0]
+        if findings.faults_not_run and not findings.violations and not findings.ended_early:
+            reason = f"requested faults never ran: {', '.join(map(standard_fault_name, findings.faults_not_run))}"
+        note(f"error: verdict {findings.result.verdict}: {reason}")
+    return Exit.NEVER_HEALED if has_only_failed_to_recover(findings) else EXIT_CODES[findings.result.verdict]
