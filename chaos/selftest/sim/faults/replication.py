@@ -61,8 +61,9 @@ def _pick_data_shard(toolkit: FaultToolkit, fault: Fault) -> int:
 def provoke_rival_candidate(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     """Make a follower with an up-to-date log campaign while the leader still holds its lease.
 
-    Clients are blocked from the leader, so the logs stop growing. Then one follower is partitioned from the leader
-    only. Usually another follower is restarted just before the election, and cannot hear the leader either.
+    Clients are blocked from all nodes, since any of them would relay to the leader, so the logs stop growing. Then one
+    follower is partitioned from the leader only. Usually another follower is restarted just before the election, and
+    cannot hear the leader either.
     """
     shard = _pick_data_shard(toolkit, fault)
     rng = rng_for(fault)
@@ -70,7 +71,8 @@ def provoke_rival_candidate(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     if len(followers) < 2:
         return
     rival, voter = rng.sample(followers, 2)
-    toolkit.block([(process.host, leader) for process in toolkit.cluster.client_processes], fault.for_s)
+    clients = [process.host for process in toolkit.cluster.client_processes]
+    toolkit.block([(client, node) for client in clients for node in toolkit.cluster.hosts], fault.for_s)
     deadline = toolkit.loop.now + fault.for_s
     _keep_lease_in_demand(toolkit, shard, leader, deadline)
     restarts_voter = rng.random() >= NO_RESTART_SHARE

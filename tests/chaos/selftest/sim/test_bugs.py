@@ -57,6 +57,14 @@ def test_the_bug_of_a_guarantee_of_the_cluster_violates_it(bug, guarantee, evide
     assert violated.name == guarantee and evidence in violated.evidence, result.seed
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("bug", ["forgets-its-promise", "breaks-its-promise"])
+def test_a_rival_campaigns_during_a_lease_with_a_log_that_could_win(bug):
+    """That needs the clients' writes to stop, although any node would relay them to the leader."""
+    result = find_bug(bug, 12.0, islice(seeds_in_search_order("rivals"), 8))
+    assert result.failure_kind is FailureKind.TWO_LEASES
+
+
 def test_a_search_tries_every_seed_once_and_prefers_the_bugs_profile():
     assert list(islice(seeds_in_search_order(""), 4)) == [1, 2, 3, 4]
     seeds = list(islice(seeds_in_search_order("rivals"), 60))
