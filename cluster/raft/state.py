@@ -84,6 +84,7 @@ class State:
     heard_elapsed: int = NEVER  # since the last message from a leader
     lease_elapsed: int = NEVER  # since the last such message that may support a lease; also counts during quiescence
     election_timeout: int = 0
+    is_timeout_shortened: bool = False  # the leader is presumed dead, so congestion does not extend this timeout
     congested_until: int = 0  # until this tick, heartbeats may be late, so timeouts are CONGESTED_TIMEOUTS times longer
     fast_retries: int = 0  # rejections still to be followed by a shortened timeout, as the leader is presumed dead
     # Leader.
@@ -189,6 +190,7 @@ def reset_election_timer(state: State) -> None:
     """Restart the election timer with a random timeout, so that votes rarely split (paper, section 5.2)."""
     settings = state.settings
     state.election_elapsed = 0
+    state.is_timeout_shortened = False
     state.election_timeout = state.random.randrange(settings.election_ticks_min, settings.election_ticks_max)
 
 

@@ -165,6 +165,19 @@ def test_a_broken_connection_shortens_the_wait_to_the_promise():
         assert 10 - elapsed_ticks < wait <= 10 - elapsed_ticks + solo.core.settings.heartbeat_ticks
 
 
+def test_congestion_extends_the_wait_for_replies_but_not_for_a_disconnected_leader():
+    """The death of a node wakes many shards at once, which makes the survivors report congestion."""
+    solo = Solo(1)
+    core = solo.core
+    solo.step(MessageKind.HEARTBEAT)
+    core.peer_disconnected(2)
+    core.note_congestion(1000)
+    solo.run(core.settings.election_ticks_min + core.settings.heartbeat_ticks)
+    assert core.role is Role.PRE_CANDIDATE
+    solo.run(core.settings.election_ticks_max)
+    assert core.election_elapsed >= core.settings.election_ticks_max
+
+
 @pytest.mark.parametrize("refused", [MessageKind.PRE_VOTE_REPLY, MessageKind.VOTE_REPLY])
 def test_rejected_candidate_retries_quickly_a_limited_number_of_times(refused):
     """The other survivor may campaign at the same moment, or keep its promise one tick longer."""
