@@ -46,6 +46,7 @@ class DamagePolicy:
         self._now = ports.clock.monotonic
         self._repaired_at = deque([float("-inf")] * REPAIRS_MAX, maxlen=REPAIRS_MAX)
         self._replaced_damage = ""  # from the end of a repair until the server has caught up
+        self._caught_up_term = 0
         self._deferred_term = 0
         self._deferred_since = 0.0
 
@@ -71,6 +72,7 @@ class DamagePolicy:
             if damage and damage != previous_damage:
                 on_damage()
             previous_damage = damage
+            await self._server.mark_term(self._caught_up_term)
 
     async def should_resign(self, state: State, streaming: Collection[str]) -> bool:
         """Return whether this primary is damaged, and an undamaged voter could win the next election.
@@ -125,7 +127,9 @@ class DamagePolicy:
         self._repaired_at.append(self._now())
         self._replaced_damage = damage
 
-    def note_caught_up(self) -> None:
+    def note_caught_up(self, term: int) -> None:
+        """Record that the server streams from the primary of `term`, or is that primary."""
+        self._caught_up_term = term
         self._replaced_damage = ""
 
     async def _is_reported(self, node: str) -> bool:

@@ -275,7 +275,7 @@ class Member:
         if self._standby.check_streaming(state):
             self._ready = True
             self._has_streamed_or_led = True
-            self._damage_policy.note_caught_up()
+            self._damage_policy.note_caught_up(state.term)
             return timing.TICK_S
         if await self.server.probe_listening(state.primary):
             await self._standby.catch_up(state)
@@ -407,7 +407,7 @@ class Member:
         self.proxy.set_primary(self.server.socket_path if state.open else None)
         self._ready = state.open
         self._has_streamed_or_led = True
-        self._damage_policy.note_caught_up()
+        self._damage_policy.note_caught_up(state.term)
         return timing.TICK_S if state.open else timing.TICK_S / 10  # check often while clients wait
 
     async def _resign_if_node_is_unhealthy(self, state: State, streaming: Collection[str]) -> bool:

@@ -57,6 +57,9 @@ class ServerPort(Protocol):
     async def look_for_damage(self) -> None:
         """Update `damage` with what the server has found since the last call. This raises nothing."""
 
+    async def mark_term(self, term: int) -> None:
+        """Keep a second record of the server's term, unless that has reached `term`. This raises nothing."""
+
     async def create_data(self) -> None:
         """Stop the server and replace its data with empty databases."""
 

@@ -12,6 +12,9 @@ cannot be read proves nothing and is ignored.
 
 A flushed position is the end of a record or of a page. At the end of a page it may lie within an *unfinished record*,
 which no commit depends on, and which a later primary overwrites. Only in that case is a mark lowered.
+
+The *term mark* has the same format, and holds a term whose record is in the WAL. A vote compares terms first, and the
+server reads its term from a catalog, of which it would accept an older file.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ from tenfold.node.engines.postgres.settings import SUPERUSER
 
 MARKS = FOLDER / "synced"
 """The folder of this node's marks. It is outside the data directory, which is copied between nodes."""
+TERM_MARK = MARKS / ".term"
+"""No node has this name, so it is no sync mark."""
 LSN_BYTES = 8
 MARK_BYTES = LSN_BYTES + 4
 
@@ -75,6 +80,19 @@ class SyncMark:
 def _encode(lsn: int) -> bytes:
     position = lsn.to_bytes(LSN_BYTES)
     return position + crc32(position).to_bytes(MARK_BYTES - LSN_BYTES)
+
+
+def read_term_mark() -> int:
+    """Return a term whose record this node's WAL has held, or 0 if there is no intact mark."""
+    with contextlib.suppress(OSError), contextlib.closing(SyncMark(TERM_MARK)) as mark:
+        return mark.read()
+    return 0
+
+
+def raise_term_mark(term: int) -> None:
+    """Note that the WAL holds the record of `term`. On a full disk, the older mark is still true."""
+    with contextlib.suppress(OSError), contextlib.closing(SyncMark(TERM_MARK)) as mark:
+        mark.record(max(term, mark.read()))
 
 
 class AcknowledgementRecorder:
@@ -145,7 +163,7 @@ def count_lost_bytes(replayed_lsn: int) -> int:
     A mark within an unfinished record is lowered, because the server may now go on to overwrite that record.
     """
     lost_bytes = 0
-    for path in filter(Path.is_file, MARKS.glob("*")):
+    for path in filter(Path.is_file, MARKS.glob("[!.]*")):
         with contextlib.closing(SyncMark(path)) as mark:
             synced_lsn = mark.read()
             if synced_lsn <= replayed_lsn:

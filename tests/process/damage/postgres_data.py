@@ -67,6 +67,7 @@ KINDS = {
     "generated settings": r"\w+\.conf|extension/.*",
     "server log": r"postgres\.log",
     "commit mark": r"synced/\.commits/.*",
+    "term mark": r"synced/\.term",
     "sync mark": "synced/.*",
 }
 """The patterns of the files in a node's Postgres folder."""

@@ -19,6 +19,7 @@ from tenfold.node.engines.postgres.commit_marks import COMMIT_MARKS, STATUS_FILE
 from tenfold.node.engines.postgres.errors import ServerError
 from tenfold.node.engines.postgres.lease import STATE_KEY
 from tenfold.node.engines.postgres.sockets import SERVER_SOCKET
+from tenfold.node.engines.postgres.sync_marks import read_term_mark
 from tests.process.damage.damages import SITUATIONS, damage_file
 from tests.process.damage.postgres_data import INSERTS, LAST_WRITES, READ, SCHEMA, choose_target, read_patterns, run_sql
 
@@ -189,3 +190,9 @@ async def test_a_primary_that_finds_a_bad_page_fails_over_and_is_copied_again(sc
     assert await scene.execute(READ) == expected
     election = await scene.read_election()
     assert election["primary"] != scene.primary and "damaged" in election["why"]
+
+    def has_marked_term(node):
+        with contextlib.chdir(scene.folder(node).parent):
+            return read_term_mark() == election["term"]
+
+    await poll_until(lambda: all(map(has_marked_term, scene.cluster.nodes)), WITHIN_S, "a term mark lags")

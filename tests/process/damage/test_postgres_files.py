@@ -40,12 +40,12 @@ IN_CI = [
     ("standby", "wal", "delete"),
     ("standby", "sync mark", "flip"),
     ("standby", "transaction status", "flip"),
+    ("standby", "term catalog", "older"),
     ("standby", "version", "flip"),
     ("primary", "table", "delete"),
 ]
 UNNOTICED = {
     *itertools.product(("table", "index", "sequence"), ("cut", "older")),
-    ("term catalog", "older"),
     *itertools.product(("multixact offsets", "multixact members"), ("flip", "zero", "older")),
 }
 """Postgres itself may accept these files and answer wrongly, as the manual says.
@@ -67,7 +67,7 @@ async def wait_for_replay(primary, standby):
     await poll_until(has_replayed, WITHIN_S, "the standby does not catch up")
 
 
-async def write_round(root, primary, standby):
+async def write_round(root, primary, standby, term):
     """Write to the tables, and make both servers write them to their files."""
     for statement in (*ROUND, READ, "checkpoint"):
         await run_sql(primary.socket_path, statement)
@@ -76,6 +76,7 @@ async def write_round(root, primary, standby):
     for server in (primary, standby):
         with enter_node(root / "used" / server.node):
             await server.look_for_damage()
+            await server.mark_term(term)
 
 
 async def build(root):
@@ -92,10 +93,10 @@ async def build(root):
             relay.set_target(standby.socket_of("n1"))
             await standby.copy_from_primary()
             await standby.start()
-            await write_round(root, primary, standby)
+            await write_round(root, primary, standby, term=1)
             copy_folder(root / "used", root / "older")
             await primary.commit_term_record(2, "")
-            await write_round(root, primary, standby)
+            await write_round(root, primary, standby, term=2)
             for statement in LAST_WRITES:
                 await run_sql(primary.socket_path, statement)
             await wait_for_replay(primary, standby)
@@ -213,5 +214,5 @@ async def test_a_damaged_server_is_right_or_names_the_cause(servers, directory, 
     mistake, cause = await run_server(servers, directory)
     print(f"{path}, {damage}: {mistake or cause or 'harmless'}")
     assert not mistake or (kind, damage) in UNNOTICED
-    if kind in ("sync mark", "commit mark", "free space map"):
+    if kind in ("sync mark", "commit mark", "term mark", "free space map"):
         assert not cause, "a power cut can do this to a file that is never synced or logged"

@@ -224,6 +224,9 @@ class ModelServer:
         self._storage.sync_marks.pop(self._disk, None)
         self.damage = ""
 
+    async def mark_term(self, term: int) -> None:
+        """Do nothing, because the model reads its term from its log."""
+
     async def look_for_damage(self) -> None:
         """Find one bad page if the node's disk has been damaged since it started."""
         is_damaged = self._host.damaged_incarnation == self._host.incarnation
