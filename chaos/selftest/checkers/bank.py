@@ -388,7 +388,10 @@ def _build_timeline(attempts: Attempts) -> _Timeline:
 
 
 def _find_bad_reads(attempts: Attempts, reads: Sequence[Operation]) -> Iterator[Witness]:
-    """Report reads that miss an earlier acknowledged transfer, include a later one, or show the wrong total."""
+    """Report reads that miss an earlier acknowledged transfer, include a later one, or show the wrong total.
+
+    A read asks for one account or for all, and none is ever deleted.
+    """
     timeline = _build_timeline(attempts)
     for read in reads:
         accounts = _parse_accounts(read)
@@ -407,6 +410,10 @@ def _find_bad_reads(attempts: Attempts, reads: Sequence[Operation]) -> Iterator[
         is_snapshot = len(accounts) == len(ACCOUNTS)
         if is_snapshot and total != TOTAL_BALANCE:
             yield Witness(f"the total of all accounts is {total}, not {TOTAL_BALANCE}: {read.value}", [read])
+        if read.type == "ok" and not accounts:
+            yield Witness("a read found no account", [read])
+        elif len(accounts) > 1 and (missing := [account for account in ACCOUNTS if account not in accounts]):
+            yield Witness(f"a read of all accounts lacks {', '.join(missing)}", [read])
 
 
 def _find_ledger_mismatches(attempts: Attempts, ledgers: Ledgers, final_read: Operation) -> Iterator[Witness]:

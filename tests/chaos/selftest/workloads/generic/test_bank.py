@@ -37,6 +37,8 @@ GOOD = {
         ({"read": ("read", snapshot(), "ok")}, ["account-0 shows 0 transfers, but 1", "account-1 shows 0"]),
         ({"read": ("read", snapshot("80:1", "100:1"), "ok")}, ["all accounts is 780"]),
         ({"read": ("read", "account-0:80:3", "ok")}, ["account-0 shows 3 transfers, but 1 were acknowledged and 2"]),
+        ({"read": ("read", snapshot("80:1", "120:1").partition(" ")[2], "ok")}, ["all accounts lacks account-0"]),
+        ({"read": ("read", "", "ok")}, ["found no account"]),
         ({"messages": ("ledger", "0-1 0-1", "ok")}, ["ledger and messages differ: ['0-1']"]),
         (
             {"ledger": ("ledger", "0-1 0-2", "ok"), "messages": ("ledger", "0-1 0-2", "ok")},
