@@ -20,7 +20,7 @@ import msgspec
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.catalog import has_effect, step_named
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE, check_availability
 from tenfold.chaos.selftest.checkers.coverage import recovery_problems
@@ -113,7 +113,7 @@ def _failed_recoveries(history: History) -> Iterator[Witness]:
     yield from (Witness(event.note or "", guarantee=RECOVERS.name) for event in events if event.f == CRASHED)
     for event in events:
         if event.f == QUARANTINED and not _was_damaged(history, event):
-            yield _witness(RECOVERS, event).with_prefix("no fault had damaged its disk")
+            yield _witness(RECOVERS, event).with_prefix("no fault had damaged its log or state")
         elif event.f == LOST_FOR_GOOD:
             yield _witness(RECOVERS, event)
         elif (event.f, event.type) == (CONVERGED, "fail") and _had_time_to_recover(history, event.time):
@@ -121,7 +121,20 @@ def _failed_recoveries(history: History) -> Iterator[Witness]:
 
 
 def _was_damaged(history: History, quarantine: Event) -> bool:
-    return any(has_effect(event.f, Effect.DAMAGES_FILES) and event.node == quarantine.node for event in history.faults)
+    """Return whether a fault had damaged the node's log or state by then.
+
+    Such a fault begins with a kill, and may record its damage only after the restart. Damage to a running node hits
+    only the files of blobs, for which no replica is quarantined.
+    """
+    killed_ns = 0
+    for event in history.faults:
+        if event.node != quarantine.node or not has_effect(event.f, Effect.KILLS):
+            continue
+        if event.type == "invoke" and step_named(event.f).noun:
+            killed_ns = event.time
+        if has_effect(event.f, Effect.DAMAGES_FILES):
+            return killed_ns <= quarantine.time
+    return False
 
 
 def _had_time_to_recover(history: History, until_ns: int) -> bool:

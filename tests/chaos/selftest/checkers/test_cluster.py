@@ -22,11 +22,11 @@ def events(process, lines, start_s):
     ]
 
 
-def check(faults, observations, *, watch=(), require=()):
+def check(faults, observations, *, watch=(), require=(), faults_start_s=1):
     put = Operation(1, "put", "k", "ok", 0, 1, 0, 1, value="a", version=1)
     get = Operation(1, "get", "k", "ok", 2, 3, 80 * SECOND, 80 * SECOND, value="a", version=1, final=True)
     header = make_header(1, {"faults": [], "require": require}, {})
-    history = History(header, [put, get], events(NEMESIS, faults, 1), 80 * SECOND, watch=[*watch])
+    history = History(header, [put, get], events(NEMESIS, faults, faults_start_s), 80 * SECOND, watch=[*watch])
     history.cluster_events = events(CLUSTER, observations, 70)
     return check_history(history, Path())
 
@@ -53,6 +53,21 @@ def test_the_verdict_and_both_rows_follow_from_the_observations(faults, observat
     checked = check(faults, observations)
     rows = {row.name: row.result for row in checked.guarantees}
     assert f"{checked.result.verdict} {rows['cluster-recovers']} {rows['replicas-agree']}" == expected
+
+
+@pytest.mark.parametrize(
+    ("steps", "start_s", "verdict"),
+    [
+        (["invoke corrupt", "ok corrupt", "invoke restart", "ok restart"], 60, "ok"),
+        (["invoke corrupt", "ok corrupt", "invoke restart", "ok restart"], 71, "violation"),
+        ([*RESTART, "invoke refill", "ok refill"], 67, "ok"),  # The restarted node is seen before `refill` begins.
+        ([*RESTART, "invoke refill", "ok refill"], 71, "violation"),
+        (["invoke rot-chunks", "ok rot-chunks", *RESTART], 60, "violation"),
+    ],
+)
+def test_only_earlier_damage_to_the_log_or_state_excuses_a_quarantine(steps, start_s, verdict):
+    checked = check([*steps, "ok healed"], ["info quarantined", *HEALTHY], faults_start_s=start_s)
+    assert checked.result.verdict == verdict
 
 
 def test_a_starved_cluster_is_not_blamed_for_being_late():
