@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, nullcontext, suppress
@@ -38,11 +39,27 @@ RECORDED_EVENTS = {
 """The names in the history of the events that nodes report."""
 LAST_CHANCE_S = 10.0
 """After a step has timed out, the cluster has this long to show that it was not the reason."""
+FATAL_SIGNAL = b"Fatal Python error: "
+"""It begins the stacks that `faulthandler` logs."""
+NODE_FRAME = re.compile(rb'node/__main__\.py", line \d+ in ')
+"""It tells a node's stacks from those of its worker processes, which share the log and may crash harmlessly."""
 
 
 class _LogLine(msgspec.Struct):
     event: str = ""
     error: str = ""
+
+
+def find_crashes(log: bytes) -> Iterator[str]:
+    """Yield the error of each crash in a node's log, whether an exception or a fatal signal."""
+    for text in log.splitlines():
+        with suppress(msgspec.DecodeError, UnicodeDecodeError):  # Libraries write plain text.
+            line = msgspec.json.decode(text, type=_LogLine)
+            if line.event == events.NODE_CRASHED:
+                yield line.error
+    for stacks in log.split(FATAL_SIGNAL)[1:]:
+        if NODE_FRAME.search(stacks):
+            yield stacks.partition(b"\n")[0].decode(errors="replace")
 
 
 @asynccontextmanager
@@ -124,8 +141,5 @@ class RecoveryMonitor:
     def _record_crashes(self) -> None:
         """Record the failures that nodes have logged since the start. A restart by a fault may have hidden them."""
         for node, path in self._logs():
-            for text in path.read_bytes()[self._log_sizes.get(node, 0) :].splitlines():
-                with suppress(msgspec.DecodeError, UnicodeDecodeError):  # Libraries write plain text.
-                    line = msgspec.json.decode(text, type=_LogLine)
-                    if line.event == events.NODE_CRASHED:
-                        self._recorder.record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {line.error}")
+            for error in find_crashes(path.read_bytes()[self._log_sizes.get(node, 0) :]):
+                self._recorder.record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}")
