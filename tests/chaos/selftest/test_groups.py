@@ -5,8 +5,16 @@ import pytest
 
 from tenfold.chaos.run_command.presets import ALL_INFRASTRUCTURE_FAULTS, ALL_SERVICES
 from tenfold.chaos.selftest.experiment import HISTORY, Options, Outcome
-from tenfold.chaos.selftest.groups import GROUP_SIZE_MAX, HEAVY_WORKLOADS, check_groups, plan_groups, run_in_groups
+from tenfold.chaos.selftest.groups import (
+    GROUP_SIZE_MAX,
+    HEAVY_WORKLOADS,
+    WORKLOAD_RATE_PER_S,
+    check_groups,
+    plan_groups,
+    run_in_groups,
+)
 from tenfold.chaos.selftest.history import CLUSTER, Recorder, make_header, read_history
+from tenfold.chaos.selftest.report.experiment_page import repeat_command
 from tenfold.chaos.selftest.verdict import check_history, guarantees_of
 from tenfold.chaos.selftest.workloads.registry import workloads_with
 
@@ -22,6 +30,12 @@ def test_every_workload_is_in_one_small_group_whose_faults_suit_its_guarantees()
         guarantees = guarantees_of(group.workloads)
         assert ("damage" in group.faults) == ("blob-repaired" in guarantees)
         assert ("clock" in group.faults) == ("cache-expires" not in guarantees)
+
+
+@pytest.mark.parametrize(("rate", "expected"), [(None, WORKLOAD_RATE_PER_S), (7, 7)])
+def test_the_replay_command_of_a_group_has_its_rate(rate, expected):
+    group = plan_groups(msgspec.structs.replace(TWO_GROUPS, rate=rate))["kv"]
+    assert f" --rate {expected} " in repeat_command(make_header(group.seed, msgspec.to_builtins(group), {}))
 
 
 def experiments(*comparisons, recovery_error=""):
