@@ -26,6 +26,8 @@ MANUAL_TOPICS = ("replicas", "rtt", "followers", "transport", "recovery", "count
 """The sections of the replication report that the manual quotes."""
 TOPICS_WITHOUT_TABLE = ("transport",)
 """Of these, the conclusion is enough."""
+TOPICS_WITH_CONCLUSION = ("followers", "transport")
+"""The conclusions of the others only repeat their tables."""
 
 
 def update_page(page: str, report: Document) -> str:
@@ -76,12 +78,13 @@ def _render_introduction(report: Document) -> str:
 
 
 def _render_answer(section: Document) -> str:
-    """Return a section's question in bold, its first conclusion and its main table.
+    """Return a section's question in bold, with its first conclusion, its main table or both.
 
     In the sections of the replication report, `findings` are conclusions in prose, not targets.
     """
-    conclusion = section["findings"][0].replace(". ", ".\n")  # One sentence per line.
-    answer = f"**{section['question']}**\n{conclusion}"
+    answer = f"**{section['question']}**"
+    if section["topic"] in TOPICS_WITH_CONCLUSION:
+        answer += "\n" + section["findings"][0].replace(". ", ".\n")  # One sentence per line.
     if section["topic"] in TOPICS_WITHOUT_TABLE:
         return answer
     table = section["tables"][-1 if section["topic"] == "followers" else 0]

@@ -16,6 +16,7 @@ from docs.generate import (
     index,
     limits,
     operations,
+    planted_bugs,
     python_api,
 )
 
@@ -41,7 +42,8 @@ def pages() -> dict[str, str]:
         f"reference/{name}": "\n\n".join([NOTICE, *filter(None, blocks)]) + "\n"
         for name, blocks in blocks_by_page.items()
     }
-    texts["README.md"] = index.update((DOCS / "README.md").read_text(encoding="utf-8"))
+    for name, update in (("README.md", index.update), ("internals/planted-bugs.md", planted_bugs.update)):
+        texts[name] = update((DOCS / name).read_text(encoding="utf-8"))
     return texts
 
 

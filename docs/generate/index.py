@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
-from docs.generate.markdown import code_list, table
+from docs.generate.markdown import code_list, replace_block, table
 from tenfold.cluster.protocols import PROTOCOLS
 
-BLOCK = re.compile(r"(<!-- protocols:[^\n]*-->\n).*?(<!-- end -->)", re.DOTALL)
 TITLES_AND_PAGES = {
     "sqs": ("SQS", "queues"),
     "sns": ("SNS", "topics"),
@@ -34,4 +31,4 @@ def update(index: str) -> str:
             rows.append((f"[{title}](services/{page}.md)", f"`{service}`", variables, str(protocol.port)))
             variables = "the same"
     text = table(("protocol", "in `--protocols`", "variables", "standard port"), rows)
-    return BLOCK.sub(lambda block: f"{block[1]}{text}\n{block[2]}", index)
+    return replace_block(index, "protocols", text)

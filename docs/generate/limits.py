@@ -336,6 +336,68 @@ def _search() -> Rows:
             "A geo query, a `nested` join or `function_score` examines at most {} documents of a shard.",
             _count("tenfold.node.engines.search.query.scanner.SCAN_DOCUMENTS_MAX"),
         ),
+        (
+            "`max_result_window` can allow a `from` + `size` of at most {}.",
+            _count("tenfold.node.engines.search.sorter.WINDOW_MAX"),
+        ),
+        (
+            "The hits of one shard, including the skipped ones, hold at most {}.",
+            _size("tenfold.node.engines.search.store.ANSWER_BYTES_MAX"),
+        ),
+        (
+            "A phrase of three or more words with `slop` has at most {} candidate documents.",
+            _count("tenfold.node.engines.search.query.field_queries.RECHECKED_DOCUMENTS_MAX"),
+        ),
+        (
+            "The `analysis` settings of an index take at most {}.",
+            _size("tenfold.node.protocols.elasticsearch.settings.ANALYSIS_BYTES_MAX"),
+        ),
+        (
+            "They have at most {} definitions of each kind.",
+            _count("tenfold.node.engines.search.custom_analysis.catalog.DEFINITIONS_MAX"),
+        ),
+        (
+            "A synonym filter has at most {} rules.",
+            _count("tenfold.node.engines.search.custom_analysis.synonyms.RULES_MAX"),
+        ),
+        (
+            "A custom analyzer produces at most {} tokens for one value.",
+            _count("tenfold.node.engines.search.custom_analysis.catalog.TOKENS_MAX"),
+        ),
+        (
+            "There are at most {} templates of each kind.",
+            _count("tenfold.node.protocols.elasticsearch.templates.TEMPLATES_MAX"),
+        ),
+        ("A query has at most {} clauses.", _count("tenfold.node.engines.search.query.field_queries.CLAUSES_MAX")),
+        (
+            "The Base64 of a `wrapper` query has at most {} characters.",
+            _count("tenfold.node.engines.search.query.translator.WRAPPED_LENGTH_MAX"),
+        ),
+        (
+            "A response has at most {} lists of `inner_hits` for `collapse`.",
+            _count("tenfold.node.protocols.elasticsearch.collapse.INNER_SEARCHES_MAX"),
+        ),
+        ("Each of those has at most {} hits.", _count("tenfold.node.protocols.elasticsearch.collapse.INNER_HITS_MAX")),
+        (
+            "The histograms of a search have at most {} empty buckets in all.",
+            _count("tenfold.node.engines.search.aggregation.merger.EMPTY_BUCKETS_MAX"),
+        ),
+        (
+            "A `composite` aggregation has at most {} sources.",
+            _count("tenfold.node.engines.search.aggregation.specs.SOURCES_MAX"),
+        ),
+        ("`fields` has at most {} entries.", _count("tenfold.node.protocols.elasticsearch.hit_fields.PATTERNS_MAX")),
+        ("A keyword is at most {} long.", _size("tenfold.node.engines.search.values.KEYWORD_BYTES_MAX")),
+        (
+            "A Raft shard has at most {} indexes, which are placed by the hash of their names.",
+            _count("tenfold.node.engines.search.store.INDEXES_MAX"),
+        ),
+        (
+            "A wildcard pattern or regular expression has at most {} characters.",
+            _count("tenfold.node.engines.search.query.patterns.LENGTH_MAX"),
+        ),
+        ("It has at most {} wildcards.", _count("tenfold.node.engines.search.query.field_queries.PATTERN_COST_MAX")),
+        ("Fuzziness is at most {}.", _count("tenfold.node.engines.search.query.match_options.EDITS_MAX")),
         ("A document has at most {} nested objects.", _count("tenfold.node.engines.search.nested.OBJECTS_MAX")),
         ("`_mget` reads at most {} documents.", _count("tenfold.node.protocols.elasticsearch.reads.DOCUMENTS_MAX")),
         ("`_msearch` runs at most {} searches.", _count("tenfold.node.protocols.elasticsearch.searches.SEARCHES_MAX")),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 from textwrap import fill
 
@@ -22,3 +23,10 @@ def _row(cells: Sequence[str]) -> str:
 
 def code_list(names: Iterable[str]) -> str:
     return ", ".join(f"`{name}`" for name in names)
+
+
+def replace_block(page: str, name: str, text: str) -> str:
+    """Return a written `page` with `text` between its comments `<!-- name: ... -->` and `<!-- end -->`."""
+    block = re.search(rf"<!-- {name}:[^\n]*-->\n(.*?)<!-- end -->", page, re.DOTALL)
+    assert block, f"the page has no block {name!r}"
+    return f"{page[: block.start(1)]}{text}\n{page[block.end(1) :]}"

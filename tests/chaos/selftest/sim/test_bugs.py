@@ -1,8 +1,7 @@
-"""The catalogue of planted bugs, its documentation, and the order of the search."""
+"""The catalogue of planted bugs, and the order of the search."""
 
 import inspect
 from itertools import islice
-from pathlib import Path
 
 import pytest
 
@@ -16,17 +15,9 @@ from tenfold.cluster.raft.core import RaftCore
 from tenfold.node.replication.state_machine.sessions import Sessions
 from tests.chaos.selftest.sim.seeds import find_bug
 
-DOCUMENT = Path(__file__).parents[4] / "docs" / "internals" / "planted-bugs.md"
 
-
-def test_the_table_names_every_bug_and_no_other():
-    """Each row also has the bug's description and fault profile."""
-    _, _, table = DOCUMENT.read_text().partition("| bug | what it does wrong | oracle | fault profile |\n")
-    rows = [[cell.strip() for cell in line.strip("|").split("|")] for line in table.partition("\n\n")[0].splitlines()]
-    documented = {name: (description, profile) for name, description, _, profile in rows[1:]}
-    assert documented == {bug.name: (bug.description, bug.profile) for bug in CATALOGUE.values()}
-    assert {profile for _, profile in documented.values()} <= {"", *(profile.name for profile in PROFILES)}
-    assert {oracle for _, _, oracle, _ in rows[1:]} <= set(FailureKind)
+def test_every_bug_prefers_a_fault_profile_that_exists():
+    assert {bug.profile for bug in CATALOGUE.values()} <= {"", *(profile.name for profile in PROFILES)}
 
 
 @pytest.mark.long
