@@ -36,6 +36,8 @@ WAIT_S_MAX = 5.0
 """The longest wait of a transfer without faults. It may wait longer only if others make progress meanwhile."""
 STALL_S = 1.0
 """A time of this length in which no transfer succeeds is a stall. A deadlock stalls until a transaction times out."""
+SLOW_READ_S = STALL_S / 10
+"""A contended transfer sends up to ten times the requests of a read, so such slowness alone explains a stall."""
 
 Attempts = Mapping[str, Sequence[Operation]]
 """The attempts of each transfer, by their common value."""
@@ -126,7 +128,13 @@ def check_bank(history: History, path: Path, *, is_optimistic: bool = False) -> 
         if ledgers:
             violations += breaking(ATOMIC, _find_impossible_balances(attempts, ledgers, reads))
     undecided = []
-    for delay in (*find_long_waits(final_transfers), *_find_outage_after_healing(final_transfers)):
+    long_waits = list(find_long_waits(final_transfers))
+    # The final read runs alone, so no deadlock can have delayed it.
+    lone_read_s = min(((read.done_ns - read.invoked_ns) / 1e9 for read in final_reads), default=0.0)
+    if lone_read_s >= SLOW_READ_S:
+        undecided += [f"{wait.text}, but even a read without rivals took {lone_read_s:.2f} s" for wait in long_waits]
+        long_waits = []
+    for delay in (*long_waits, *_find_outage_after_healing(final_transfers)):
         if all(was_starved(history, transfer.invoked_ns, transfer.done_ns) for transfer in delay.operations):
             undecided.append(blame_machine(delay.text))
         else:

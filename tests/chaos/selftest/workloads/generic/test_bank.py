@@ -141,6 +141,16 @@ def test_a_long_wait_is_undecided_if_the_test_process_stood_still_for_most_of_it
     assert (bool(check.violations), "too busy" in check.undecided[0]) == (is_violation, not is_violation)
 
 
+@pytest.mark.parametrize(("read_s", "is_violation"), [(0.25, False), (0.09, True)])
+def test_a_long_wait_is_undecided_if_a_read_without_rivals_is_slow_too(read_s, is_violation):
+    """Starved or distant nodes need over a second for each contended transfer, without any deadlock."""
+    transfer = Operation(0, "transfer", "bank", "ok", 0, 1, 0, 6 * 10**9, MOVED, final=True)
+    times_ns = 7 * 10**9, round((7 + read_s) * 1e9)
+    read = Operation(0, "read", "bank", "ok", 2, 3, *times_ns, snapshot("80:1", "120:1"), final=True)
+    check = check_bank(History(make_header(1, {}, {}), [transfer, read], [], 10**10), Path())
+    assert (bool(check.violations), "without rivals" in check.undecided[0]) == (is_violation, not is_violation)
+
+
 def check_with(changes, base=GOOD, **options):
     operations = []
     for index, (name, (f, value, type)) in enumerate((base | changes).items()):
