@@ -436,7 +436,7 @@ class Batcher:
                 router.note_newer_epoch(node)
             for (queue, group), sub_reply in zip(contents, reply.replies, strict=True):
                 if not queue.handle_reply(group, sub_reply, node):
-                    self._start_backoff(queue, sender, started_at)
+                    self._start_backoff(queue, sender, started_at, was_sent=True)
         except (ChannelBroken, TimeoutError, TenfoldError) as failure:
             self._handle_call_failure(sender, contents, failure, started_at)
         except Exception as bug:  # The requests are handled as after any failure, but the bug must not be hidden.
@@ -462,15 +462,16 @@ class Batcher:
                 group.kind.item_bytes = self._limits.value_bytes_max
             if group in queue.in_flight:
                 queue.handle_failure(group, error, maybe_applied, node)
-            self._start_backoff(queue, sender, started_at)
+            self._start_backoff(queue, sender, started_at, was_sent=error.code is not Code.UNREACHABLE)
 
     # -- Backoff and deadlines -----------------------------------------------------------------------------------------
 
-    def _start_backoff(self, queue: ShardQueue, sender: NodeSender, call_started_at: float) -> None:
+    def _start_backoff(self, queue: ShardQueue, sender: NodeSender, call_started_at: float, *, was_sent: bool) -> None:
         """Pause a shard's queue after a failed call, unless it is already paused.
 
         During a failover, the other replicas refuse at once, and the pause stays short. Calls that keep failing slowly
         show that the nodes are overloaded. The pause then goes on doubling, or the retries alone would keep them so.
+        A call that was never sent adds no load, however long it has waited for a connection to a node that hangs.
         """
         if queue.backoff_timer is not None:
             return
@@ -478,7 +479,7 @@ class Batcher:
         queue.redirects = 0
         pause_s = backoff_s(queue.failures, self._limits, self._random)
         delay_s = self._clock.monotonic() - call_started_at - (sender.fastest_call_s or 0.0)
-        is_slow = delay_s > self._limits.client_backoff_ms_max / 1000
+        is_slow = was_sent and delay_s > self._limits.client_backoff_ms_max / 1000
         queue.slow_failures = min(OVERLOAD_DOUBLINGS_MAX + 1, max(0, queue.slow_failures + (1 if is_slow else -1)))
         if queue.is_congested:
             pause_s *= 2 ** (queue.slow_failures - 1)

@@ -26,6 +26,7 @@ from tests.node.replication.state_machine.shard_world import ShardWorld
 
 CLUSTER_ID = bytes(range(16))
 RTT_S = 0.001
+GREETING_TIMEOUT_S = 0.4
 
 
 class Fault(Enum):
@@ -33,6 +34,7 @@ class Fault(Enum):
 
     NONE = "none"
     NOT_SENT = "no connection"
+    NO_GREETING = "the node hangs, so that the attempt to connect times out"
     LOSE_REQUEST = "the connection broke before the node received the request"
     LOSE_REPLY = "the node applied the request, then the connection broke"
     HANG = "the node never answers"
@@ -169,7 +171,9 @@ class FakeCluster:
         request = node_pb2.CallRequest.FromString(request.SerializeToString())
         self.calls.append((node, request))
         fault = self.faults(node, request)
-        if node in self.down or fault is Fault.NOT_SENT:
+        if fault is Fault.NO_GREETING:
+            await asyncio.sleep(GREETING_TIMEOUT_S)
+        if node in self.down or fault in (Fault.NOT_SENT, Fault.NO_GREETING):
             raise ChannelBroken("failed to connect", sent=False)
         self.in_flight[node] = self.in_flight.get(node, 0) + 1
         self.most_in_flight[node] = max(self.most_in_flight.get(node, 0), self.in_flight[node])

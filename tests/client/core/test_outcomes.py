@@ -10,6 +10,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
 from tests.client.core.outcomes import faults_in_sequence, outcome_code
 from tests.client.fake_cluster import FakeCluster, Fault, decode_ops
+from tests.client.virtual_time import advance_time
 from tests.refused import refused
 
 
@@ -50,6 +51,15 @@ async def test_a_redirect_loop_between_two_replicas_backs_off():
     async with cluster.client(deadline_s=2.0) as client:
         assert await outcome_code(client.kv.put("k", b"v")) is Code.NOT_LEADER
         assert len(cluster.calls) < 100
+
+
+async def test_a_client_resumes_promptly_after_all_nodes_have_hung(cluster, client):
+    await client.kv.put("k", b"v")
+    cluster.faults = lambda node, request: Fault.NO_GREETING
+    put = asyncio.create_task(client.kv.put("k", b"w", deadline_s=60))
+    await advance_time(20)
+    cluster.faults = lambda node, request: Fault.NONE
+    await asyncio.wait_for(put, 1)
 
 
 async def test_no_leader_within_the_deadline_is_a_definite_failure(cluster, client):
