@@ -149,11 +149,11 @@ async def measure_utilization(
         return LoopTime((after.running - before.running) / seconds, (after.waiting - before.waiting) / seconds)
 
     host = max(0.0, 1 - (last.idle_s - first.idle_s) / seconds / len(cores))
-    own = (last.own_cpu_s - first.own_cpu_s) / seconds / len(cores)
+    benchmark_share = (last.own_cpu_s - first.own_cpu_s) / seconds / len(cores)
     return Utilization(
         cores=len(cores),
         host=host,
-        other_programs=max(0.0, host - own),
+        other_programs=max(0.0, host - benchmark_share),
         generators=[shares_of(pid) for pid in generator_pids],
         nodes={node: shares_of(pid) for node, pid in node_pids.items()},
         syncing={node: share for node in node_pids if (share := _share_syncing(samples, node)) is not None},

@@ -132,9 +132,9 @@ class ZoneSurvey:
         for zone in self._zones_with_nodes:
             await self.cluster.set_leaders(zone)
             placements.append(await self._measure_led_in(zone))
-        home = self.topology.leaders or self._zones_with_nodes[0]
-        leaders = await self.cluster.set_leaders(home)
-        shard = self._find_shard(leaders, home) or next(iter(self.keys))
+        leader_zone = self.topology.leaders or self._zones_with_nodes[0]
+        leaders = await self.cluster.set_leaders(leader_zone)
+        shard = self._find_shard(leaders, leader_zone) or next(iter(self.keys))
         placements += [await self._measure_without(zone, shard) for zone in self._zones_with_nodes]
         await self.cluster.set_leaders(self.topology.leaders)
         return [placement for placement in placements if placement is not None]

@@ -35,7 +35,7 @@ class ClientLinks:
 
     def _node_at(self, address: str) -> str:
         if address not in self._nodes_by_address:  # Looking up the addresses reads files.
-            self._nodes_by_address = {own: node for node, own in self._cluster.addresses.items()}
+            self._nodes_by_address = {node_address: node for node, node_address in self._cluster.addresses.items()}
         return self._nodes_by_address.get(address, "")
 
     def attach(self, client: Client) -> Client:

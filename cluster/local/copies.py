@@ -91,9 +91,12 @@ def exclusive_start(layout: Layout) -> Iterator[None]:
 
 def check_host_is_no_copy(node_directory: Path) -> None:
     """Raise ALREADY_EXISTS if this node of `tenfold serve` runs from another directory on this machine."""
-    own = _read_node_file(node_directory)
+    this_node = _read_node_file(node_directory)
     for other in _nodes_outside(node_directory.parent):
-        if own is not None and (other.config.cluster_id, other.config.node) == (own.cluster_id, own.node):
+        if this_node is not None and (other.config.cluster_id, other.config.node) == (
+            this_node.cluster_id,
+            this_node.node,
+        ):
             raise TenfoldError(Code.ALREADY_EXISTS, _describe_copy(node_directory.parent, other))
 
 

@@ -45,20 +45,20 @@ def _find_broken_invariant(replica: Replica) -> str:
 
 async def wait_for_fingerprint(replica: Replica, index: int, wait_s: float) -> StateFingerprint:
     """Return the fingerprint at `index`. Raises Unavailable if the replica is past it, or gets there too late."""
-    taken: asyncio.Future[StateFingerprint | None] = asyncio.get_running_loop().create_future()
+    result: asyncio.Future[StateFingerprint | None] = asyncio.get_running_loop().create_future()
 
     def take_if_due() -> None:
         applied_index = replica.state.applied_index
-        if applied_index >= index and not taken.done():
+        if applied_index >= index and not result.done():
             # During an installation, the state machines may not have loaded the new state yet.
             is_comparable = applied_index == index and not replica.installing
-            taken.set_result(take_fingerprint(replica) if is_comparable else None)
+            result.set_result(take_fingerprint(replica) if is_comparable else None)
 
     replica.after_each_entry.append(take_if_due)
     try:
         take_if_due()
         async with asyncio.timeout(wait_s):
-            fingerprint = await taken
+            fingerprint = await result
     except TimeoutError:
         fingerprint = None
     finally:

@@ -24,7 +24,7 @@ from tenfold.cluster.ring.zones import ZONE_PREFIX
 ZONE_OUTAGE_S = 10.0
 """Long enough for Postgres to fail over too."""
 AFTERMATH_S = 1.0
-"""How long the clients go on after the last recovery, so that they can meet what it has left."""
+"""How long the clients keep running after the last recovery, so that they notice any damage that it has left."""
 
 
 class MassKills(FaultRounds):

@@ -98,7 +98,7 @@ class TimelineProbes:
             self._nemesis.start_task(self._probes.prepare(self._failovers[position]), "probes")
 
     async def inject(self, fault: NodeFault, position: int) -> None:
-        """Inject a fault, and let its probes go on after the failover. One that is not ready misses its occasion."""
+        """Inject a fault, and resume its probes after the failover. A probe that is not ready misses its occasion."""
         failover = self._failovers.get(position)
         if failover is None or failover.node not in fault.nodes:
             await self._nemesis.inject(fault, position)
@@ -109,6 +109,6 @@ class TimelineProbes:
         self._nemesis.start_task(self._failovers.pop(position).wait_for_successors(self._cluster), "failover")
 
     def release(self, position: int) -> None:
-        """Let the probes go on that still wait for a fault, because it was skipped or hit another node."""
+        """Resume the probes that still wait for a fault that was skipped or hit another node."""
         if position in self._failovers:
             self._failovers.pop(position).end(moved_shards=())

@@ -5,7 +5,7 @@ It rests on the canary, a client that keeps sending one request to each shard an
 canary  a request to `shard` was first sent at `occurred_ns`; `ok` if it was answered, `info` if the faults ended
 
 The promise is broken if one and the same majority was healthy, connected and running for the promised time while one
-request waited. `node_health.py` defines those terms. A new fault in that majority therefore starts the time anew, and
+request waited. `node_health.py` defines those terms. A new fault in that majority therefore restarts that time, and
 a fault of any other node does not.
 """
 

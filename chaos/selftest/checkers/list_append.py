@@ -254,7 +254,7 @@ def check_lists(history: History, path: Path, *, isolation: Isolation) -> CheckR
     unverified = len(commits) - len(verified)
     undecided = [f"the lists of {unverified} commits were not read at the end"] if unverified else []
     faults = NodeFaults(history)
-    kept = faults.count_before(verified)
+    surviving = faults.count_before(verified)
     contended = faults.count_after({op.invoked: op for of_key in lists for op in of_key.contended_readers()}.values())
     return build_result(
         history,
@@ -268,7 +268,7 @@ def check_lists(history: History, path: Path, *, isolation: Isolation) -> CheckR
         undecided=undecided,
         unverified=unverified,
         guarantees=[
-            DURABLE.assess(kept, f"{kept:,} commits were read back after {faults}", violations, undecided),
+            DURABLE.assess(surviving, f"{surviving:,} commits were read back after {faults}", violations, undecided),
             isolated.assess(contended, f"{contended:,} contended transactions formed no cycle", violations),
         ],
     )

@@ -168,8 +168,8 @@ def encode_set(model: builtin.Set, history: Sequence[Operation]) -> Encoding:
 
     def enablers(state: Any, index: int) -> Iterable[int]:
         """Return the chain that corrects the first wrong element. Elements are independent, so one order is enough."""
-        wrong = state ^ effects[index][1]
-        element = wrong & -wrong
+        differing = state ^ effects[index][1]
+        element = differing & -differing
         correction = ("remove" if state & element else "add", element)
         return [chains[correction]] if correction in chains else ()
 

@@ -74,10 +74,12 @@ class OwnModel:
         except Exception as error:
             raise ModelError(f"the model's `initial` raised {describe_exception(error)}") from error
 
-    def apply(self, kept: Any, operation: Operation) -> tuple[Hashable, Any]:
+    def apply(self, stored: Any, operation: Operation) -> tuple[Hashable, Any]:
         """Return the state after an operation, and its right result."""
         try:
-            returned = self._model.step(copy.deepcopy(kept.state) if type(kept) is _Snapshot else kept[0], operation)
+            returned = self._model.step(
+                copy.deepcopy(stored.state) if type(stored) is _Snapshot else stored[0], operation
+            )
             if isinstance(returned, tuple) and len(returned) == 2:
                 return _keep(returned[0]), returned[1]
         except InvalidOperation:
@@ -105,9 +107,9 @@ class OwnModel:
         return Encoding(operations, intervals, step, self.initial(), observations)
 
 
-def show_state(kept: Any) -> str:
+def show_state(stored: Any) -> str:
     """Return a state of the search as the user's model has it."""
-    state = kept.state if type(kept) is _Snapshot else kept[0]
+    state = stored.state if type(stored) is _Snapshot else stored[0]
     has_only_an_address = repr(state) == object.__repr__(state)
     return show(state.__getstate__() if has_only_an_address else state)
 

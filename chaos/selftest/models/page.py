@@ -123,7 +123,7 @@ def history_sections(page: Page, run: Run) -> list[Html]:
 
 def story(run: Run, violation: Violation) -> list[str]:
     """Return what happened around a violation, as one sentence for each event."""
-    return _tell(run, _events(_violation_scene(run, violation)))
+    return _format_events(run, _events(_violation_scene(run, violation)))
 
 
 def assertion_story(run: Run, failed_ns: int) -> list[str]:
@@ -137,7 +137,7 @@ def assertion_story(run: Run, failed_ns: int) -> list[str]:
     events = [event for event in _events(scene._replace(faults=shown), with_places=True) if event[0] < failed_ns]
     omitted = len(faults) - len(shown)
     preface = [f"This leaves out {format_count(omitted, 'earlier fault')}."] if omitted > 0 else []
-    return [*preface, *_tell(run, [*events, (failed_ns, "the assertion fails")])]
+    return [*preface, *_format_events(run, [*events, (failed_ns, "the assertion fails")])]
 
 
 def _start(operation: Operation) -> int:
@@ -174,11 +174,11 @@ def _violation_scene(run: Run, violation: Violation) -> _Scene:
     """Return the proof with the faults of its own operations, and with the lapses of other clients at that time."""
     proof = violation.operations
     start, end = min(map(_start, proof)), max(map(_end, proof))
-    own = [fault for fault in run.faults if any(_affects(fault, operation) for operation in proof)]
+    affecting = [fault for fault in run.faults if any(_affects(fault, operation) for operation in proof)]
     lapsed = [fault for fault, _ in reversed(_lapses(run)) if _overlaps(fault, start, end)]
-    own.sort(key=lambda fault: fault not in lapsed)
-    is_own_lapse = bool(own) and own[0] in lapsed
-    faults = list(dict.fromkeys(own if is_own_lapse else [*lapsed, *own]))[:FAULTS_PER_SCENE_MAX]
+    affecting.sort(key=lambda fault: fault not in lapsed)
+    is_own_lapse = bool(affecting) and affecting[0] in lapsed
+    faults = list(dict.fromkeys(affecting if is_own_lapse else [*lapsed, *affecting]))[:FAULTS_PER_SCENE_MAX]
     interrupted = [operation for fault in faults for operation in _interrupted_by(run, fault)]
     return _complete_scene(run, [*proof, *interrupted], faults, proof[-1])
 
@@ -204,7 +204,7 @@ def _complete_scene(run: Run, operations: list[Operation], faults: list[Fault], 
     return _Scene(ordered, faults, list(dict.fromkeys(leases)), culprit)
 
 
-def _tell(run: Run, events: list[tuple[int, str]]) -> list[str]:
+def _format_events(run: Run, events: list[tuple[int, str]]) -> list[str]:
     return [f"At {run.show_moment(moment)}, {text}." for moment, text in sorted(events, key=lambda event: event[0])]
 
 
@@ -246,26 +246,28 @@ def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
     times = {moment for period in periods for moment in (period.start_ns, period.end_ns)}
     steps = sorted(moments | {(moment, 0) for moment in times - {moment for moment, _ in moments}})
 
-    def place(moment: int, position: int = 0) -> float:
+    def to_x(moment: int, position: int = 0) -> float:
         step = bisect_left(steps, (moment, position))
         return step if step < len(steps) and steps[step][0] == moment else step - 0.5
 
     rows = _Rows()
     for operation in scene.operations:
         has_end = operation.outcome != "unknown" and operation.completed is not None
-        end = place(_end(operation), operation.completed or 0) if has_end else len(steps)
-        rows.add_operation(operation, place(_start(operation), operation.invoked), end, operation is scene.culprit)
-    rows.add_periods(scene.faults, scene.leases, place)
+        end = to_x(_end(operation), operation.completed or 0) if has_end else len(steps)
+        rows.add_operation(operation, to_x(_start(operation), operation.invoked), end, operation is scene.culprit)
+    rows.add_periods(scene.faults, scene.leases, to_x)
     of_nodes = [fault for fault in run.faults if fault.client is None and _overlaps(fault, steps[0][0], steps[-1][0])]
-    chart = rows.chart("The operations, faults and leases", of_nodes[-BANDS_PER_SCENE_MAX:], place)
-    chart.marks = [Mark(place(lease.end_ns), "the lease runs out") for lease in scene.leases if lease.expired]
+    chart = rows.chart("The operations, faults and leases", of_nodes[-BANDS_PER_SCENE_MAX:], to_x)
+    chart.marks = [Mark(to_x(lease.end_ns), "the lease runs out") for lease in scene.leases if lease.expired]
     chart.mark_legend = "the lease runs out" if chart.marks else ""
     chart.step_labels = [run.show_moment(moment) for moment, _ in steps]
     return element(
         "article",
         element("h3", title) if title else None,
         page.chart(chart),
-        element("ol", (element("li", sentence) for sentence in _tell(run, _events(scene)))) if periods else None,
+        element("ol", (element("li", sentence) for sentence in _format_events(run, _events(scene))))
+        if periods
+        else None,
         _operations_table(run, scene.operations, [scene.culprit]) if scene.operations else None,
     )
 
@@ -279,16 +281,16 @@ def _history_section(page: Page, run: Run) -> Html:
     listed = _around(everything, culprits, LISTED_OPERATIONS_MAX)
     start, end = _start(drawn[0]), max(map(_end, drawn))
 
-    def place(moment: int) -> float:
+    def to_x(moment: int) -> float:
         return moment / 1e9 if run.has_times else moment
 
     rows = _Rows()
     for operation in drawn:
-        rows.add_operation(operation, place(_start(operation)), place(_end(operation)), operation in culprits)
+        rows.add_operation(operation, to_x(_start(operation)), to_x(_end(operation)), operation in culprits)
     faults = [fault for fault in run.faults if _overlaps(fault, start, end)]
-    rows.add_periods([fault for fault in faults if fault.client is not None], [], place)
-    chart = rows.chart("All operations", [fault for fault in faults if fault.client is None], place)
-    chart.start, chart.end = place(start), max(place(end), place(start + 1))
+    rows.add_periods([fault for fault in faults if fault.client is not None], [], to_x)
+    chart = rows.chart("All operations", [fault for fault in faults if fault.client is None], to_x)
+    chart.start, chart.end = to_x(start), max(to_x(end), to_x(start + 1))
     chart.unit = "" if run.has_times else "line"
     lanes = len(chart.lanes)
     del chart.lanes[LANES_MAX:]
@@ -328,13 +330,13 @@ class _Rows:
         detail = f"{label}, key {show_name(operation.key)}" if operation.key else None
         self._add(operation.client, "", start, end, label, style, detail)
 
-    def add_periods(self, faults: Sequence[Fault], leases: Sequence[Lease], place: Callable[[int], float]) -> None:
+    def add_periods(self, faults: Sequence[Fault], leases: Sequence[Lease], to_x: Callable[[int], float]) -> None:
         for lease in leases:
             label = f"holds {show_name(lease.name)}" + (", then expires" if lease.expired else "")
-            self._add(lease.client, "lease", place(lease.start_ns), place(lease.end_ns), label, LEASE)
+            self._add(lease.client, "lease", to_x(lease.start_ns), to_x(lease.end_ns), label, LEASE)
         for fault in faults:
             label = f"{_participle(fault)} for {(fault.end_ns - fault.start_ns) / 1e9:.1f} s"
-            self._add(fault.client or 0, "fault", place(fault.start_ns), place(fault.end_ns), label, CLIENT_FAULT)
+            self._add(fault.client or 0, "fault", to_x(fault.start_ns), to_x(fault.end_ns), label, CLIENT_FAULT)
 
     def _add(
         self,
@@ -349,14 +351,14 @@ class _Rows:
         self._legend[style.label] = style
         self._spans[client][row].append(Span(start, end, label, style.tone, detail, style.dashed, style.emphasis))
 
-    def chart(self, label: str, bands: Sequence[Fault], place: Callable[[int], float]) -> LaneChart:
+    def chart(self, label: str, bands: Sequence[Fault], to_x: Callable[[int], float]) -> LaneChart:
         lanes = [
             Lane(f"client {show_name(client)} {row}".rstrip(), spans)
             for client in sorted(self._spans, key=lambda client: (isinstance(client, str), client))
             for row, all_spans in self._spans[client].items()
             for spans in _without_overlaps(all_spans)
         ]
-        shaded = [Span(place(fault.start_ns), place(fault.end_ns), fault.label) for fault in bands]
+        shaded = [Span(to_x(fault.start_ns), to_x(fault.end_ns), fault.label) for fault in bands]
         return LaneChart(label, lanes, list(self._legend.values()), bands=shaded)
 
 

@@ -63,11 +63,11 @@ def _issuer_in(trace: Trace, data: Dump, difference: Difference, offset: int) ->
     issuer = None
     for record in (record for record in data if _kind_of(record) == _kind_of(difference.record)):
         values = [str(value) for path, value in leaves(record.value) if ".".join(path) == difference.path]
-        own = [use for use in uses if addresses(use.write, record, mask_random_ids)]
-        stored = [use for use in own if any(value.isdecimal() and int(value) == use.number for value in values)]
-        numbers = [use.number for use in own]
+        record_uses = [use for use in uses if addresses(use.write, record, mask_random_ids)]
+        stored = [use for use in record_uses if any(value.isdecimal() and int(value) == use.number for value in values)]
+        numbers = [use.number for use in record_uses]
         has_let_old_holder_write = numbers != sorted(numbers)
-        is_latest = bool(stored) and (stored[-1] is own[-1] or vocabulary.is_insertion(stored[-1].write))
+        is_latest = bool(stored) and (stored[-1] is record_uses[-1] or vocabulary.is_insertion(stored[-1].write))
         if has_let_old_holder_write or not is_latest:
             return None
         if not any(_is_no_count(use, difference.path, record, trace) for use in stored):
@@ -88,12 +88,12 @@ def _find_uses(trace: Trace, offset: int) -> Iterator[_Use]:
     lasting = set(evidence.lasting_writes(trace.requests))
     drawn: dict[str, dict[int, Request]] = defaultdict(dict)  # by actor and number
     for request in trace.requests:
-        own = drawn[request.actor]
+        by_number = drawn[request.actor]
         if _is_issuer(request):
             if request.status is Status.OK and (number := LAST_NUMBER.search(request.result)):
-                own[int(number[1]) + offset] = request
-        elif request in lasting and (sent := own.keys() & set(map(int, NUMBER.findall(request.message.summary)))):
-            yield _Use(own[max(sent)], request, max(sent))
+                by_number[int(number[1]) + offset] = request
+        elif request in lasting and (sent := by_number.keys() & set(map(int, NUMBER.findall(request.message.summary)))):
+            yield _Use(by_number[max(sent)], request, max(sent))
 
 
 def _is_issuer(request: Request) -> bool:

@@ -102,10 +102,10 @@ class Race:
         if has_succeeded and any(lane in self.trial.refused_in(order) for order in orders):
             return True
         # Copies that took the same branch would change the same fields, so none could lack its change.
-        own = [
+        touched = [
             entry for entry in self.verdict.deviations if vocabulary.touches(write, entry.difference.record, mask_ids)
         ]
-        return self.trial.is_copy and bool(own) and all(entry.is_lost_field for entry in own)
+        return self.trial.is_copy and bool(touched) and all(entry.is_lost_field for entry in touched)
 
     def touches_wrong_data(self, request: Request) -> bool:
         records = (deviation.difference.record for deviation in self.verdict.deviations)

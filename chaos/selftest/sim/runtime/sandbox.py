@@ -74,8 +74,8 @@ class Sandbox:
         if self._loop.now >= self._blocked_until:
             self._loop.resume(self.process)
 
-    def refuse(self, what: str) -> NoReturn:
-        self.abort(f"the simulator has no {what}; run this file with `tenfold chaos run`")
+    def refuse(self, action: str) -> NoReturn:
+        self.abort(f"the simulator has no {action}; run this file with `tenfold chaos run`")
 
     def abort(self, description: str) -> NoReturn:
         self.on_refusal(description)
@@ -110,8 +110,8 @@ def sandbox_patches() -> Iterator[Patch]:
             (asyncio.BaseEventLoop, "subprocess_shell"),
         ),
     }
-    for what, functions in refused.items():
-        yield from (_replace(owner, name, partial(_refuse, what)) for owner, name in functions)
+    for action, functions in refused.items():
+        yield from (_replace(owner, name, partial(_refuse, action)) for owner, name in functions)
 
 
 def _replace(owner: object, name: str, simulated: Callable[..., Any]) -> Patch:
@@ -144,8 +144,8 @@ def _seed(
     original(rng, sandbox.entropy.getrandbits(64) if a is None else a, version)
 
 
-def _refuse(what: str, sandbox: Sandbox, *arguments: Any, **keywords: Any) -> NoReturn:
-    sandbox.refuse(what)
+def _refuse(action: str, sandbox: Sandbox, *arguments: Any, **keywords: Any) -> NoReturn:
+    sandbox.refuse(action)
 
 
 class _StandsForDatetime(type):
