@@ -202,9 +202,13 @@ class Occurrence(NamedTuple):
     peers: Sequence[str]
     start_s: float
     end_s: float
+    cut_links: Sequence[tuple[str, str]] = ()
 
     def explain_no_effect(self, occurrences: Iterable[Occurrence]) -> str:
-        """Return why this could have no effect, because other `occurrences` kept one of its sides down, or else ""."""
+        """Return why this could have no effect, or else "".
+
+        It had none if other `occurrences` kept one of its sides down, or one end of every link that it cut.
+        """
         if has_effect(self.kind, Effect.STOPS):
             return ""
         margin_s = min(SAME_TIME_S, (self.end_s - self.start_s) / 4)
@@ -214,6 +218,8 @@ class Occurrence(NamedTuple):
             if covers_this and has_effect(other.kind, Effect.STOPS):
                 down.update(other.nodes)
         side = next((side for side in (self.nodes, self.peers) if side and down.issuperset(side)), None)
+        if side is None and not any(map(down.isdisjoint, self.cut_links)):
+            side = sorted({node for link in self.cut_links for node in link} & down)
         return f"{_were(side)} down for as long as it lasted" if side else ""
 
 

@@ -73,6 +73,8 @@ class FaultRecord:
     hits: list[Hit] = field(default_factory=list)
     nodes: tuple[str, ...] = ()
     """For a fault of a node or a zone: the nodes that it affected."""
+    cut_links: Sequence[tuple[str, str]] = ()
+    """For a partition: the sources and destinations whose messages it blocked."""
     connections: Counter[str] = field(default_factory=Counter)
     """The TCP connections that the program had to those nodes, by protocol."""
     has_unknown_connections: bool = False
@@ -102,7 +104,7 @@ class FaultRecord:
 
     @property
     def occurrence(self) -> Occurrence:
-        return Occurrence(self.entry.kind, self.nodes, self.entry.peers, *self.period)
+        return Occurrence(self.entry.kind, self.nodes, self.entry.peers, *self.period, self.cut_links)
 
     @property
     def active_periods(self) -> list[tuple[float, float]]:
@@ -371,6 +373,7 @@ class Injector:
         def record() -> FaultRecord:
             injected = self._record(fault, requested, ", ".join(targets))
             injected.nodes = nodes
+            injected.cut_links = injection.cut_links
             if requested not in self._experiment.faults:  # A random fault is not due at any time.
                 injected.lateness_s = injected.entry.at_s - fault.at_s
             injected.connections = sum((connections.get(name, Counter()) for name in nodes), Counter())

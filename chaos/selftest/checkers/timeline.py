@@ -47,6 +47,7 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
     start_ns = timeline_start_ns(history)
     faults: list[TimedFault] = []
     lasting: dict[int, TimedFault] = {}  # by entry
+    cut_links: list[Sequence[tuple[str, str]]] = []  # of each of the `faults`
 
     def on_clock(time_ns: int) -> float:
         return round((time_ns - start_ns) / 1e9, 3)
@@ -62,17 +63,20 @@ def find_timed_faults(history: History, entries: Sequence[Entry]) -> list[TimedF
         if event.f == SKIPPED:
             fault.no_effect = event.note or ""
             faults.append(fault)
+            cut_links.append(())
         elif event.type == "invoke" and step_named(event.f).noun:  # There is one such event for each node.
             if event.entry not in lasting:
                 fault.note = event.note or ""
                 fault.end_s = on_clock(history.end_ns)
                 lasting[event.entry] = fault
                 faults.append(fault)
+                cut_links.append(event.links or ())
             lasting[event.entry].nodes.append(event.node or "")
         elif event.type == "invoke" and event.entry in lasting:
             lasting.pop(event.entry).end_s = now_s
     occurrences = [
-        Occurrence(fault.kind, fault.nodes, entries[fault.entry].peers, fault.start_s, fault.end_s) for fault in faults
+        Occurrence(fault.kind, fault.nodes, entries[fault.entry].peers, fault.start_s, fault.end_s, links)
+        for fault, links in zip(faults, cut_links, strict=True)
     ]
     for fault, occurrence in zip(faults, occurrences, strict=True):
         fault.no_effect = fault.no_effect or occurrence.explain_no_effect(occurrences)

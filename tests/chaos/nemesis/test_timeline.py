@@ -78,6 +78,24 @@ def test_a_fault_has_no_effect_only_if_its_node_is_dead_throughout(entry, reason
     assert lines == ({entry: f"{entry.label} at {entry.at_s} s had no effect: {reason}"} if reason else {})
 
 
+@pytest.mark.parametrize(
+    ("entry", "dead_nodes", "reason"),
+    [
+        (Entry("partition", "n1", 3, 1), ["n2", "n3", "n4", "n5"], "n2 and n3 and n4 and n5 were down"),
+        (Entry("partition", "n1", 3, 1), ["n2", "n3", "n4"], ""),
+        (Entry("partition", "n1", 3, 1, peers=("zone:b",)), ["n2"], "n2 was down"),
+        (Entry("star", "n1", 3, 1), ["n3", "n4", "n5"], "n3 and n4 and n5 were down"),
+        (Entry("star", "n1", 3, 1), ["n4", "n5"], ""),
+    ],
+)
+def test_a_partition_has_no_effect_if_each_of_its_links_has_a_dead_end(entry, dead_nodes, reason):
+    cluster = FakeCluster()
+    cluster.check_node_names = lambda names: ["n2" if name == "zone:b" else name for name in names]
+    entries = [entry, Entry("kill", at_s=2, for_s=3).aimed_at(dead_nodes)]
+    _, partition = find_timed_faults(run(entries, cluster=cluster), entries)
+    assert partition.no_effect == (reason and f"{reason} for as long as it lasted")
+
+
 def test_a_long_outage_of_all_nodes_is_one_fault_and_no_failure_to_recover():
     outage = Entry("kill", at_s=2, for_s=70).aimed_at(FakeCluster().nodes)
     assert (
