@@ -18,6 +18,7 @@ from typing import Literal
 
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import explain_fault
 from tenfold.chaos.nemesis.schedules.timeline import LATE_S
 from tenfold.chaos.programs.chaos_test.impact import POSTGRES, Impact
 from tenfold.chaos.programs.chaos_test.injector import FaultRecord
@@ -255,6 +256,7 @@ class Report:
             ),
             **({"What the clients saw": [*self._headlines, *self._http_lines()]} if self._headlines else {}),
             "Faults": [*(self._fault_lines(FILE_DETAIL) or ["none"]), *filter(None, [self._primary_line])],
+            **({"What the faults mean": meanings} if (meanings := self._meaning_lines()) else {}),
             **{f"Output of `{run.name}`": _last_lines(run.output, FILE_DETAIL) for run, _ in outcome.failures},
             "To repeat this run": self._repeat_command.splitlines(),
         }
@@ -262,6 +264,14 @@ class Report:
         for heading, body in sections.items():
             lines += [f"## {heading}", "", *(f"    {CONTROL_CHARACTERS.sub('', line)}" for line in body), ""]
         return "\n".join(lines)
+
+    def _meaning_lines(self) -> list[str]:
+        """Explain each kind of fault once."""
+        kinds = dict.fromkeys(
+            (fault.entry.kind, fault.entry.scope is Scope.PROCESS) for fault in self._outcome.injected
+        )
+        meanings = [(kind, explain_fault(kind, on_process=on_process)) for kind, on_process in kinds]
+        return [f"{kind}: {meaning}" for kind, meaning in meanings if meaning]
 
     def _fault_lines(self, detail: ReportLimits) -> list[str]:
         """Describe each fault, with the requests that it hit below it. Faults with hits come first."""

@@ -16,6 +16,7 @@ from tenfold.chaos.base.report.clock import counting_from, shown_s
 from tenfold.chaos.base.report.markup import format_duration
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
 from tenfold.chaos.selftest.history import Event, History
@@ -99,6 +100,8 @@ def _report_lines(path: Path, history: History, check: CheckResult, progress: Pr
     yield from check.sections(path.parent, progress)
     yield from _outage_lines(history)
     yield from ["", "## Faults", ""]
+    if meanings := {fault.kind: fault.meaning for fault in find_reported_faults(history) if fault.meaning}:
+        yield from [*markdown_table(["fault", "meaning"], meanings.items()), ""]
     yield from markdown_table(["time (s)", "fault", "event", "node", "note"], map(_fault_row, history.faults))
 
 

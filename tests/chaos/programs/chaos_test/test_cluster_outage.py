@@ -60,3 +60,11 @@ def test_the_latency_has_a_gap_where_nothing_was_answered():
     samples = [SAMPLES[0], msgspec.structs.replace(SAMPLES[1], protocols=()), SAMPLES[2]]
     _, [latency] = traffic_series(samples, START_S)
     assert [value for _, value in latency.points] == [0.01, None, 0.01]
+
+
+def test_the_markdown_report_explains_each_kind_of_fault_once(tmp_path):
+    kill = Fault("kill", "n1")
+    records = [FaultRecord(kill, kill, "n1", START_S + at_s, START_S + at_s + 1, nodes=("n1",)) for at_s in (1, 4)]
+    outcome = Outcome(Experiment("shop", tmp_path, 1), START_S, START_S + 9, records, samples=SAMPLES)
+    Report(outcome, tmp_path, "repeat").write_files()
+    assert (tmp_path / "report.md").read_text().count("kill: The node was killed with SIGKILL.") == 1

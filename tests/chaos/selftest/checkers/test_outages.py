@@ -61,3 +61,12 @@ def test_an_outage_needs_no_fault(calls, longest_ms, tmp_path):
     check = check_history(history_with_a_kill(calls), tmp_path)
     assert check.result.max_unavailable_ms == longest_ms
     assert ("outages without a fault 1" in format_summary(check)) == bool(longest_ms)
+
+
+def test_both_reports_say_what_a_fault_means(tmp_path):
+    history = history_with_a_kill([(0, 10), (110, 900)])
+    check = check_history(history, tmp_path)
+    write_report(tmp_path / "report.md", history, check, print)
+    write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
+    for name in ("report.md", "report.html"):
+        assert "The node was killed with SIGKILL." in (tmp_path / name).read_text()
