@@ -27,6 +27,7 @@ from tenfold.chaos.selftest.sim.knobs import CLIENTS
 from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.renamed import standard_fault_name
 
 FORMAT = 1
@@ -197,9 +198,8 @@ def format_case(case: Case, path: Path) -> str:
     expected = case.expected
     assert expected is not None and options.schedule is not None
     lines = [f"{expected.verdict}: {expected.reason}"]
-    lines.append(
-        f"seed {options.seed}, {options.duration_s:g} s, {options.clients} clients, {len(case.faults)} faults:"
-    )
+    clients, faults = format_count(options.clients, "client"), format_count(len(case.faults), "fault")
+    lines.append(f"seed {options.seed}, {options.duration_s:g} s, {clients}, {faults}:")
     lines += [format_fault(fault) for fault in sorted(case.faults, key=lambda fault: fault.at_s)]
     return "\n".join([*lines, f"reproduce with: tenfold sim run --case {path}"])
 

@@ -21,6 +21,7 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, SeedResult
+from tenfold.cluster.formats.counts import format_count
 
 MARGIN_S = 0.5
 """How long a shortened run continues after the time at which it failed."""
@@ -79,7 +80,7 @@ class Shrinker:
         if self._result.verdict == Verdict.OK:
             raise NothingToShrink
         self._report_progress(
-            f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {len(self._faults)} faults"
+            f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {format_count(len(self._faults), 'fault')}"
         )
         previous_count: int | None = None
         while previous_count != len(self._faults) and self.tries < self._tries_max:
@@ -135,11 +136,11 @@ class Shrinker:
         """Try the case with this duration, dropping the faults that are due later. Return whether it was adopted."""
         faults = tuple(fault for fault in self._faults if fault.at_s < duration_s)
         options = msgspec.structs.replace(_with_faults(self._case.options, faults), duration_s=round(duration_s, 1))
-        return self._try_options(f"{duration_s:.1f} s, {len(faults)} faults", options)
+        return self._try_options(f"{duration_s:.1f} s, {format_count(len(faults), 'fault')}", options)
 
     def _try_faults(self, faults: Sequence[Fault | Entry]) -> bool:
         """Try the case with only these faults, and return whether it was adopted."""
-        return self._try_options(f"{len(faults)} faults", _with_faults(self._case.options, faults))
+        return self._try_options(format_count(len(faults), "fault"), _with_faults(self._case.options, faults))
 
     def _reduce_faults(self) -> None:
         """Apply the ddmin algorithm: try each chunk alone, then each complement, then smaller chunks.
@@ -172,5 +173,5 @@ class Shrinker:
         """Adopt the smallest of a few client counts with which the run still fails."""
         for clients in CLIENT_COUNTS:
             fewer = msgspec.structs.replace(self._case.options, clients=clients)
-            if clients < self._case.options.clients and self._try_options(f"{clients} clients", fewer):
+            if clients < self._case.options.clients and self._try_options(format_count(clients, "client"), fewer):
                 return

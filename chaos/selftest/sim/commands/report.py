@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, r
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.client.cli.output import Exit, note
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.renamed import standard_fault_name
 
 TAIL_LINES = 60
@@ -80,8 +81,8 @@ class RunReport:
         """Print one line for the seed. In quiet mode, a passing seed prints only the summary, and only if it is due."""
         if not self._quiet or result.verdict != Verdict.OK:
             note(
-                f"seed {result.seed}: {result.verdict}, {result.operations} operations, {result.faults} faults, "
-                f"{result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
+                f"seed {result.seed}: {result.verdict}, {result.operations} operations, "
+                f"{format_count(result.faults, 'fault')}, {result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
             )
         elif time.monotonic() - self._last_summary >= SUMMARY_INTERVAL_S:
             self._last_summary = time.monotonic()
@@ -169,7 +170,8 @@ class RunReport:
         hours = f"{virtual_s / 3600:.1f} virtual hours, " if virtual_s >= 3600 else ""
         return (
             f"{self.worst_verdict()}: {counts[Verdict.OK]} of {len(results)} seeds ok{failures}; "
-            f"{hours}{operations} operations, {faults} faults; {self._speedup():g} times real time"
+            f"{hours}{operations} operations, {format_count(faults, 'fault')}; "
+            f"{self._speedup():g} times real time"
         )
 
     def _speedup(self) -> float:

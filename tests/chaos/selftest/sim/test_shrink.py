@@ -8,6 +8,7 @@ import pytest
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome
+from tenfold.chaos.selftest.sim.commands.report import RunReport
 from tenfold.chaos.selftest.sim.faults.schedule import draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
@@ -63,6 +64,15 @@ def test_a_timeline_is_shrunk_with_the_random_faults(tmp_path):
     smallest = Shrinker(case, lambda message: None, 100, FakeRun({2.5, 3.0})).run()
     assert smallest.faults == (kills(4)[2], timeline[1])
     assert "2 faults:\n    2.500 s  pause:n1 for 1 s\n" in cases.format_case(smallest, tmp_path)
+
+
+def test_one_fault_is_counted_in_the_singular(tmp_path, capsys):
+    lines = []
+    smallest = Shrinker(Case(Options(seed=1, schedule=kills(4))), lines.append, 100, FakeRun({3.0})).run()
+    report = RunReport()
+    report.add(smallest, msgspec.structs.replace(result_with("ok"), faults=1))
+    for text in ("\n".join(lines), cases.format_case(smallest, tmp_path), capsys.readouterr().err, report.summary()):
+        assert "1 fault" in text and "1 faults" not in text and "1 clients" not in text
 
 
 def test_a_case_with_an_unknown_fault_in_its_timeline_is_refused(tmp_path):
