@@ -22,6 +22,7 @@ from tenfold.chaos.selftest.workloads.registry import (
     workloads_with,
 )
 from tenfold.client.cli.command import Group, command
+from tenfold.client.cli.help_page import format_help_page
 from tenfold.cluster.renamed import standard_fault_name
 
 if TYPE_CHECKING:
@@ -61,10 +62,7 @@ class PresetGroup(Group):
 
     def format_help(self, context: Any, formatter: Any) -> None:
         """List the presets, and then the options of `any`."""
-        super().format_help(context, formatter)
-        default = self.commands["any"]
-        # The new context has this group's name and parent, so that the usage line does not show the word `any`.
-        default.format_help(type(context)(default, parent=context.parent, info_name=context.info_name), formatter)
+        typer.echo(format_help_page(self, context, default=self.commands["any"]))
 
 
 class Preset(NamedTuple):

@@ -29,17 +29,20 @@ class Row(NamedTuple):
     text: str
 
 
-def format_help_page(command: TyperCommand | TyperGroup, context: Any) -> str:
-    """Return the help. `typer.echo` removes its bold type unless it prints to a terminal."""
+def format_help_page(command: TyperCommand | TyperGroup, context: Any, default: Any = None) -> str:
+    """Return the help. `typer.echo` removes its bold type unless it prints to a terminal.
+
+    A group that has a `default` command lists that command's arguments and options in place of its own.
+    """
     width = max(WIDTH_MIN, min(shutil.get_terminal_size().columns, WIDTH_MAX))
     usage = " ".join(["Usage:", context.command_path, *command.collect_usage_pieces(context)])
     blocks = [*_paragraphs(usage, width), *_paragraphs(command.help or "", width)]
-    for heading, rows in _sections(command, context).items():
+    for heading, rows in _sections(command, context, (default or command).get_params(context)).items():
         blocks.append("\n".join([typer.style(f"{heading}:", bold=True), *_format_rows(rows, width)]))
     return "\n\n".join([*blocks, *_paragraphs(command.epilog or "", width)])
 
 
-def _sections(command: TyperCommand | TyperGroup, context: Any) -> dict[str, list[Row]]:
+def _sections(command: TyperCommand | TyperGroup, context: Any, parameters: Sequence[Any]) -> dict[str, list[Row]]:
     """Return the rows by heading: commands, arguments and then options."""
     sections: dict[str, list[Row]] = {}
     if isinstance(command, TyperGroup):
@@ -49,7 +52,7 @@ def _sections(command: TyperCommand | TyperGroup, context: Any) -> dict[str, lis
                 summary = (child.short_help or child.help or "").partition("\n\n")[0]
                 sections.setdefault(_heading(child, "Commands"), []).append(Row(name, summary))
     for kind, default_heading in (("argument", "Arguments"), ("option", "Options")):
-        for parameter in command.get_params(context):
+        for parameter in parameters:
             if parameter.param_type_name == kind and (record := parameter.get_help_record(context)):
                 sections.setdefault(_heading(parameter, default_heading), []).append(Row(*record))
     return sections

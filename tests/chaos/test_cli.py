@@ -148,3 +148,9 @@ def test_the_released_names_of_the_module_still_resolve():
     for name in ("ALL_SERVICES", "CLUSTER_PRESETS", "Faults", "Preset", "check", "parse_names", "run", "run_app"):
         assert getattr(cli, name)
     assert not hasattr(cli, "no_such_name")
+
+
+def test_the_help_of_run_is_one_page_with_the_presets_and_the_options(capsys):
+    assert run_app(app, ["run", "--help"]) == 0
+    page = capsys.readouterr().out
+    assert [page.count(text) for text in ("Usage:", "Commands:", "Options:", "--workload NAMES", "--help")] == [1] * 5
