@@ -53,6 +53,8 @@ class Ports:
     """Identifies the current boot of the host. Writes that were not synced are lost only if it has changed."""
     stopwatch: Callable[[], float] | None = None
     """Returns monotonic seconds that no injected clock fault distorts. With None, the node uses `clock`."""
+    busy_s: Callable[[], float | None] = lambda: None
+    """Returns for how long the process has run or waited for a core in all, or None if that is unknown."""
     process: Callable[[], ProcessStats] = ProcessStats
     """Returns the current resource usage of the process."""
     protocol_ports: Mapping[str, int] = field(default_factory=dict)

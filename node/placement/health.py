@@ -3,20 +3,21 @@
 Every heartbeat carries a `HealthReport`. A node judges only itself, by comparing its delays with those that its peers
 report (cluster/membership/health.py has the rules). It is in one of these conditions:
 
-- *Slow*: its storage or its network has been much slower than a majority's for a while. The reconciler hands its
-  leaderships over, and it gets none back.
+- *Slow*: its storage, its network or its process has been much slower than a majority's for a while. The reconciler
+  hands its leaderships over, and it gets none back.
 - *Stalled*: its ready loop has waited for the disk, which hangs or is full, for an election timeout.
 - *Withdrawn*: it is stalled, and other nodes can take over. A transfer would need the ready loop, so its leaders just
   step down, which also ends their watches and long polls. One last heartbeat says so. After that it is silent, so that
   every part of the cluster avoids it as it avoids a paused node.
 
 Load is not slowness, because it would follow the leaderships to the next node. The *lag* is how late the event loop
-runs timers, and a multiple of it is taken off each measured delay.
+runs timers, and a multiple of it is taken off each measured delay. Lag during which the process neither ran nor waited
+for a core is no load, but a *standstill*, as when it is paused, throttled or swapped out.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Set
+from collections.abc import Callable, Collection, Set
 
 import structlog
 
@@ -47,6 +48,10 @@ SLOW_STORAGE_S_MIN = 0.05
 """A faster sync is never slow. Healthy hard disks stay below this."""
 SLOW_ROUND_TRIP_S_MIN = 0.08
 """A faster round trip is never slow. Clocks that drift apart as far as leases allow can add 50 ms to a measurement."""
+STANDSTILL_S_MIN = 0.08
+"""A shorter standstill between two samples is never slow. This is a third of the usual time between them."""
+BUSY_FACTOR = 2
+"""Busy time excuses this many times as much lag, because other threads' waits for a core are not measured."""
 SLOW_AFTER_TIMEOUTS = 3
 """For how many election timeouts a delay must be an outlier. After one timeout without, the node is healthy again."""
 LAG_FACTOR = 8
@@ -68,6 +73,7 @@ class HealthMonitor:
         events: PeerEvents,
         round_trips: RoundTrips,
         clock: Clock,
+        busy_s: Callable[[], float | None],
         limits: Limits,
     ) -> None:
         self.report = HealthReport()
@@ -81,11 +87,14 @@ class HealthMonitor:
         self._events = events
         self._round_trips = round_trips
         self._clock = clock
+        self._read_busy_s = busy_s
+        self._busy_s_at_sample = busy_s()
         self._limits = limits
         self._timeout_s = limits.tick_ms * limits.election_ticks_min / 1000
         self._sample_interval_s = limits.node_heartbeat_ms / 1000
         self._slow_storage = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._slow_network = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
+        self._slow_process = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._backoffs: dict[str, FlapBackoff] = {}
         self._slowest_peer_s = 0.0  # The longest storage delay among the peers, at the last sample.
         self._slowness = ""  # The last outlier, in words.
@@ -100,7 +109,7 @@ class HealthMonitor:
 
     @property
     def is_slow(self) -> bool:
-        return self._slow_storage.is_set or self._slow_network.is_set
+        return self._slow_storage.is_set or self._slow_network.is_set or self._slow_process.is_set
 
     @property
     def should_not_lead(self) -> bool:
@@ -196,10 +205,12 @@ class HealthMonitor:
         """Measure this node's delays, compare them with its peers', and renew its report."""
         self._sampled_at = now
         lag_s = sum(self._lags_s) / len(self._lags_s) if self._lags_s else 0.0
+        standstill_s = self._measure_standstill_s()
         self._lags_s = []
         reports = self._reports(now)
         # A peer of an older release may be just as slow as this node.
         comparable = {peer: report for peer, report in reports.items() if self._events.reports_health(peer)}
+        self._judge_standstill(comparable, standstill_s, now)
         storage_s = self._sample_storage(comparable, lag_s, now)
         round_trip_s = self._sample_network(comparable, lag_s, now)
         connected = self._peers.up()
@@ -208,9 +219,24 @@ class HealthMonitor:
             slow=self.is_slow,
             storage_us=int(storage_s * MICROSECONDS_PER_S),
             round_trip_us=int(round_trip_s * MICROSECONDS_PER_S),
+            standstill_us=int(standstill_s * MICROSECONDS_PER_S),
             unheard=sorted(set(self._peers.members()) - (reports.keys() & connected)),
         )
         self._update_backoffs(reports, now)
+
+    def _measure_standstill_s(self) -> float:
+        """Return the lag since the last sample that the process's load does not explain."""
+        before_s, self._busy_s_at_sample = self._busy_s_at_sample, self._read_busy_s()
+        if before_s is None or self._busy_s_at_sample is None:
+            return 0.0
+        return max(0.0, sum(self._lags_s) - BUSY_FACTOR * (self._busy_s_at_sample - before_s))
+
+    def _judge_standstill(self, reports: dict[str, HealthReport], standstill_s: float, now: float) -> None:
+        delays_s = {peer: report.standstill_us / MICROSECONDS_PER_S for peer, report in reports.items()}
+        is_suspect = is_outlier(standstill_s, STANDSTILL_S_MIN, delays_s, self._node_count)
+        self._slow_process.observe(is_suspect, now)
+        if is_suspect and self._slow_process.is_set:
+            self._slowness = f"its process keeps standing still: for {_compare(standstill_s, delays_s.values())}"
 
     def _sample_storage(self, reports: dict[str, HealthReport], lag_s: float, now: float) -> float:
         """Judge and return the delay of the storage.

@@ -307,6 +307,32 @@ async def test_a_leader_that_is_busy_is_not_slow(cluster):
         assert world.terms() == terms
 
 
+def delay_timers(world, name, *, is_busy):
+    """Make each timer of a node 60 ms late, while its process is either busy or does not run."""
+    health = world.nodes[name].health
+    note_lag = health.note_lag
+    health.note_lag = lambda _: note_lag(0.06)
+    health._read_busy_s = world.loop.time if is_busy else lambda: 0.0
+
+
+async def test_leadership_leaves_a_process_that_keeps_standing_still(cluster):
+    async with cluster() as (world, client, key):
+        delay_timers(world, "n1", is_busy=False)
+        await world.put_for(client, key, FULL_SPEED_S - 3)
+        assert not world.nodes["n1"].shards.led_replicas()
+        assert world.troubles()["n1"].startswith("its process keeps standing still")
+
+
+@pytest.mark.parametrize(("names", "is_busy"), [(["n1"], True), (["n1", "n2", "n3"], False)])
+async def test_late_timers_move_nothing_if_load_explains_them_or_all_nodes_have_them(cluster, names, is_busy):
+    async with cluster() as (world, client, key):
+        terms = world.terms()
+        for name in names:
+            delay_timers(world, name, is_busy=is_busy)
+        await world.put_for(client, key, 8)
+        assert world.terms() == terms and not world.troubles()
+
+
 # -- who gets a leadership ---------------------------------------------------------------------------------------------
 
 
