@@ -22,7 +22,8 @@ from functools import cached_property
 from tenfold.chaos.base.report.markup import shorten
 from tenfold.chaos.programs.explore import vocabulary
 from tenfold.chaos.programs.explore.causes.catalog import UNKNOWN
-from tenfold.chaos.programs.explore.causes.races import lost_update
+from tenfold.chaos.programs.explore.causes.definition import Cause
+from tenfold.chaos.programs.explore.causes.races import check_then_act, lost_update
 from tenfold.chaos.programs.explore.comparison import Difference
 from tenfold.chaos.programs.explore.comparison.difference import VALUE_CHARACTERS_MAX, describe_container
 from tenfold.chaos.programs.explore.evidence import CleanTraces
@@ -35,6 +36,7 @@ from tenfold.chaos.programs.explore.races.beyond_stores import describe_outgoing
 from tenfold.chaos.programs.explore.races.blame import Blame
 from tenfold.chaos.programs.explore.races.explanation import explain_overlap, explain_resend
 from tenfold.chaos.programs.explore.races.race import lane_of
+from tenfold.chaos.programs.explore.races.remedies import COMPUTE_AND_CHECK
 from tenfold.chaos.programs.explore.races.serial import Answer, Deviation, Outcome, SerialOrder
 from tenfold.chaos.programs.explore.races.verdict import Harm, Trial, Verdict, find_deadlock
 from tenfold.chaos.programs.explore.runs import Result
@@ -63,6 +65,8 @@ class RaceFinding(Finding):
     other_causes: set[Hashable] = field(default_factory=set)
     """Those of the entries that this one has absorbed."""
     other_symptoms: set[Hashable] = field(default_factory=set)
+    other_kinds: list[Cause] = field(default_factory=list)
+    """The kinds of bug of the absorbed entries that blame the same read and write."""
 
     @classmethod
     def of(cls, fault: PlannedFault, trial: Trial, verdict: Verdict, clean: CleanTraces) -> RaceFinding:
@@ -213,6 +217,8 @@ class RaceFinding(Finding):
         self.other_lines |= other._lines | other.other_lines
         self.other_causes |= other._causes
         self.other_symptoms |= other._symptoms
+        if other.cause_key == self.cause_key:
+            self.other_kinds += [other.cause, *other.other_kinds]
 
     # -- sentences -----------------------------------------------------------------------------------------------------
 
@@ -345,6 +351,13 @@ class RaceFinding(Finding):
             Comparison("sent twice" if is_resent else "overlapped", describe(outcome), outcome.run.trace),
             *(Comparison(order.name, describe(order.example), order.example.run.trace) for order in orders),
         ]
+
+    @property
+    def remedy(self) -> str:
+        """It must remove the absorbed entries too. An atomic decrement alone still sells the last item twice."""
+        kinds = (self.cause, *self.other_kinds)
+        has_both = lost_update in kinds and check_then_act in kinds
+        return f"{super().remedy} {COMPUTE_AND_CHECK}" if has_both else super().remedy
 
     @property
     def reservations(self) -> list[str]:

@@ -55,6 +55,10 @@ CLAIM_BY_DELETING = (
     "deleted something."
 )
 ALREADY_REFUSED = "The write of the request that loses already has no effect. Check its result, and stop there."
+COMPUTE_AND_CHECK = (
+    "The read serves both a check and a new value, and each can be outdated. Without a lock, one write must both "
+    "compute the value and repeat the check. Stop if it changes nothing."
+)
 NEITHER_SENDS = (
     "Each request decides without seeing the other's change. Let both take one common lock before their first write, "
     "and keep it until they have decided."

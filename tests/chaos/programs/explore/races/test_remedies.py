@@ -205,3 +205,21 @@ def test_a_check_before_an_increment_is_no_lost_update(fix, conflict_status):
 
     exploration = explore_web([save], ["POST /save"], [("drafts", "1", {"version": 1, "conflicted": False})])
     assert_advised_or_fixed(exploration, fix, "Put the condition into the WHERE clause")
+
+
+@pytest.mark.parametrize("fix", [None, "compute and check in the write", "row lock"])
+def test_a_lost_update_whose_read_is_also_a_check(fix):
+    """The first sale can lose an update, and the second can sell the last item twice."""
+
+    async def buy(db):
+        db.begin()
+        count = (await db.read("stock", "1", for_update=fix == "row lock"))["n"]
+        if fix == "compute and check in the write":
+            has_sold = count and await db.change("stock", "1", where={"n": count}, n=lambda n: n - 1)
+        else:
+            has_sold = count and await db.change("stock", "1", n=count - 1)
+        await db.commit()
+        return 200 if has_sold else 409
+
+    exploration = explore_web([buy], ["POST /buy"] * 3, [("stock", "1", {"n": 2})], "double-submit")
+    assert_advised_or_fixed(exploration, fix, remedies.COMPUTE_AND_CHECK)
