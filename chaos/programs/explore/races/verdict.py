@@ -142,8 +142,14 @@ class Trial:
             sorted(order.example.statuses.values()) != sorted(self.outcome.statuses.values())
             for order in self.pair_orders
         )
-        is_always_refused = bool(self.pair_orders) and all(map(self.refused_in, self.pair_orders))
+        is_always_refused = bool(self.pair_orders) and all(map(self._turns_one_away, self.pair_orders))
         return do_both_succeed and has_other_statuses and is_always_refused
+
+    def _turns_one_away(self, order: SerialOrder) -> bool:
+        """A used code may also get a 5xx, or a redirect to the login page where the race has had none."""
+        raced, serial = set(self.outcome.statuses.values()), set(order.example.statuses.values())
+        is_redirected = raced.isdisjoint(REDIRECTS_AFTER_FORM) and not serial.isdisjoint(REDIRECTS_AFTER_FORM)
+        return bool(self.refused_in(order)) or is_redirected or Answer.FAILURE in order.example.answers.values()
 
     def lanes_with(self, *answers: Answer) -> list[Lane]:
         return [lane for lane, answer in self.answers.items() if answer in answers]

@@ -260,7 +260,7 @@ def test_a_field_that_a_serial_order_leaves_alone_is_not_called_absent():
     assert finding.harm == "is_done of postgres:tasks/1 is true instead of unchanged"
 
 
-@pytest.mark.parametrize(("accepted", "refused"), [(200, 400), (302, 200)])
+@pytest.mark.parametrize(("accepted", "refused"), [(200, 400), (302, 200), (200, 302), (200, 500)])
 def test_a_code_that_is_accepted_twice_is_said_first_and_the_data_is_not_called_right(accepted, refused):
     async def enter(db):
         if not (await db.read("codes", "c1"))["user"]:
