@@ -10,12 +10,21 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from enum import Enum
 from functools import lru_cache, wraps
 from typing import Any
 
 import pytest
 
-FUNCTIONS = (("hashlib", "pbkdf2_hmac"), ("hashlib", "scrypt"), ("bcrypt", "hashpw"), ("bcrypt", "checkpw"))
+FUNCTIONS = (
+    ("hashlib", "pbkdf2_hmac"),
+    ("hashlib", "scrypt"),
+    ("bcrypt", "hashpw"),
+    ("bcrypt", "checkpw"),
+    ("argon2.low_level", "hash_secret"),
+    ("argon2._password_hasher", "hash_secret"),  # PasswordHasher has imported these two by name.
+    ("argon2._password_hasher", "verify_secret"),
+)
 CACHED_HASHES_MAX = 256
 NOTABLE_SHARE = 0.2
 ADVICE = (
@@ -46,10 +55,10 @@ class PasswordHashes:
         @wraps(function)
         def compute(*arguments: Any, **keywords: Any) -> Any:
             values = (*arguments, *keywords.values())
-            are_immutable = all(value is None or isinstance(value, (bytes, str, int)) for value in values)
-            start_s = time.thread_time()
+            are_immutable = all(value is None or isinstance(value, (bytes, str, int, Enum)) for value in values)
+            start_s = time.process_time()  # Argon2 computes in threads of its own.
             result = (cached if are_immutable else function)(*arguments, **keywords)
-            self._hashing_s += time.thread_time() - start_s
+            self._hashing_s += time.process_time() - start_s
             return result
 
         return compute
