@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from tenfold import SyncLocalCluster
+from tenfold.chaos.programs.explore.races.footprint import Footprint
 from tenfold.chaos.programs.gating.plan import Point, Shape
 from tenfold.chaos.programs.gating.trace import Request
 from tests.process.gates import open_gate
@@ -18,7 +19,9 @@ SCHEMA = """
     create function add(x int) returns void language sql as 'update stock set n = n + x where x > 0';
     create procedure add_one() language sql as 'select add(1)';
     create function keep() returns trigger language plpgsql as 'begin perform add(1); return null; end';
-    create trigger keep before delete on notes for each row execute function keep()"""
+    create trigger keep before delete on notes for each row execute function keep();
+    create table orders (n int);
+    create trigger keep after insert on orders for each row execute function keep()"""
 STATEMENTS = (
     "select add(1)",
     "select add(0)",
@@ -67,6 +70,21 @@ async def test_a_request_is_a_write_exactly_if_it_has_changed_a_row(cluster, in_
                 request.record_reply(await gate.reply_to(request.message))
                 assert request.has_changed_data == has_written, statement
             assert not has_written or requests[0].message.resources[0] == "stock"
+
+
+@pytest.mark.parametrize("in_block", [False, True])
+async def test_a_write_conflicts_with_the_users_of_the_table_that_its_trigger_writes(cluster, in_block):
+    requests = []
+    async with open_gate(cluster.addresses["n1"]) as gate, await connect(cluster) as connection:
+        for statement in ("insert into orders values (1)", "select n from stock", "select n from notes"):
+            async with connection.transaction() if in_block else nullcontext():
+                await connection.execute(statement)
+                requests.append(Request("web", gate.requests[-1], Point(Shape(""))))
+            requests[-1].record_reply(await gate.reply_to(requests[-1].message))
+    order, *reads = requests
+    assert order.message.resources == ["orders"]
+    assert [order.conflicts_with(read) for read in reads] == [True, False]
+    assert [bool(Footprint.of([order]).conflicts_with(Footprint.of([read]))) for read in reads] == [True, False]
 
 
 async def test_the_client_does_not_notice_the_probes(cluster):

@@ -102,6 +102,8 @@ class Request:
     """Whether a fault here makes a job queue lose a job, whatever the application does."""
     has_unknown_tables: bool = False
     """Whether it has unparsed SQL or hidden writes, so that its resources may be incomplete."""
+    side_writes: frozenset[str] = frozenset()
+    """The tables that a write has changed besides its own, as through a trigger or a cascade."""
     previous: Shape | None = None
     """The shape of the call before it: that of its actor, or of its connection if the actor is concurrent."""
     may_hold_lease: bool = False
@@ -136,6 +138,9 @@ class Request:
     def _record_hidden_writes(self, tables: Sequence[str]) -> None:
         """Make it a write, with the written tables first. Its shape stays, since ids and replay files contain that."""
         named = self.message.resources
+        if self.message.is_write and named and named[0] in tables:
+            self.side_writes = frozenset(tables) - {named[0]}
+            return
         self.message = copy.deepcopy(self.message)
         self.message.is_write = True
         self.message.resources[:] = list(dict.fromkeys((*tables, *named)))
@@ -192,7 +197,14 @@ class Request:
         only_read = not ours.is_write and not theirs.is_write
         if only_read or ours.protocol != theirs.protocol:
             return False
-        return self.may_share_data_with(other) or self.has_unknown_tables or other.has_unknown_tables
+        return self.may_share_data_with(other) or self.may_share_unnamed_table_with(other)
+
+    def may_share_unnamed_table_with(self, other: Request) -> bool:
+        """Return whether one of two requests may use a table of the other that its own text does not show."""
+        if self.has_unknown_tables or other.has_unknown_tables or self.side_writes & other.side_writes:
+            return True
+        ours, theirs = self.message.resources, other.message.resources
+        return not (self.side_writes.isdisjoint(theirs) and other.side_writes.isdisjoint(ours))
 
     def may_share_data_with(self, other: Request) -> bool:
         """Return False if two requests name different resources or keys."""

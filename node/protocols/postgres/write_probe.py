@@ -3,6 +3,7 @@
     SELECT set_stock(9)                                 SELECT 1      but the function updates a row
     WITH s AS (UPDATE ...) INSERT INTO alerts SELECT    INSERT 0 0    but the UPDATE has run
     DELETE FROM notes                                   DELETE 0      but a trigger has marked the rows instead
+    INSERT INTO orders ...                              INSERT 0 1    but a trigger has also updated the stock
 
 Each session counts the rows that it writes, as `pg_stat_xact_user_tables` shows. A *probe* reads those counts in the
 client's own session, before and after the request. The client's messages stay as they are, and it sees no probe.
@@ -78,10 +79,11 @@ class WriteProbe:
 
     async def find_hidden_writes(self, executions: Sequence[Execution], replies: GroupReplies) -> list[str]:
         """Return the tables that the group has written, unless its replies show its writes. Raises ProbeFailed."""
-        is_plain_write = set(_verbs_of(executions)) <= ROW_WRITES | {"BEGIN", "COMMIT"} and not has_no_rows(replies)
-        if replies.error is not None or is_plain_write:
+        if replies.error is not None:
             return []
-        return sorted(await self._count_writes() - self._counts_before)
+        tables = sorted(await self._count_writes() - self._counts_before)
+        is_plain_write = set(_verbs_of(executions)) <= ROW_WRITES | {"BEGIN", "COMMIT"} and not has_no_rows(replies)
+        return [] if is_plain_write and len(tables) == 1 else tables
 
     async def _try_flushing(self) -> bool:
         if self._server.in_transaction_block or not self._can_force_flush:

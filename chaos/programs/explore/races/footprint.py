@@ -32,8 +32,8 @@ class Footprint(NamedTuple):
         for request in requests:
             if vocabulary.is_commit(request):
                 continue
-            resources = _resources_of(request)
-            targets = resources[:1] if request.message.protocol in sql.SQL_PROTOCOLS else resources
+            resources, targets = _resources_of(request), targets_of(request)
+            written.update((request.message.protocol, table) for table in request.side_writes)
             # A delete that finds nothing in its own test, as an invalidation may, finds something in a race.
             if request.changes_data or request.has_unknown_tables:
                 written.update(targets)
@@ -46,6 +46,12 @@ class Footprint(NamedTuple):
     def conflicts_with(self, other: Footprint) -> set[Resource]:
         """Return the resources that one of the two writes and the other depends on."""
         return _common(self.written, other.depended_on) | _common(other.written, self.depended_on)
+
+
+def targets_of(request: Request) -> list[Resource]:
+    """Return the resources that a write names as its own. An SQL statement only reads its further tables."""
+    resources = _resources_of(request)
+    return resources[:1] if request.message.protocol in sql.SQL_PROTOCOLS else resources
 
 
 def _resources_of(request: Request) -> list[Resource]:

@@ -23,7 +23,7 @@ from itertools import islice, product
 from tenfold.chaos.programs.explore.causes.addressing import overlaps
 from tenfold.chaos.programs.explore.planning.candidate import Candidate, Round, digest
 from tenfold.chaos.programs.explore.races.binding import Example, bind
-from tenfold.chaos.programs.explore.races.footprint import Footprint, Resource
+from tenfold.chaos.programs.explore.races.footprint import Footprint, Resource, targets_of
 from tenfold.chaos.programs.explore.races.planner import distinct_requests, plan_holds, writes_of
 from tenfold.chaos.programs.gating.http_call import HttpCall
 from tenfold.chaos.programs.gating.plan import GateFault, HttpPoint, Lane, Loan, Pairing
@@ -291,10 +291,9 @@ def touch_same_record(first: HttpRequest, second: HttpRequest) -> bool:
 
 
 def _has_unknown_tables(first: Request, second: Request) -> bool:
-    return first.conflicts_with(second) and (first.has_unknown_tables or second.has_unknown_tables)
+    return first.conflicts_with(second) and first.may_share_unnamed_table_with(second)
 
 
 def _kinds_of_writes(http: HttpRequest) -> frozenset[tuple[str, Resource]]:
     """An ORM writes NULL and booleans into a statement's text, so its shape would split one class into many."""
-    writes = writes_of(http)
-    return frozenset((write.message.operation, name) for write in writes for name in Footprint.of([write]).written)
+    return frozenset((write.message.operation, name) for write in writes_of(http) for name in targets_of(write))
