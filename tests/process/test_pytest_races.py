@@ -290,3 +290,43 @@ def test_a_warning_causes_no_500_and_a_real_one_comes_with_its_exception(project
     (warning,) = report["warnings"]
     assert warning["routes"] == ["POST /fail"] and "500 (LookupError)" in warning["headline"]
     assert "only one user was tried in POST /fail, POST /warn" in output
+
+
+HANDLER_APP = """import os, flask, redis, warnings
+
+app = flask.Flask("orders")
+store = redis.Redis.from_url(os.environ["REDIS_URL"])
+
+@app.get("/old")
+def old():
+    warnings.warn("expected by the test", FutureWarning)
+    return ""
+
+@app.post("/order")
+def order():
+    store.set("order", 1)
+    try:
+        store.set("invoice", 1)
+    except redis.RedisError:
+        warnings.warn("deprecated", RuntimeWarning)
+        store.delete("order", "invoice")
+        return "", 503
+    return ""
+"""
+HANDLER_TEST = """import pytest
+from app import app
+
+def test_order():
+    with pytest.warns(FutureWarning):
+        app.test_client().get("/old")
+    assert app.test_client().post("/order").status_code == 200
+"""
+
+
+@pytest.mark.long
+def test_a_warning_does_not_end_the_handler_of_an_injected_error(project):
+    project.write(HANDLER_TEST, "filterwarnings = error::RuntimeWarning")
+    (project.root / "app.py").write_text(HANDLER_APP)
+    report, output = explore(project, "--tenfold-faults=error")
+    (warning,) = report["warnings"]  # The order stays only if the handler's own write fails too.
+    assert [fault["op"] for fault in warning["faults"]] == ["SET", "DEL"] and not report["findings"], output

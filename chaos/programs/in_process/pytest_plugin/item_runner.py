@@ -115,7 +115,9 @@ class ItemRunner:
         self._link.observer = run.observer
         self._phase = Phase.FIXTURE
         self._is_observed = command.is_observed
-        http = self._web.run = HttpRun(self._link, self._web.replacements, commits=command.commits)
+        http = self._web.run = HttpRun(
+            self._link, self._web.replacements, commits=command.commits, is_rerun=command.is_rerun
+        )
         shorten_backoff(command.has_short_backoff)
         try:
             if command.is_rerun:  # Plugins wrap this hook to set up warning filters and the messages of assertions.

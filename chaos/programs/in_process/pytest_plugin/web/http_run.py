@@ -115,7 +115,7 @@ def describe_call(
 class HttpRun:
     """`commits` says whether Django's TestCase is to commit in this run."""
 
-    def __init__(self, link: ExplorerLink, replacements: Replacements, *, commits: bool) -> None:
+    def __init__(self, link: ExplorerLink, replacements: Replacements, *, commits: bool, is_rerun: bool) -> None:
         self.commits = commits
         self.can_commit = False
         """Whether the test has run within a transaction of Django's TestCase that a rerun could do without."""
@@ -130,7 +130,8 @@ class HttpRun:
         self._link = link
         self._connections = DjangoConnections()
         self._replacements = replacements
-        self._pair_resources = ExitStack()
+        self._is_rerun = is_rerun
+        self._request_resources = ExitStack()  # until the end of an ordinary request, or of a pair
         self._is_network_guarded = False
         self._pid = os.getpid()
         self._test_thread: int | None = None  # None unless the body may submit requests
@@ -206,7 +207,6 @@ class HttpRun:
         command = self._submit(call)
         if isinstance(command, SendHttp) and command.is_ordinary:
             return command.number
-        self._pair_resources.enter_context(_warnings_as_in_production())
         try:
             while isinstance(command, SendHttp):
                 self._guard_network(command)
@@ -221,6 +221,7 @@ class HttpRun:
 
     def end(self, number: int, status: int) -> None:
         """Report the end of an ordinary request."""
+        self._request_resources.close()
         _is_within_request.set(False)
         self.is_request_running = False
         self.last_number = number
@@ -263,7 +264,6 @@ class HttpRun:
         command = self._submit(call)
         if isinstance(command, SendHttp) and command.is_ordinary:
             return command.number
-        self._pair_resources.enter_context(_warnings_as_in_production())
         tasks = []
         try:
             while isinstance(command, SendHttp):
@@ -281,12 +281,15 @@ class HttpRun:
         self._set_streaming(None)
         self.is_request_running = True
         _is_within_request.set(True)
+        if self._is_rerun:
+            self._request_resources.enter_context(warnings.catch_warnings())
+            _stop_raising_warnings()
         return self._link.exchange(replace(call, replacements=[*call.replacements, *self._replacements.needed_names()]))
 
     def _guard_network(self, command: SendHttp) -> None:
         if command.is_borrowed and not self._is_network_guarded:
             self._is_network_guarded = True
-            self._pair_resources.enter_context(loopback_only())
+            self._request_resources.enter_context(loopback_only())
 
     def _send_in_thread(self, command: SendHttp, copy: SendCopy) -> None:
         _is_within_request.set(True)
@@ -322,18 +325,19 @@ class HttpRun:
             for thread in self._unended.values():
                 _stop(thread)
         self._connections.close()
-        self._pair_resources.close()
+        self._request_resources.close()
         _is_within_request.set(False)
         self.is_request_running = False
         self._test_thread = None
 
 
-@contextmanager
-def _warnings_as_in_production() -> Iterator[None]:
-    """A suite may turn warnings into errors. A server does not, so such a 500 would be no result of the race."""
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")
-        yield
+def _stop_raising_warnings() -> None:
+    """A suite may turn warnings into errors. A server does not, so such a 500 would be no result of a race or a fault.
+
+    The other filters stay, because the test may expect a warning.
+    """
+    filters: Any = warnings.filters  # The module has no function that changes a filter in its place.
+    filters[:] = [("ignore" if action == "error" else action, *scope) for action, *scope in filters]
 
 
 def _ending_of(command: SendHttp, reply: Reply, error: str = "") -> HttpEnded:
