@@ -79,9 +79,8 @@ class Shrinker:
         self.tries += 1
         if self._result.verdict == Verdict.OK:
             raise NothingToShrink
-        self._report_progress(
-            f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {format_count(len(self._faults), 'fault')}"
-        )
+        faults = format_count(len(self._faults), "fault")
+        self._report_progress(f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {faults}")
         previous_count: int | None = None
         while previous_count != len(self._faults) and self.tries < self._tries_max:
             previous_count = len(self._faults)
