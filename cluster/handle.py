@@ -33,7 +33,7 @@ READY_POLL_PER_NODE_S = 0.01
 READY_POLL_PER_SHARD_S = 0.0005
 STATUS_TIMEOUT_POLLS = 10
 """A starting node gets this many polling intervals to answer."""
-SHARDS_LISTED_MAX = 20
+NAMES_LISTED_MAX = 20
 NOT_READY_ADVICE = (
     "; run `tenfold doctor` to find the cause, or `tenfold recover` if a majority of the nodes is lost for good"
 )
@@ -297,11 +297,15 @@ class ClusterHandle(PlacementOperations, ABC):
 
     async def _not_ready_error(self, leaderless: Sequence[int], timeout_s: float) -> TenfoldError:
         """Return an error that lists the shards without a leader and the nodes that do not respond."""
-        unresponsive = []
+        unresponsive, silent = [], []
         for status in await self.status():
-            if status.reply is None:
+            if status.reply is None and status.condition is Condition.RUNNING and not status.trouble:
+                silent.append(status.node)
+            elif status.reply is None:
                 reason = f": {status.trouble}" if status.trouble else ""
                 unresponsive.append(f"{status.node} is {status.condition}{reason}")
+        if silent:
+            unresponsive.append(f"no answer from {_abbreviate(silent)}")
         details = f" ({', '.join(unresponsive)})" if unresponsive else ""
         return TenfoldError(
             Code.DEADLINE_EXCEEDED,
@@ -310,6 +314,9 @@ class ClusterHandle(PlacementOperations, ABC):
 
 
 def _name_shards(shards: Iterable[int]) -> str:
-    names = ["meta" if shard == META_SHARD else str(shard) for shard in shards]
-    more = f" and {len(names) - SHARDS_LISTED_MAX:,} more" if len(names) > SHARDS_LISTED_MAX else ""
-    return ", ".join(names[:SHARDS_LISTED_MAX]) + more
+    return _abbreviate(["meta" if shard == META_SHARD else str(shard) for shard in shards])
+
+
+def _abbreviate(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_LISTED_MAX:,} more" if len(names) > NAMES_LISTED_MAX else ""
+    return ", ".join(names[:NAMES_LISTED_MAX]) + more

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sys
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local import startup
+from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tests.process.command import LIMIT_S, cluster_pids
 from tests.refused import refused
@@ -58,6 +60,18 @@ async def test_a_failed_start_stops_its_nodes_only_if_they_overload_the_host(ove
     finally:
         await cluster.down()
         await cluster.close()
+
+
+async def test_a_failed_start_lists_the_nodes_that_run_but_do_not_answer(tmp_path, monkeypatch):
+    nodes = [f"n{number}" for number in range(1, 51)]
+
+    async def status():
+        return [SimpleNamespace(node=node, reply=None, condition=Condition.RUNNING, trouble="") for node in nodes]
+
+    cluster = LocalCluster(nodes=50, dir=tmp_path / "cluster")
+    monkeypatch.setattr(cluster, "status", status)
+    error = await cluster._not_ready_error([1], 60)
+    assert "(no answer from n1, n2, " in error.message and "n20 and 30 more)" in error.message
 
 
 @pytest.mark.extended
