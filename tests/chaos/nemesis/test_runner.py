@@ -17,6 +17,8 @@ from tenfold.chaos.selftest.history import Recorder, make_header, read_history
 from tenfold.cluster.renamed import standard_fault_name
 from tests.chaos.nemesis.fake_cluster import FakeCluster
 
+pytestmark = pytest.mark.virtual_time  # A schedule drops the faults that a busy host would delay beyond its end.
+
 ALL_FAULTS = [form.name for fault in FAULTS.values() for form in fault.forms() if not fault.is_long]
 
 
