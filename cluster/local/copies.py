@@ -60,7 +60,9 @@ def _nodes_outside(root: Path) -> Iterator[_RunningNode]:
             directory = Path(f"/proc/{pid}/cwd")
             is_reachable = os.readlink(f"/proc/{pid}/ns/net") == os.readlink("/proc/thread-self/ns/net")
             if is_reachable and not root.samefile(directory / "..") and (config := _read_node_file(directory)):
-                yield _RunningNode(int(pid), directory.readlink(), config)
+                is_linked_into_root = _runs_in(int(pid), root / config.node)
+                if not is_linked_into_root:
+                    yield _RunningNode(int(pid), directory.readlink(), config)
 
 
 def _describe_copy(root: Path, other: _RunningNode) -> str:

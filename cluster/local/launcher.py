@@ -110,9 +110,9 @@ class Launcher:
         for node in [node for node, child in self._children.items() if child.poll() is not None]:
             del self._children[node]
         runs = {node: self.layout.read_run(node) for node in nodes}
-        pid_hints = {self.layout.node_directory(node): run.pid if run else None for node, run in runs.items()}
-        by_directory = processes.find(pid_hints)
-        directories = {node: self.layout.node_directory(node) for node in nodes}
+        # A node's folder may be a link to another disk, and a process shows only the target.
+        directories = {node: self.layout.node_directory(node).resolve() for node in nodes}
+        by_directory = processes.find({directories[node]: run.pid if run else None for node, run in runs.items()})
         return {node: by_directory[path] for node, path in directories.items() if path in by_directory}
 
     def conditions(self, nodes: Sequence[str]) -> dict[str, tuple[Condition, psutil.Process | None]]:

@@ -55,6 +55,17 @@ def test_a_copy_runs_only_alone_and_no_command_or_client_reaches_the_other(tmp_p
                 tenfold("down", "--dir", directory)
 
 
+def test_a_node_whose_folder_is_a_link_belongs_to_its_cluster(tmp_path):
+    with running_cluster(2, tmp_path / "cluster", "--shards", 1, "--protocols", "none") as cluster:
+        run_text(cluster, "down")
+        (cluster / "n1").rename(tmp_path / "elsewhere")
+        (cluster / "n1").symlink_to(tmp_path / "elsewhere")
+        run_text(cluster, "up")
+        run_text(cluster, "restart", "n2")
+        assert run_json(cluster, "down")["stopped"] == ["n1", "n2"]
+        (cluster / "n1").unlink()  # A purge follows no link.
+
+
 def test_two_copies_cannot_start_at_the_same_time(tmp_path):
     original = Layout(tmp_path / "original")
     original.create(new_cluster(1, 1, 1, [], [7001]))
