@@ -108,7 +108,7 @@ CLUSTER_PRESETS = (
 
         Nodes are killed, paused, partitioned and slowed down, their disks fill up and their clocks jump. Then all of
         them are killed at once, and lose power. The workloads run in small groups, each for --duration, so that the
-        host is not overloaded. This takes about 20 minutes.
+        host is not overloaded. This takes about 30 minutes.
         """,
         defaults=(
             ("load", ALL_SERVICES),

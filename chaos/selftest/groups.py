@@ -41,8 +41,8 @@ WORKLOAD_RATE_PER_S = 60
 """At the usual rate, three workloads saturate two cores."""
 HEAVY_WORKLOADS = ("lock", "kafka", "jobs", "edge", "postgres", "graph", "s3", "blob", "elastic", "kv", "zookeeper")
 """They start processes of their own, or keep a core busy, so they go into different groups."""
-OVERHEAD_S = 50.0
-"""About how long a group takes to start, to finish its last faults, to read back and to be checked."""
+OVERHEAD_S = 100.0
+"""About how long an average group takes to start, to finish its last faults and repairs, and to be checked."""
 
 RunExperiment = Callable[[Options, Path, Progress], Awaitable[Outcome]]
 

@@ -67,7 +67,7 @@ def experiments(*comparisons, recovery_error=""):
 async def test_the_worst_group_decides_also_when_the_run_is_checked_again(comparisons, verdict, result, tmp_path):
     lines = []
     check, _ = await run_in_groups(experiments(*comparisons), TWO_GROUPS, tmp_path, lines.append)
-    assert lines[0] == "2 workloads run in 2 groups, which takes about 4 minutes"
+    assert lines[0] == "2 workloads run in 2 groups, which takes about 6 minutes"
     assert (check.result.verdict, [*check.result.loads]) == (verdict, ["kv", "elastic"])
     assert [row.result for row in check.guarantees if row.name == "replicas-agree"] == [result]
     assert check.situations["torn_tails"] == check.result.faults == 2
