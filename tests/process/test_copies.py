@@ -63,7 +63,8 @@ def test_a_node_whose_folder_is_a_link_belongs_to_its_cluster(tmp_path):
         run_text(cluster, "up")
         run_text(cluster, "restart", "n2")
         assert run_json(cluster, "down")["stopped"] == ["n1", "n2"]
-        (cluster / "n1").unlink()  # A purge follows no link.
+        assert f"is a link to {tmp_path / 'elsewhere'}" in run_failing(cluster, "down", "--purge", expect=64)
+        (cluster / "n1").unlink()
 
 
 def test_two_copies_cannot_start_at_the_same_time(tmp_path):
