@@ -23,6 +23,7 @@ from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.blob.state import Object
 from tenfold.client.client import Client
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import CHUNK_BYTES, fragment_names, parse_fragment_name
 from tenfold.cluster.handle import ClusterHandle
@@ -44,6 +45,8 @@ LOSS_CHECK_AT_POLL = 2
 """After this many polls without a repair, all nodes are searched once for a copy to repair from."""
 HEALTH_TIMEOUT_S = 10.0
 BLOCKS_PER_READ = 16
+FILES_AT_ONCE = 8
+"""Each copy of a file waits for a turn of the event loop, which the workloads keep busy."""
 
 
 class _ReadOnlyFolder(RealFolder):
@@ -135,7 +138,16 @@ class ChunkInspector:
 
     async def _unrepaired(self, names: set[str]) -> set[str]:
         """Return those of the files that are missing or corrupt on at least one node."""
-        return {name for name in names if not await self._is_intact(name)}
+        unchecked = iter(names)
+
+        async def find_unrepaired() -> set[str]:
+            return {name for name in unchecked if not await self._is_intact(name)}
+
+        checks = [asyncio.ensure_future(find_unrepaired()) for _ in range(FILES_AT_ONCE)]
+        try:
+            return {name for unrepaired in await asyncio.gather(*checks) for name in unrepaired}
+        finally:
+            await cancel_and_wait(checks)
 
     async def _is_intact(self, name: str) -> bool:
         """Return whether every node that should have the file has it, with valid checksums.
