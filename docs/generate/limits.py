@@ -310,113 +310,80 @@ def _redis() -> Rows:
 
 
 def _search() -> Rows:
+    engine = "tenfold.node.engines.search"
+    queries = f"{engine}.query.field_queries"
+    protocol = "tenfold.node.protocols.elasticsearch"
     return [
-        ("A document is at most {}.", _size("tenfold.node.engines.search.store.SOURCE_BYTES_MAX")),
-        ("A document's ID is at most {} long.", _size("tenfold.node.protocols.elasticsearch.documents.ID_BYTES_MAX")),
-        (
-            "The settings of an index can allow at most {} fields.",
-            _count("tenfold.node.engines.search.definitions.FIELDS_MAX"),
-        ),
-        ("A `_bulk` request is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.BODY_BYTES_MAX")),
-        ("An action line is at most {} long.", _size("tenfold.node.protocols.elasticsearch.bulk.ACTION_BYTES_MAX")),
-        (
-            "Any other request is at most {} long.",
-            _size("tenfold.node.protocols.elasticsearch.dispatch.BODY_BYTES_MAX"),
-        ),
-        ("It contains at most {} JSON values.", _count("tenfold.node.protocols.elasticsearch.dispatch.VALUES_MAX")),
-        (
-            "The text of a query or of `_analyze` has at most {} characters.",
-            _count("tenfold.node.engines.search.query.field_queries.TEXT_LENGTH_MAX"),
-        ),
+        ("A document is at most {}.", _size(f"{engine}.store.SOURCE_BYTES_MAX")),
+        ("A document's ID is at most {} long.", _size(f"{protocol}.documents.ID_BYTES_MAX")),
+        ("The settings of an index can allow at most {} fields.", _count(f"{engine}.definitions.FIELDS_MAX")),
+        ("A `_bulk` request is at most {} long.", _size(f"{protocol}.bulk.BODY_BYTES_MAX")),
+        ("An action line is at most {} long.", _size(f"{protocol}.bulk.ACTION_BYTES_MAX")),
+        ("Any other request is at most {} long.", _size(f"{protocol}.dispatch.BODY_BYTES_MAX")),
+        ("It contains at most {} JSON values.", _count(f"{protocol}.dispatch.VALUES_MAX")),
+        ("The text of a query or of `_analyze` has at most {} characters.", _count(f"{queries}.TEXT_LENGTH_MAX")),
         (
             "The words of a search that allow two edits have at most {} characters in all.",
-            _count("tenfold.node.engines.search.query.field_queries.FUZZY_LENGTH_MAX"),
+            _count(f"{queries}.FUZZY_LENGTH_MAX"),
         ),
         (
             "A geo query, a `nested` join or `function_score` examines at most {} documents of a shard.",
-            _count("tenfold.node.engines.search.query.scanner.SCAN_DOCUMENTS_MAX"),
+            _count(f"{engine}.query.scanner.SCAN_DOCUMENTS_MAX"),
         ),
-        (
-            "`max_result_window` can allow a `from` + `size` of at most {}.",
-            _count("tenfold.node.engines.search.sorter.WINDOW_MAX"),
-        ),
+        ("`max_result_window` can allow a `from` + `size` of at most {}.", _count(f"{engine}.sorter.WINDOW_MAX")),
         (
             "The hits of one shard, including the skipped ones, hold at most {}.",
-            _size("tenfold.node.engines.search.store.ANSWER_BYTES_MAX"),
+            _size(f"{engine}.store.ANSWER_BYTES_MAX"),
         ),
         (
             "A phrase of three or more words with `slop` has at most {} candidate documents.",
-            _count("tenfold.node.engines.search.query.field_queries.RECHECKED_DOCUMENTS_MAX"),
+            _count(f"{queries}.RECHECKED_DOCUMENTS_MAX"),
         ),
-        (
-            "The `analysis` settings of an index take at most {}.",
-            _size("tenfold.node.protocols.elasticsearch.settings.ANALYSIS_BYTES_MAX"),
-        ),
-        (
-            "They have at most {} definitions of each kind.",
-            _count("tenfold.node.engines.search.custom_analysis.catalog.DEFINITIONS_MAX"),
-        ),
-        (
-            "A synonym filter has at most {} rules.",
-            _count("tenfold.node.engines.search.custom_analysis.synonyms.RULES_MAX"),
-        ),
+        ("The `analysis` settings of an index take at most {}.", _size(f"{protocol}.settings.ANALYSIS_BYTES_MAX")),
+        ("They have at most {} definitions of each kind.", _count(f"{engine}.custom_analysis.catalog.DEFINITIONS_MAX")),
+        ("A synonym filter has at most {} rules.", _count(f"{engine}.custom_analysis.synonyms.RULES_MAX")),
         (
             "A custom analyzer produces at most {} tokens for one value.",
-            _count("tenfold.node.engines.search.custom_analysis.catalog.TOKENS_MAX"),
+            _count(f"{engine}.custom_analysis.catalog.TOKENS_MAX"),
         ),
-        (
-            "There are at most {} templates of each kind.",
-            _count("tenfold.node.protocols.elasticsearch.templates.TEMPLATES_MAX"),
-        ),
-        ("A query has at most {} clauses.", _count("tenfold.node.engines.search.query.field_queries.CLAUSES_MAX")),
+        ("There are at most {} templates of each kind.", _count(f"{protocol}.templates.TEMPLATES_MAX")),
+        ("A query has at most {} clauses.", _count(f"{queries}.CLAUSES_MAX")),
         (
             "The Base64 of a `wrapper` query has at most {} characters.",
-            _count("tenfold.node.engines.search.query.translator.WRAPPED_LENGTH_MAX"),
+            _count(f"{engine}.query.translator.WRAPPED_LENGTH_MAX"),
         ),
         (
             "A response has at most {} lists of `inner_hits` for `collapse`.",
-            _count("tenfold.node.protocols.elasticsearch.collapse.INNER_SEARCHES_MAX"),
+            _count(f"{protocol}.collapse.INNER_SEARCHES_MAX"),
         ),
-        ("Each of those has at most {} hits.", _count("tenfold.node.protocols.elasticsearch.collapse.INNER_HITS_MAX")),
+        ("Each of those has at most {} hits.", _count(f"{protocol}.collapse.INNER_HITS_MAX")),
         (
             "The histograms of a search have at most {} empty buckets in all.",
-            _count("tenfold.node.engines.search.aggregation.merger.EMPTY_BUCKETS_MAX"),
+            _count(f"{engine}.aggregation.merger.EMPTY_BUCKETS_MAX"),
         ),
-        (
-            "A `composite` aggregation has at most {} sources.",
-            _count("tenfold.node.engines.search.aggregation.specs.SOURCES_MAX"),
-        ),
-        ("`fields` has at most {} entries.", _count("tenfold.node.protocols.elasticsearch.hit_fields.PATTERNS_MAX")),
-        ("A keyword is at most {} long.", _size("tenfold.node.engines.search.values.KEYWORD_BYTES_MAX")),
+        ("A `composite` aggregation has at most {} sources.", _count(f"{engine}.aggregation.specs.SOURCES_MAX")),
+        ("`fields` has at most {} entries.", _count(f"{protocol}.hit_fields.PATTERNS_MAX")),
+        ("A keyword is at most {} long.", _size(f"{engine}.values.KEYWORD_BYTES_MAX")),
         (
             "A Raft shard has at most {} indexes, which are placed by the hash of their names.",
-            _count("tenfold.node.engines.search.store.INDEXES_MAX"),
+            _count(f"{engine}.store.INDEXES_MAX"),
         ),
         (
             "A wildcard pattern or regular expression has at most {} characters.",
-            _count("tenfold.node.engines.search.query.patterns.LENGTH_MAX"),
+            _count(f"{engine}.query.patterns.LENGTH_MAX"),
         ),
-        ("It has at most {} wildcards.", _count("tenfold.node.engines.search.query.field_queries.PATTERN_COST_MAX")),
-        ("Fuzziness is at most {}.", _count("tenfold.node.engines.search.query.match_options.EDITS_MAX")),
-        ("A document has at most {} nested objects.", _count("tenfold.node.engines.search.nested.OBJECTS_MAX")),
-        ("`_mget` reads at most {} documents.", _count("tenfold.node.protocols.elasticsearch.reads.DOCUMENTS_MAX")),
-        ("`_msearch` runs at most {} searches.", _count("tenfold.node.protocols.elasticsearch.searches.SEARCHES_MAX")),
-        ("A query is nested at most {} levels deep.", _count("tenfold.node.engines.search.query.translator.DEPTH_MAX")),
-        (
-            "A `terms` query lists at most {} terms.",
-            _count("tenfold.node.engines.search.query.field_queries.TERMS_MAX"),
-        ),
-        (
-            "Aggregations are nested at most {} levels deep.",
-            _count("tenfold.node.engines.search.aggregation.specs.DEPTH_MAX"),
-        ),
-        (
-            "Aggregations return at most {} buckets.",
-            _count("tenfold.node.engines.search.aggregation.specs.BUCKETS_MAX"),
-        ),
+        ("It has at most {} wildcards.", _count(f"{queries}.PATTERN_COST_MAX")),
+        ("Fuzziness is at most {}.", _count(f"{engine}.query.match_options.EDITS_MAX")),
+        ("A document has at most {} nested objects.", _count(f"{engine}.nested.OBJECTS_MAX")),
+        ("`_mget` reads at most {} documents.", _count(f"{protocol}.reads.DOCUMENTS_MAX")),
+        ("`_msearch` runs at most {} searches.", _count(f"{protocol}.searches.SEARCHES_MAX")),
+        ("A query is nested at most {} levels deep.", _count(f"{engine}.query.translator.DEPTH_MAX")),
+        ("A `terms` query lists at most {} terms.", _count(f"{queries}.TERMS_MAX")),
+        ("Aggregations are nested at most {} levels deep.", _count(f"{engine}.aggregation.specs.DEPTH_MAX")),
+        ("Aggregations return at most {} buckets.", _count(f"{engine}.aggregation.specs.BUCKETS_MAX")),
         (
             "The `keep_alive` of a scroll or point in time is at most {}.",
-            _seconds("tenfold.node.protocols.elasticsearch.cursors.KEEP_ALIVE_S_MAX"),
+            _seconds(f"{protocol}.cursors.KEEP_ALIVE_S_MAX"),
         ),
     ]
 

@@ -48,7 +48,7 @@ def test_shrinking_shows_its_progress_and_labels_its_result(find, capsys):
     finding = find(FAILING)
     assert finding.lines[0] == "The table above is of the original run, with 2 clients and 0 faults. After shrinking:"
     assert "seed 1 fails with 1 client and 0 faults" in finding.lines
-    assert "1 clients: fails the same way" in capsys.readouterr().err
+    assert "1 client: fails the same way" in capsys.readouterr().err
 
 
 def test_an_interrupted_search_leaves_the_reason_and_the_case(find, capsys):
