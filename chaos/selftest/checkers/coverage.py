@@ -11,6 +11,7 @@ kinds), `loads` (the workloads) and `skipped` (the kinds that could not be injec
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from itertools import takewhile
 
@@ -22,11 +23,14 @@ from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS
 from tenfold.chaos.selftest.history import INTERRUPTED, NEVER_NS, History, Operation
+from tenfold.cluster.errors import Code
 from tenfold.cluster.renamed import standard_fault_name
 
 SETTLED_AFTER_NS = 5 * SECOND_NS
 """How long after a node's recovery every service should work again."""
 UNEXPLAINED_ERRORS_MIN = 10
+LATE_ERRORS = frozenset(code.name for code in (Code.DEADLINE_EXCEEDED, Code.DEADLINE_PASSED, Code.NOT_LEADER))
+"""The errors of a request that has run out of time. The last is that of a client that has asked only followers."""
 
 
 def faults_not_run(history: History) -> dict[str, str]:
@@ -86,9 +90,10 @@ def unexplained_errors(history: History) -> list[str]:
         requests[kind].append(operation)
     lines = []
     for kind, operations in requests.items():
-        count = sum(map(_is_service_error, operations))
+        count = sum(map(_is_service_error, operations)) - _count_hurried_renewals(operations)
         is_mostly_errors = count >= UNEXPLAINED_ERRORS_MIN and 2 * count > len(operations)
         if is_mostly_errors or _ends_in_outage(operations, excuses):
+            count = sum(map(_is_service_error, operations))
             lines.append(f"{count} of {len(operations)} {kind} ended in an error while no node had a fault")
     return [line + _busy_hint(history) for line in lines]
 
@@ -101,6 +106,28 @@ def _busy_hint(history: History) -> str:
 def _is_service_error(operation: Operation) -> bool:
     may_be_contention = operation.lock_request.wait_ms > 0  # A wait for a lock may run into its deadline.
     return operation.error in SERVICE_ERRORS and not may_be_contention
+
+
+def _count_hurried_renewals(operations: list[Operation]) -> int:
+    """Count the renewals that gave up within a second, while others of `operations` succeeded at about that time.
+
+    A renewal's deadline is a part of its short TTL, and a late one is also sent to a follower, which refuses it. A
+    service that is merely slow therefore fails several of them for each lease.
+    """
+    successes_ns = sorted(operation.done_ns for operation in operations if operation.type == "ok")
+
+    def is_near_success(time_ns: int) -> bool:
+        first = bisect_left(successes_ns, time_ns - SETTLED_AFTER_NS)
+        return first < len(successes_ns) and successes_ns[first] <= time_ns + SETTLED_AFTER_NS
+
+    return sum(
+        operation.error in LATE_ERRORS
+        and operation.lock_request.ttl_ms > 0
+        and operation.done_ns - operation.invoked_ns < SECOND_NS
+        and is_near_success(operation.done_ns)
+        for operation in operations
+        if _is_service_error(operation)
+    )
 
 
 def _ends_in_outage(operations: list[Operation], excuses: Excuses) -> bool:

@@ -8,7 +8,7 @@ import pytest
 from tenfold.chaos.cli import app
 from tenfold.chaos.nemesis.catalog import FAULTS
 from tenfold.chaos.selftest.checkers.coverage import unexplained_errors
-from tenfold.chaos.selftest.history import Recorder, make_header, read_history
+from tenfold.chaos.selftest.history import History, LockFacts, Operation, Recorder, make_header, read_history
 from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.client.cli.output import run_app
 
@@ -108,3 +108,22 @@ def test_timeouts_are_blamed_on_the_machine_only_if_it_lagged_for_most_of_the_ru
         recorder.record("watch", "info", "lag", lag_ms=lag_ms)
     (line,) = unexplained_errors(read_history(path))
     assert line.startswith("30 of 30") and ("too busy" in line) == is_blamed
+
+
+@pytest.mark.parametrize(
+    ("error", "took_s", "success_s", "is_reported"),
+    [
+        ("DEADLINE_EXCEEDED", 0.25, 13, False),
+        ("NOT_LEADER", 0.1, 13, False),
+        ("DEADLINE_EXCEEDED", 0.25, 19, True),
+        ("DEADLINE_EXCEEDED", 1.5, 13, True),
+        ("UNAVAILABLE", 0.25, 13, True),
+    ],
+)
+def test_renewals_may_miss_their_short_deadlines_while_others_succeed(error, took_s, success_s, is_reported):
+    def renewal(type, start_s, error=None):
+        times_ns = round(start_s * 1e9), round((start_s + took_s) * 1e9)
+        return Operation(1, "renew", "lease", type, 0, 1, *times_ns, error=error, lock_request=LockFacts(ttl_ms=500))
+
+    renewals = [*(renewal("info", 10 + number / 10, error) for number in range(20)), renewal("ok", success_s)]
+    assert bool(unexplained_errors(History(make_header(1, {}, {}), renewals, [], 30 * 10**9))) == is_reported
