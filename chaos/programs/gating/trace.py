@@ -203,8 +203,8 @@ class Request:
         """Return whether one of two requests may use a table of the other that its own text does not show."""
         if self.has_unknown_tables or other.has_unknown_tables or self.side_writes & other.side_writes:
             return True
-        ours, theirs = self.message.resources, other.message.resources
-        return not (self.side_writes.isdisjoint(theirs) and other.side_writes.isdisjoint(ours))
+        own_tables, other_tables = self.message.resources, other.message.resources
+        return not (self.side_writes.isdisjoint(other_tables) and other.side_writes.isdisjoint(own_tables))
 
     def may_share_data_with(self, other: Request) -> bool:
         """Return False if two requests name different resources or keys."""
