@@ -1,4 +1,4 @@
-"""Tells the followers of quiescent shards that their leader has stepped down, although its node's heartbeats go on.
+"""Tells the followers of quiescent shards that their leader has stepped down, although its node's heartbeats continue.
 
 The heartbeat counts the node's step-downs. When that count changes, followers cannot tell which shard is affected, and
 wake all that the node leads. The leader wakes the same shards, so that their followers hear from it and start no

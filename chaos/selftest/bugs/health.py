@@ -8,7 +8,7 @@ from tenfold.node.placement.health import HealthMonitor
 
 @plant(HealthMonitor, "check", Patch(HealthMonitor, "progress_while_waiting", lambda _: None), faults="stalled-disk")
 def stalled_disk_unnoticed(monitor: HealthMonitor, now: float) -> None:
-    """A node whose disk hangs keeps its idle shards, because its heartbeats go on."""
+    """A node whose disk hangs keeps its idle shards, because its heartbeats continue."""
 
 
 BUGS = collect_bugs(vars())
