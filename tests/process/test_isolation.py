@@ -129,7 +129,7 @@ def test_named_servers_stay_within_reach_and_the_socket_of_postgres_does_not(tmp
     (tmp_path / "pay.yaml").write_text(json.dumps(experiment))
     servers = ["127.0.0.1:9000", "0.0.0.0:9200", "127.0.0.1:63791", POSTGRES_SOCKET]
     run = run_on_host(tmp_path, "tenfold chaos test pay.yaml --nodes 1 --faults none", servers)
-    assert run.exit_code == 0 and run.received.keys() == {"127.0.0.1:9000", "0.0.0.0:9200"}, run
+    assert (run.exit_code, run.received.keys()) == (0, {"127.0.0.1:9000", "0.0.0.0:9200"}), run.output
     assert "POST /charge" in run.received["127.0.0.1:9000"] and "GET /balance" in run.received["127.0.0.1:9000"]
     assert "Host: localhost:9200" in run.received["0.0.0.0:9200"]
 

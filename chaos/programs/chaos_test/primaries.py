@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import NamedTuple
 
+from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.node_roles import PRINCIPAL, read_primary
@@ -41,18 +42,25 @@ async def watching_primary(cluster: ClusterHandle) -> AsyncIterator[list[Primary
 
     has_looked = asyncio.Event()
 
+    async def look_again_soon() -> None:
+        has_looked.set()
+        await asyncio.sleep(POLL_S)
+
+    async def follow(client: Client) -> None:
+        while True:
+            with suppress(TenfoldError):
+                primary = await read_primary(client)
+                if primary and primary.accepts_connections and primary.node != primary_at(terms, time.time()):
+                    terms.append(PrimaryTerm(primary.node, time.time()))
+            await look_again_soon()
+
     async def watch() -> None:
-        while not await has_started():
-            has_looked.set()
-            await asyncio.sleep(POLL_S)
-        async with create_client(cluster, deadline_s=READ_DEADLINE_S, principal=PRINCIPAL) as client:
-            while True:
-                with suppress(TenfoldError):
-                    primary = await read_primary(client)
-                    if primary and primary.accepts_connections and primary.node != primary_at(terms, time.time()):
-                        terms.append(PrimaryTerm(primary.node, time.time()))
-                has_looked.set()
-                await asyncio.sleep(POLL_S)
+        while True:
+            if await has_started():
+                with suppress(TenfoldError):  # The short deadline applies to connecting too.
+                    async with create_client(cluster, deadline_s=READ_DEADLINE_S, principal=PRINCIPAL) as client:
+                        await follow(client)
+            await look_again_soon()
 
     task = asyncio.create_task(watch())
     task.add_done_callback(lambda _: has_looked.set())
