@@ -59,6 +59,23 @@ class Excuses:
             for period in self._during(first_ns, last_ns)
         )
 
+    def were_all_nodes_killed(self, time_ns: int) -> bool:
+        """Return whether no node ran at that time, or at most the grace time earlier.
+
+        The header names only the first nodes, so the answer is False once others have been added.
+        """
+        nodes = self._history.header.cluster.get("nodes")
+        periods = [period for period, _ in self._periods if period.start_ns <= time_ns]
+        if not nodes or not isinstance(nodes, list) or any(period.kind == "add" for period in periods):
+            return False
+        # A node accepts connections as soon as it has restarted, so the time until it has caught up does not count.
+        killed = {
+            period.target
+            for period in periods
+            if period.step.effects & Effect.KILLS and time_ns <= self.deadline_ns(period.end_ns, self._grace_ns)
+        }
+        return killed.issuperset(nodes)
+
     def has_worker_fault(self, name_pattern: str, first_ns: int, last_ns: int) -> bool:
         """Return whether a fault affected a worker process, such as `holder-3` or `service-*`, within the interval."""
         return any(fnmatchcase(period.target, name_pattern) for period in self._during(first_ns, last_ns))

@@ -3,7 +3,7 @@
 The edge is Tenfold's HTTP gateway, which runs on every node. A route tells it to which services (backend processes) it
 forwards the requests for a path. The guarantees are:
 
-- A GET never fails, and its client has to repeat it only if a node was affected by a fault.
+- A GET fails only if no node runs, and its client has to repeat it only if a node was affected by a fault.
 - A successful POST reached a service, and no POST reached services twice.
 - A WebSocket ends only with its node or its service.
 - A service that has left the route gets no new requests.
@@ -52,7 +52,8 @@ NODE_STOPS = Effect.STOPS | Effect.STOPS_CLEANLY
 
 AVAILABLE = Guarantee(
     "available",
-    "A request that can be repeated does not fail, and a WebSocket ends only with its node or service.",
+    "A request that can be repeated does not fail while a node runs, and a WebSocket ends only with its node or "
+    "service.",
     "A GET is answered during or after a fault.",
     ADD_KILLS,
 )
@@ -149,7 +150,7 @@ def _figures(history: History, by_kind: dict[str, list[Operation]]) -> list[tupl
 def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
     """Return whether the outcome of a client's operation is consistent with the guarantees.
 
-    A GET must succeed whatever the faults, and only a fault of a node excuses a retry. Any other operation may also
+    A GET must succeed while any node runs, and only a fault of a node excuses a retry. Any other operation may also
     be unfinished at the end of the run, or fail during a fault. For a WebSocket, that must be a fault of its own node
     or service.
     """
@@ -157,7 +158,7 @@ def _is_acceptable(operation: Operation, faults: Excuses) -> bool:
     end_ns = operation.done_ns
     if operation.f == "get":
         if operation.type != "ok":
-            return False
+            return operation.type == "fail" and faults.were_all_nodes_killed(end_ns)
         return operation.tries == 1 or faults.has_node_fault(NODE_STOPS | Effect.PARTITIONS, start_ns, end_ns)
     if operation.type == "ok" or end_ns == NEVER_NS:
         return True

@@ -73,7 +73,36 @@ def check(requests, faults):
         Operation(index, f, key, type, index, index, int(start_s * SECOND_NS), int(end_s * SECOND_NS), **fields)
         for index, (f, key, start_s, end_s, type, fields) in enumerate([*ROUTE_CHANGES, *requests])
     ]
-    return check_history(history_with_faults(operations, faults), Path("history"))
+    history = history_with_faults(operations, faults)
+    history.header.cluster["nodes"] = ["n1", "n2", "n3"]
+    return check_history(history, Path("history"))
+
+
+def killed(*nodes):
+    return "; ".join(f"10-10.1 kill {node}; 10.1-13.2 restart {node}; 17 recovered {node}" for node in nodes)
+
+
+@pytest.mark.parametrize("at_s", [12.8, 13.4])
+def test_a_get_may_fail_while_no_node_runs(at_s):
+    """A client gives up after two seconds, and notices that a little after its last try."""
+    assert not check([interrupted("get", "1", at_s)], killed("n1", "n2", "n3")).violations
+
+
+@pytest.mark.parametrize(
+    ("at_s", "faults"),
+    [
+        (12.8, killed("n2", "n3")),
+        (12.8, f"{killed('n2', 'n3')}; 9-9 pause n1; 14-14 resume n1"),
+        (12.8, f"{killed('n2', 'n3')}; 5-5 kill n1; 6-7 restart n1; 15 recovered n1"),
+        (12.8, f"{killed('n1', 'n2', 'n3')}; 1-2 add n4"),
+        (9.9, killed("n1", "n2", "n3")),
+        (15, killed("n1", "n2", "n3")),
+    ],
+    ids=["a majority", "one is paused", "one has restarted", "one was added", "before", "while they catch up"],
+)
+def test_a_get_must_not_fail_while_a_node_runs(at_s, faults):
+    (violation,) = check([interrupted("get", "1", at_s)], faults).violations
+    assert "get 1 failed: cut" in violation
 
 
 @pytest.mark.parametrize(
