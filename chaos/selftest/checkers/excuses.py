@@ -60,21 +60,38 @@ class Excuses:
         )
 
     def were_all_nodes_killed(self, time_ns: int) -> bool:
-        """Return whether no node ran at that time, or at most the grace time earlier.
-
-        The header names only the first nodes, so the answer is False once others have been added.
-        """
-        nodes = self._history.header.cluster.get("nodes")
+        """Return whether no node ran at that time, or at most the grace time earlier."""
         periods = [period for period, _ in self._periods if period.start_ns <= time_ns]
-        if not nodes or not isinstance(nodes, list) or any(period.kind == "add" for period in periods):
-            return False
         # A node accepts connections as soon as it has restarted, so the time until it has caught up does not count.
         killed = {
             period.target
             for period in periods
             if period.step.effects & Effect.KILLS and time_ns <= self.deadline_ns(period.end_ns, self._grace_ns)
         }
-        return killed.issuperset(nodes)
+        members = self._members_at(time_ns)
+        return members is not None and killed >= members
+
+    def _members_at(self, time_ns: int) -> set[str] | None:
+        """Return the nodes of the cluster at that time, or None if the history does not name them all.
+
+        The header names the first nodes. The nodes of an `add` step are named by the `rebalance` step that follows it.
+        """
+        first_nodes = self._history.header.cluster.get("nodes")
+        if not first_nodes or not isinstance(first_nodes, list):
+            return None
+        members = set(first_nodes)
+        has_unnamed_nodes = False
+        for event in self._history.faults:
+            if event.time > time_ns or event.node is None:
+                continue
+            if event.f == "add":
+                has_unnamed_nodes = True
+            elif event.f == "rebalance" and has_unnamed_nodes:
+                members.update(event.node.split(", "))
+                has_unnamed_nodes = False
+            elif event.f == "remove" and event.type == "ok":
+                members.discard(event.node)
+        return None if has_unnamed_nodes else members
 
     def has_worker_fault(self, name_pattern: str, first_ns: int, last_ns: int) -> bool:
         """Return whether a fault affected a worker process, such as `holder-3` or `service-*`, within the interval."""

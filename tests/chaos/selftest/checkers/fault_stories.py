@@ -12,7 +12,7 @@ def history_with_faults(operations, story, **options):
     """
     faults, lags = [], []
     for step in filter(None, story.split(";")):
-        span, f, *target = step.split()
+        span, f, *target = step.strip().split(maxsplit=2)
         *start_ns, end_ns = (int(float(time_s) * SECOND_NS) for time_s in span.split("-"))
         if f == "stall":
             lags.append(Event(0, end_ns, "watch", "info", "lag", lag_ms=(end_ns - start_ns[0]) // 10**6))

@@ -105,6 +105,21 @@ def test_a_get_must_not_fail_while_a_node_runs(at_s, faults):
     assert "get 1 failed: cut" in violation
 
 
+MEMBERSHIP_ROUND = (
+    "1-2 add 2 nodes; 2-3 rebalance n4, n5; 3-3 kill n1; 3-4 repair n1; 4-5 remove n1; 5-6 drain n4; 6-7 remove n4"
+)
+
+
+def test_a_get_may_fail_while_no_node_runs_after_the_members_have_changed():
+    assert not check([interrupted("get", "1", 12.8)], f"{MEMBERSHIP_ROUND}; {killed('n2', 'n3', 'n5')}").violations
+
+
+@pytest.mark.parametrize("nodes", [("n2", "n3"), ("n3", "n5")], ids=["an added node runs", "a first node runs"])
+def test_a_get_must_not_fail_while_a_node_runs_after_the_members_have_changed(nodes):
+    (violation,) = check([interrupted("get", "1", 12.8)], f"{MEMBERSHIP_ROUND}; {killed(*nodes)}").violations
+    assert "get 1 failed: cut" in violation
+
+
 @pytest.mark.parametrize(
     "faults",
     [
