@@ -48,8 +48,8 @@ from tenfold.client.cli.lookup import (
     DEFAULT_DIRECTORY,
     connect,
     default_directory,
-    describe_location,
     open_cluster,
+    report_location,
     require_local,
 )
 from tenfold.client.cli.output import (
@@ -59,7 +59,6 @@ from tenfold.client.cli.output import (
     Output,
     error_name,
     fail,
-    note,
     run_command,
 )
 from tenfold.client.cli.typer_classes import Command, Group
@@ -80,8 +79,8 @@ Arguments = dict[str, Any]
 """Values by parameter name. Their types differ from command to command."""
 
 DEFAULT_DEADLINE_S = 10.0
-BULK_DELETIONS = ("drop", "purge")
-"""Every service's commands of these names report their cluster, since the user may have meant another one."""
+BULK_COMMANDS = ("drop", "dump", "invalidate", "purge")
+"""In every service, the commands of these names delete or back up data in bulk, and therefore report their cluster."""
 
 Dir = Annotated[Path, typer.Option("--dir", help="Use the cluster in this directory, and not that of TENFOLD_ADDRESS.")]
 Deadline = Annotated[float, typer.Option("--deadline", help="Give up on an operation after this many seconds.")]
@@ -209,8 +208,8 @@ def _build_callback(function: CommandFunction, interrupted: str) -> Callable[...
                     has_default = parsed["deadline"] == DEFAULT_DEADLINE_S and not was_passed(context, "deadline")
                     client = connect(parsed["directory"], None if has_default else parsed["deadline"])
                     connections["client"] = await stack.enter_async_context(client)
-                if connections and context.info_name in BULK_DELETIONS:
-                    note(f"using the cluster {describe_location(parsed['directory'])}")
+                if connections and context.info_name in BULK_COMMANDS:
+                    report_location(parsed["directory"])
                 return await function(**arguments, **connections) or 0
 
     def callback(context: typer.Context, **parsed: Any) -> int:

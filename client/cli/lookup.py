@@ -16,7 +16,7 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING
 
-from tenfold.client.cli.output import Exit, fail
+from tenfold.client.cli.output import Exit, fail, note
 from tenfold.cluster.faults.journal import is_journal_kept
 from tenfold.cluster.remote.target import RemoteTarget, target_in_directory, target_in_environment
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
@@ -83,6 +83,11 @@ def describe_location(directory: Path) -> str:
     """Return where the command's cluster is, to follow the words "the cluster" in a message."""
     target = find_remote(directory)
     return f"at {','.join(target.addresses)}" if target and not target.directory else f"in {directory.resolve()}"
+
+
+def report_location(directory: Path) -> None:
+    """Name the cluster on stderr before its data is deleted or backed up, since the user may have meant another one."""
+    note(f"using the cluster {describe_location(directory)}")
 
 
 def require_local(directory: Path, command_path: str) -> None:

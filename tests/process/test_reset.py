@@ -166,11 +166,22 @@ def test_every_service_is_empty_and_its_names_are_free_again_also_with_a_node_do
 
 @pytest.mark.long
 def test_commands_that_delete_or_back_up_data_name_their_cluster(cluster, client, tmp_path):
-    def output(*words):
-        command = [*TENFOLD, *words, "--dir", cluster.layout.root]
-        return subprocess.check_output(command, cwd=tmp_path, stderr=subprocess.STDOUT, text=True)
+    def run(line, check=True):
+        command = [*TENFOLD, *line.split(), "--dir", cluster.layout.root]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=check)
 
+    location = f"the cluster in {cluster.layout.root}"
     client.queue.create("jobs")
-    for line in ("queue purge jobs", "backup file", "reset --yes"):
-        assert f"the cluster in {cluster.layout.root}" in output(*line.split()), line
-    assert f"give them --dir {cluster.layout.root}" in output("env")
+    client.blob.create("photos")
+    # Scripts read the standard output of these.
+    for line in ("queue purge jobs", "blob rm -r photos", "cache run flushall", "cache invalidate --tag t", "kv dump"):
+        process = run(line)
+        assert location in process.stderr and location not in process.stdout, line
+    # The cluster comes first, so it is named also if it lacks what the user meant.
+    for line in ("node remove n9", "sql dump missing", "sql load missing"):
+        assert location in run(line, check=False).stderr, line
+    for line in ("backup file", "reset --yes"):
+        assert location in run(line).stdout, line
+    assert not run("cache run get key").stderr
+    process = run("env")
+    assert f"give them --dir {cluster.layout.root}" in process.stdout + process.stderr

@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from tenfold.client.blob import Blob
-from tenfold.client.cli.command import command, method_command
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, method_command
 from tenfold.client.cli.commands.blob.copying import ObjectPath, parse_object_path, plan_copies, run_copies
+from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.values import JsonObject, format_cell, format_duration, parse_age, parse_duration, to_document
 from tenfold.client.core.pipes import read_pipe
@@ -196,6 +197,7 @@ async def rm(
     recursive: Recursive = False,
     version: Version = "",
     versions: Versions = False,
+    directory: Dir = DEFAULT_DIRECTORY,
 ) -> None:
     """Delete an object, or all objects under a prefix.
 
@@ -206,6 +208,7 @@ async def rm(
         raise typer.BadParameter("names a version of one object; omit --recursive", param_hint="--version")
     blob = client.blob
     if recursive:
+        report_location(directory)
         entries = blob.scan(where.bucket, where.folder, versions=versions)
         # Deleting an entry removes exactly that version. Deleting a key keeps the object's old versions.
         targets = [entry if versions else entry.key async for entry in entries]

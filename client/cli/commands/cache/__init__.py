@@ -17,7 +17,8 @@ from msgspec.structs import asdict
 
 from tenfold.client.cache import REMOVAL_CAUSES, Cache, Settings, Stats
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
-from tenfold.client.cli.command import command, method_command
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, method_command
+from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.monitor import Every, Iterations, JsonLines, Report, print_reports
 from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.cli.values import Json, JsonObject, bytes_field, parse_duration, parse_text, parse_text_or_stdin
@@ -184,12 +185,15 @@ async def run(
         list[bytes], typer.Argument(metavar="WORD...", parser=parse_text, help="The command and its arguments.")
     ],
     db: Database = 0,
+    directory: Dir = DEFAULT_DIRECTORY,
 ) -> None:
     """Send one Redis command, and print its reply.
 
     For example, run `tenfold cache run SET greeting hello`. Each element of a list gets a line, a missing value is
     `(nil)`, and bytes that are not UTF-8 are escaped.
     """
+    if words[0].upper() in (b"FLUSHALL", b"FLUSHDB"):
+        report_location(directory)
     reply = _decode(await client.cache.run(*words, db=db))
     output.result({"reply": reply}, _format_reply(reply))
 

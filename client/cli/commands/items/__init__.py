@@ -21,6 +21,7 @@ from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.values import JsonObject
 from tenfold.client.items import Items
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.formats.dynamodb_values import decode_value
 
 if TYPE_CHECKING:
@@ -326,4 +327,4 @@ async def dump(
     JSON.
     """
     count = await _print_items(client.items.table(table).scan(), output, typed=typed)
-    note(f"{count} items")
+    note(format_count(count, "item"))

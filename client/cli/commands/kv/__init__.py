@@ -25,6 +25,7 @@ from tenfold.client.cli.interrupts import clear_cancellation
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.values import bytes_field, parse_text, parse_text_or_stdin
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX, TenfoldError
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.types import AGE_UNKNOWN_MS
 
 if TYPE_CHECKING:
@@ -400,4 +401,4 @@ async def dump(
     async for item in items:
         sys.stdout.buffer.write(item.value + b"\n")
         record_count += 1
-    note(f"{record_count} records")
+    note(format_count(record_count, "record"))

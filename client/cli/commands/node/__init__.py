@@ -15,7 +15,8 @@ import typer
 
 from tenfold.client.cli.cluster.options import parse_zones
 from tenfold.client.cli.cluster.rebalance import rebalance_with_progress, show_moves
-from tenfold.client.cli.command import command
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
+from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, error_name, fail, note
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.errors import Code, TenfoldError
@@ -120,6 +121,7 @@ async def remove(
     output: Output,
     node: Name,
     drain: Annotated[bool, typer.Option("--drain", help="Drain the node first.")] = False,
+    directory: Dir = DEFAULT_DIRECTORY,
 ) -> None:
     """Remove a drained node from the cluster and delete its data.
 
@@ -127,6 +129,7 @@ async def remove(
     `tenfold up --repair-after`. Pass --drain to rebuild them now. On several hosts, the node is stopped and its
     directory stays.
     """
+    report_location(directory)
     try:
         moved = await _drain_with_progress(cluster, node) if drain else 0
         await cluster.remove(node)

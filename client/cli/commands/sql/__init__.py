@@ -27,6 +27,7 @@ from tenfold.client.cli.commands.sql.programs import (
     explain_unavailable,
 )
 from tenfold.client.cli.commands.sql.restore import restore_backup
+from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, fail
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 
@@ -91,7 +92,9 @@ def dump(arguments: ProgramArguments = None, directory: Dir = DEFAULT_DIRECTORY)
     """
     if sys.stdout.isatty():
         fail(Exit.USAGE, "standard output is a terminal; redirect it, as in `tenfold sql dump > FILE`")
-    exec_program("pg_dump", describe_cluster(directory), ["--format=custom", *(arguments or [])])
+    cluster = describe_cluster(directory)
+    report_location(directory)
+    exec_program("pg_dump", cluster, ["--format=custom", *(arguments or [])])
 
 
 @command(app, context_settings=FORWARD_UNKNOWN_OPTIONS)
@@ -118,7 +121,9 @@ def load(
     """
     options = list(arguments or [])
     database = options.pop(0) if options and not options[0].startswith("-") else ""
-    return restore_backup(file, database, options, build_environment(describe_cluster(directory)))
+    cluster = describe_cluster(directory)
+    report_location(directory)
+    return restore_backup(file, database, options, build_environment(cluster))
 
 
 @command(app)
