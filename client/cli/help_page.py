@@ -22,6 +22,8 @@ WIDTH_MAX = 110
 NAME_WIDTH_MAX = 22
 """This leaves two thirds of 80 columns for the text."""
 GAP = "  "
+PYTHON_LIST_TYPE = re.compile(r" <list\[\w+\]>")
+"""Typer appends this to the name of an argument that takes several values."""
 
 
 class Row(NamedTuple):
@@ -54,7 +56,9 @@ def _sections(command: TyperCommand | TyperGroup, context: Any, parameters: Sequ
     for kind, default_heading in (("argument", "Arguments"), ("option", "Options")):
         for parameter in parameters:
             if parameter.param_type_name == kind and (record := parameter.get_help_record(context)):
-                sections.setdefault(_heading(parameter, default_heading), []).append(Row(*record))
+                name, text = record
+                row = Row(PYTHON_LIST_TYPE.sub("", name), text)
+                sections.setdefault(_heading(parameter, default_heading), []).append(row)
     return sections
 
 

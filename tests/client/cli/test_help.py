@@ -54,6 +54,7 @@ def test_every_help_page_fits_80_columns_and_shows_each_option_whole(capsys, mon
         options = [option for option in command.params if option.param_type_name == "option" and not option.hidden]
         names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
         assert names <= set(re.findall(r"[\w-]+", page)) and "│" not in page, path
+        assert "<list[" not in page, path
 
 
 def test_chaos_run_shows_its_presets_and_options(capsys):
