@@ -217,7 +217,7 @@ class PlacementDriver:
                 if not self._meta.term:
                     return
             else:
-                log.info("done", **_log_fields(command))
+                log.info("placement command applied", **_log_fields(command))
                 if command.HasField("add_replica"):
                     _log_move(command.add_replica, decision.waiting, result.epoch)
 

@@ -291,7 +291,7 @@ class Reconciler:
         except (NotLeader, ConfigurationRefused) as error:
             log.info("step refused", shard=replica.shard, step=str(step), reason=str(error))
             return
-        log.info("step", shard=replica.shard, step=str(step), row_version=row.version)
+        log.info("reconfiguration step", shard=replica.shard, step=str(step), row_version=row.version)
         replica.mark_dirty()
 
     def _leave_slow_node(self, replica: Replica, row: Shard, now: float, up: Set[str]) -> bool:

@@ -471,7 +471,7 @@ class Member:
         self._lease.end_bootstrap()
         state = msgspec.structs.replace(state, open=True, bootstrapped=True)
         await self._write_state(state, state_version)
-        log.info("open", term=state.term)
+        log.info("postgres primary accepts clients", term=state.term)
         return state
 
     async def _write_state(self, state: State, replaced_version: int) -> int:
@@ -530,7 +530,7 @@ class Member:
         self.server.configure(election.synchronous_standby_names(state.voters, self.node))
         state_version = await self._write_state(state, replaced_version)
         self._phase = Phase.AWAITING_QUORUM
-        log.info("voters", voters=state.voters)
+        log.info("postgres voters changed", voters=state.voters)
         return state_version
 
     async def _step_down(self, shutdown_signal: signal.Signals = signal.SIGQUIT) -> None:

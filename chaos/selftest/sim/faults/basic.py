@@ -132,7 +132,7 @@ def _block_and_describe(toolkit: FaultToolkit, links: Links, for_s: float, descr
     """
     any_open = any(not toolkit.cluster.network.link(*link).blocked for link in links)
     toolkit.block(links, for_s)
-    return f"{description} for {for_s}" if any_open else ""
+    return f"{description} for {for_s} s" if any_open else ""
 
 
 def partition_pair(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -154,7 +154,7 @@ def isolate_leader(toolkit: FaultToolkit, fault: Fault) -> str:
     name = toolkit.pick_leader(fault)
     clients_stay_connected = fault.draws[2] < CLIENTS_STAY_CONNECTED_SHARE
     hosts = list(toolkit.cluster.hosts) if clients_stay_connected else toolkit.all_hosts()  # including the leader
-    summary = f"isolate {name} from {len(hosts) - 1}"
+    summary = f"isolate {name} from {len(hosts) - 1} other hosts"
     description = _block_and_describe(toolkit, both_ways(name, hosts), fault.for_s, summary)
     rng = rng_for(fault)
     if not description or rng.random() >= FIREWALL_SHARE:
@@ -221,7 +221,7 @@ def linger_connections(toolkit: FaultToolkit, fault: Fault) -> str:
     """
     node, peer = _pick_node_and_peer(toolkit, fault)
     toolkit.cluster.network.linger(node, peer, fault.for_s)
-    return f"connections of {node} and {peer} linger for {fault.for_s}"
+    return f"connections of {node} and {peer} linger for {fault.for_s} s"
 
 
 def clog_links(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
@@ -230,7 +230,7 @@ def clog_links(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     links = both_ways(name, toolkit.all_hosts())
     rng = rng_for(fault)
     deadline = toolkit.loop.now + fault.for_s
-    toolkit.record(fault.kind, f"links of {name} clog for {fault.for_s}")
+    toolkit.record(fault.kind, f"links of {name} clog for {fault.for_s} s")
     while toolkit.loop.now < deadline:
         clogged = rng.sample(links, 1 + rng.randrange(len(links)))
         toolkit.block(clogged, CLOG_S_MIN * CLOG_RANGE_FACTOR ** rng.random())
@@ -249,7 +249,7 @@ def slow_links(toolkit: FaultToolkit, fault: Fault) -> str:
 
     set_slowdown(factor)
     toolkit.undo_after(fault.for_s, lambda: set_slowdown(1.0))
-    return f"links of {name} {factor:.1f} times slower for {fault.for_s}"
+    return f"links of {name} {factor:.1f} times slower for {fault.for_s} s"
 
 
 # -- disks and clocks --------------------------------------------------------------------------------------------------
@@ -261,14 +261,14 @@ def slow_disk(toolkit: FaultToolkit, fault: Fault) -> str:
     storage = toolkit.host(name).storage
     storage.slowdown = SLOWDOWN_MAX ** fault.draws[2]
     toolkit.undo_after(fault.for_s, lambda: setattr(storage, "slowdown", 1.0))
-    return f"disk of {name} {storage.slowdown:.1f} times slower for {fault.for_s}"
+    return f"disk of {name} {storage.slowdown:.1f} times slower for {fault.for_s} s"
 
 
 def stall_disk(toolkit: FaultToolkit, fault: Fault) -> str:
     """Keep a leader's syncs from finishing for as long as the fault lasts."""
     name = toolkit.pick_leader(fault)
     toolkit.host(name).storage.stalled_until = toolkit.loop.now + fault.for_s
-    return f"disk of {name} stalls for {fault.for_s}"
+    return f"disk of {name} stalls for {fault.for_s} s"
 
 
 def stall_state(toolkit: FaultToolkit, fault: Fault) -> str:
@@ -281,7 +281,7 @@ def fill_disk(toolkit: FaultToolkit, fault: Fault) -> str:
     name = toolkit.pick_leader(fault)
     free_bytes = int(fault.draws[2] * FULL_DISK_FREE_BYTES_MAX)
     toolkit.undo_after(fault.for_s, toolkit.target.limit_disk(toolkit.host(name), free_bytes))
-    return f"disk of {name} is full for {fault.for_s}"
+    return f"disk of {name} is full for {fault.for_s} s"
 
 
 def fail_sync(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
@@ -307,7 +307,7 @@ def fail_reads(toolkit: FaultToolkit, fault: Fault) -> str:
     crash_description = ""
     if fault.draws[1] < RESTART_WHEN_UNREADABLE_SHARE:
         crash_description = toolkit.crash(name, Termination.KILL, fault.for_s / 2)
-    return f"the disk of {name} cannot be read for {fault.for_s}; {crash_description}"
+    return f"the disk of {name} cannot be read for {fault.for_s} s; {crash_description}"
 
 
 def jump_wall_clock(toolkit: FaultToolkit, fault: Fault) -> str:

@@ -133,7 +133,7 @@ def _partition(toolkit: FaultToolkit, side: list[str], for_s: float, *, one_way:
     if not one_way:
         links += [(target, source) for source, target in links]
     toolkit.block(links, for_s)
-    return f"{side} {'not heard by' if one_way else 'cut off from'} {others} for {for_s}"
+    return f"{side} {'not heard by' if one_way else 'cut off from'} {others} for {for_s} s"
 
 
 def _old_majority(old: list[str], new: list[str], rng: random.Random) -> list[str]:

@@ -78,7 +78,7 @@ def provoke_rival_candidate(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     restarts_voter = rng.random() >= NO_RESTART_SHARE
     restart_lead_s = rng.uniform(*RESTART_LEAD_S) if restarts_voter else 0.0
     restart_s = rng.uniform(*QUICK_RESTART_S)
-    toolkit.record(fault.kind, f"{leader} is asked nothing, and {rival} is cut off from it, for {fault.for_s}")
+    toolkit.record(fault.kind, f"{leader} is asked nothing, and {rival} is cut off from it, for {fault.for_s} s")
     yield rng.uniform(*QUIESCE_S)
     if toolkit.loop.now >= deadline:
         return
@@ -127,7 +127,7 @@ def outlast_client_sessions(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     session_s = toolkit.cluster.limits.session_expiry_ms / 1000
     absence_s = min(CLIENT_ABSENCE_S_MAX, session_s * rng.uniform(*CLIENT_ABSENCE_SESSIONS))
     unblock_replies = toolkit.block(reply_links, absence_s)
-    toolkit.record(fault.kind, f"{', '.join(victims)} hear nobody for {absence_s}, and soon cannot ask either")
+    toolkit.record(fault.kind, f"{', '.join(victims)} hear nobody for {absence_s} s, and soon cannot ask either")
     yield rng.uniform(*SECOND_STEP_DELAY_S)
     toolkit.block([(client, node) for node, client in reply_links], absence_s)
     yield absence_s * ABSENCE_RESET_FRACTION
@@ -194,7 +194,7 @@ def _mute_leader_during_snapshot(
     leader = yield from toolkit.wait_for(find_sending_leader, deadline, SNAPSHOT_POLL_S)
     if leader:
         toolkit.block([(leader, name) for name in toolkit.other_nodes(leader)], mute_s)
-        toolkit.record(fault.kind, f"{leader} is heard by nobody for {mute_s}, in the middle of a snapshot")
+        toolkit.record(fault.kind, f"{leader} is heard by nobody for {mute_s} s, in the middle of a snapshot")
 
 
 def deliver_stale_replies(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
@@ -211,7 +211,7 @@ def deliver_stale_replies(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     for follower in followers:
         after_pause_s = log_uniform(rng, *STALE_REPLY_DELAY_S)
         toolkit.block([(follower, leader)], before_pause_s + pause_s + after_pause_s)
-    toolkit.record(fault.kind, f"answers to {leader} are held up until it was paused for {pause_s}")
+    toolkit.record(fault.kind, f"answers to {leader} are held up until it was paused for {pause_s} s")
     yield before_pause_s
     if description := toolkit.pause(leader, pause_s):
         # Mute the leader towards its followers until the last old reply has arrived.
@@ -229,7 +229,7 @@ def drop_follower_replies(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
     rng = rng_for(fault)
     hits_one_follower = fault.draws[2] < ONE_FOLLOWER_SHARE
     deadline = toolkit.loop.now + fault.for_s
-    toolkit.record(fault.kind, f"answers to the leader of shard {shard} are lost now and then for {fault.for_s}")
+    toolkit.record(fault.kind, f"answers to the leader of shard {shard} are lost now and then for {fault.for_s} s")
     while toolkit.loop.now < deadline:
         if toolkit.cluster.leader(shard) is None:
             yield min(BETWEEN_DROPS_S)

@@ -198,14 +198,14 @@ class FaultToolkit:
     def crash(self, name: str, how: Termination, for_s: float) -> str:
         """Kill a node or cut its power, and boot it again after `for_s`."""
         self._stop(PowerCut if how is Termination.POWER else Kill, name, for_s)
-        return f"{how} {name} for {for_s}"
+        return f"{how} {name} for {for_s} s"
 
     def pause(self, name: str, for_s: float) -> str:
         """Pause a node's process. Return "" if it is down or already paused."""
         if name not in self.cluster.running_nodes() or name in self.target.paused:
             return ""
         self._stop(Pause, name, for_s)
-        return f"pause {name} for {for_s}"
+        return f"pause {name} for {for_s} s"
 
     def _stop(self, kind: type[NodeFault], name: str, for_s: float) -> None:
         """Inject a fault that stops a node. It is not undone if the node has a new process by then."""
@@ -231,7 +231,7 @@ class FaultToolkit:
         state = self.host(name).storage.state
         state.stalled = True
         self.undo_after(for_s, lambda: setattr(state, "stalled", False))
-        return f"state of {name} stalls for {for_s}"
+        return f"state of {name} stalls for {for_s} s"
 
     def skew_clock(self, name: str, rate: float, for_s: float) -> None:
         """Run a node's clock at `rate` times true time."""
@@ -257,4 +257,4 @@ class FaultToolkit:
     def partition(self, name: str, others: Sequence[str], for_s: float) -> str:
         """Block both directions between a node and `others`."""
         self.block(both_ways(name, others), for_s)
-        return f"{name} is cut off from {others} for {for_s}"
+        return f"{name} is cut off from {others} for {for_s} s"

@@ -320,7 +320,7 @@ def _attack(toolkit: FaultToolkit, action: str, victim: str, for_s: float, rng: 
     others = toolkit.other_nodes(victim)
     if action == "mute":
         toolkit.block([(victim, other) for other in others], for_s)
-        return f"{victim} is heard by nobody for {for_s}"
+        return f"{victim} is heard by nobody for {for_s} s"
     if action == "strand":
         return toolkit.partition(victim, others[1:], for_s)  # the first of the others stays reachable
     return toolkit.partition(victim, others, for_s)  # "isolate"
@@ -353,7 +353,7 @@ def isolate_slow_leader(toolkit: FaultToolkit, fault: Fault) -> str:
     if fault.draws[2] < INBOUND_ONLY_SHARE:
         toolkit.block([(name, leader) for name in others], fault.for_s)
         clock_note = ", and its clock is slow" if skews_clocks else ""
-        return f"{leader} receives no messages for {fault.for_s}{clock_note}"
+        return f"{leader} receives no messages for {fault.for_s} s{clock_note}"
     return toolkit.partition(leader, others, fault.for_s)
 
 
@@ -364,4 +364,4 @@ def delay_follower_replies(toolkit: FaultToolkit, fault: Fault) -> str:
     step_s = fault.for_s / REPLY_DELAY_STEPS
     for position, name in enumerate(others, start=1):
         toolkit.block([(name, leader)], step_s * position)
-    return f"answers to {leader} are held up for {step_s} to {step_s * len(others)}"
+    return f"answers to {leader} are held up for {step_s} to {step_s * len(others)} s"
