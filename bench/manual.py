@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from tenfold.bench.labels import LABELS, label_of
+from tenfold.bench.replication.findings import TOLERANCE
 from tenfold.bench.report import Document
 
 TARGET_COLUMNS = ("what was measured", "result", "lowest and highest round", "better if")
@@ -73,7 +74,8 @@ def _render_introduction(report: Document) -> str:
     return (
         f"These figures are from {machine['cpus']} cores, Python {machine['python']}, and a disk that syncs in "
         f"{report['disk_fsync_ms']:.2f} ms. The lowest and the highest round are in parentheses.\n"
-        f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within the tolerance."
+        f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within {TOLERANCE} of "
+        "the theoretical minimum plus the latency without delay."
     )
 
 
