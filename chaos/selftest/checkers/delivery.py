@@ -382,7 +382,9 @@ def _find_double_commits(receives: ByItem, acks: ByItem) -> Iterator[Witness]:
         deliveries = receives.get(item, ())
         if len(commits) > 1 and deliveries and all(delivery.hidden_ms is None for delivery in deliveries):
             certain = [commit for commit in commits if _is_certain_ack(commit, item)]
-            if len(certain) > 1 and deliveries[-1].invoked_ns < certain[0].done_ns:
+            # `acks` lists a commit once for each mention of the item.
+            are_separate_commits = any(commit is not certain[0] for commit in certain)
+            if are_separate_commits and deliveries[-1].invoked_ns < certain[0].done_ns:
                 yield Witness(f"{item} was committed by two members", [*deliveries, *certain])
 
 

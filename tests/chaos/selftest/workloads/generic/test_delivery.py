@@ -132,6 +132,12 @@ def test_two_members_of_a_group_never_both_commit_an_item():
     assert check_delivery(parse_story(story + END), Path()).violations == ["lane/1: a.1 was committed by two members"]
 
 
+def test_an_item_that_one_member_gets_twice_is_not_blamed_on_two_members():
+    story = "0-1 send a.1 | 2-3 take a.1+a.1 loose | 4-5 done a.1+a.1"
+    (violation,) = check_delivery(parse_story(story + END), Path()).violations
+    assert violation == "lane/1: a.1 was delivered twice in one response"
+
+
 def test_items_of_a_batch_are_counted_and_checked_separately():
     """One of three acknowledged items had gone to another consumer, which acknowledges it too."""
     history = parse_story(
