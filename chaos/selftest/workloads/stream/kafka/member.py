@@ -16,7 +16,7 @@ from __future__ import annotations
 import select
 import sys
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count, islice
 from random import Random
 from typing import Any, NamedTuple
@@ -406,10 +406,23 @@ def _create_topics(config: MemberConfig, settings: ClientSettings) -> None:
         created.result()
 
 
+def _commit_initial_offsets(config: MemberConfig, settings: ClientSettings) -> None:
+    """Commit offset 0 of each partition for the readers' group, so that no reader applies `auto.offset.reset`.
+
+    If a partition is revoked while librdkafka looks up its earliest offset, it repeats the lookup and fetches anyway
+    (`rd_kafka_toppar_handle_Offset`). When the partition is assigned again, it can deliver those records and then start
+    over, which would look like a duplicate from the cluster. Raises KafkaException.
+    """
+    offsets = [TopicPartition(config.topic, partition, 0) for partition in range(config.partitions)]
+    with closing(Consumer(settings | {"group.id": config.topic})) as consumer:
+        consumer.commit(offsets=offsets, asynchronous=False)
+
+
 def produce(config: MemberConfig, workload: BaseWorkload, settings: ClientSettings) -> None:
-    """Write to all partitions until stdin ends. The first worker also creates the topics."""
+    """Write to all partitions until stdin ends. The first worker also creates the topics and the group."""
     if config.number == 1:
         _create_topics(config, settings)
+        _commit_initial_offsets(config, settings)
     if config.uses_transactions:
         settings |= {
             "transactional.id": f"{config.topic}/{config.number}",
