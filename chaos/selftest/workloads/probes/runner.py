@@ -45,6 +45,7 @@ class ProbeRunner(BaseWorkload):
         super().__init__(recorder)
         self._probes = [probe for probe in probes if probe.unless_fault not in faults]
         self._exercised: set[Probe] = set()
+        self._violated: set[Probe] = set()
         self._create_client = create_client
         self._seed = seed
         self._faults = faults
@@ -55,14 +56,17 @@ class ProbeRunner(BaseWorkload):
         self.wanted_shards: Collection[int] = set(self._fixed_shards.values()) or range(1, shards + 1)
 
     async def prepare(self, failover: Failover) -> None:
-        """Start the probes that suit this failover, and return when they are ready for the fault."""
+        """Start the probes that suit this failover, and return when they are ready for the fault.
+
+        A probe that has found a violation is not repeated. Its result is final, and it may take a minute to establish.
+        """
         self._failovers.append(failover)
         for probe in self._probes:
             shard = self._fixed_shards.get(probe.name, failover.shards[0])
             lacks_its_fault = (probe.asks_deposed and not failover.is_pause) or (
                 probe.needs_crash and failover.is_clean
             )
-            if shard in failover.shards and not lacks_its_fault:
+            if shard in failover.shards and not lacks_its_fault and probe not in self._violated:
                 prefix = f"probe-{self._seed}-{len(self._trials)}"
                 asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
                 calls = CallRecorder(self.recorder, len(self._trials) + 1)
@@ -93,6 +97,7 @@ class ProbeRunner(BaseWorkload):
                 trial.calls.attach(trial.client, probe.guarantee.service)
                 await probe.scenario(trial)
         except Violated as violation:
+            self._violated.add(probe)
             record("fail", note=str(violation), lost_writes=violation.lost)
         except (NoOccasion, OSError) as obstacle:
             if limit.expired():

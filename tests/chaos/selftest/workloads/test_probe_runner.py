@@ -1,0 +1,22 @@
+"""Which probes run again in a later failover."""
+
+from unittest.mock import AsyncMock, MagicMock, Mock
+
+import pytest
+
+from tenfold.chaos.nemesis.failover import Failover
+from tenfold.chaos.selftest.workloads.probes import runner
+from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Violated
+from tenfold.chaos.selftest.workloads.queue.probes import REDELIVERED
+
+
+@pytest.mark.parametrize(("error", "trials"), [(None, 3), (NoOccasion("too late"), 3), (Violated("lost"), 1)])
+async def test_a_probe_is_repeated_until_it_finds_a_violation(error, trials, monkeypatch):
+    monkeypatch.setattr(runner, "CallRecorder", Mock())
+    scenario = AsyncMock(side_effect=error)
+    probe = Probe(REDELIVERED, scenario, "messages returned")
+    probes = runner.ProbeRunner(Mock(), [probe], MagicMock, shards=1, seed=1, faults=["kill"])
+    for _ in range(3):
+        await probes.prepare(Failover("n1", [1]))
+        await probes.read_back()
+    assert scenario.await_count == trials
