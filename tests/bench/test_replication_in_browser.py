@@ -41,7 +41,9 @@ def test_the_page_draws_every_chart_by_itself(page, tmp_path):
     page.goto(path.as_uri())
     expect(page.locator("header.verdict")).to_contain_text("a put takes 43.0 ms instead of 3.0 ms")
     expect(page.locator("header.verdict")).not_to_contain_text(re.compile("rounds|confidence|tolerance"))
-    assert page.evaluate("document.documentElement.scrollHeight") < 4000
+    for section in sections:
+        card = page.locator("section", has_text=section.question)
+        expect(card.locator(".chart:visible, table:visible"), section.question).to_have_count(1)
     for summary in page.locator("section > details > summary").all():
         summary.click()
     expect(page.locator(".chart:has(.chart-dot)")).to_have_count(sum(map(len, PLAN.sweeps().values())))
