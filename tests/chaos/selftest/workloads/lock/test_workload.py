@@ -31,7 +31,8 @@ def test_the_workload_covers_every_operation_and_option() -> None:
     assert calls >= {(f, "ok") for f in ("acquire", "renew", "release", "end", "force", "put", "believe", "get")}
     assert ("put", "fail") in calls, "zombies write, and are refused"
     requests = [call.lock_request for call in history.operations if call.f in ("acquire", "put") and call.type == "ok"]
-    assert {request.mode for request in requests} >= {"exclusive", "shared", "holder", "confirm"}
+    assert {request.mode for request in requests} >= {"exclusive", "shared"}
+    assert {request.fence for request in requests} >= {"holder", "confirm"}
     for option in ("reentrant", "delay_ms", "wait_ms"):
         assert any(getattr(request, option) for request in requests), option
     assert any(call.lock_reply.queued for call in history.operations if call.f == "acquire" and call.type == "ok")
