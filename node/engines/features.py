@@ -64,6 +64,8 @@ FEATURE_ZOOKEEPER = "zookeeper"
 """Feature flag: the node has the store of the ZooKeeper tree, and expires its sessions."""
 FEATURE_LEADER_ZONE = FEATURE_FENCED_READS
 """The node applies the metadata command `set_leader_zone`. Both came with the same release, so one flag tells both."""
+FEATURE_SWEPT_PARTICIPANTS = FEATURE_FENCED_READS
+"""The node applies `swept` of a Kafka transaction's participant, which came with that release too."""
 
 FEATURES = (
     FEATURE_ZOOKEEPER,

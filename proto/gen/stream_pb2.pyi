@@ -149,6 +149,7 @@ class StreamOp(_message.Message):
     RECORDS_OUTCOME_FIELD_NUMBER: _builtins.int
     ALWAYS_MARKED_FIELD_NUMBER: _builtins.int
     STARTS_AT_ZERO_FIELD_NUMBER: _builtins.int
+    SWEPT_FIELD_NUMBER: _builtins.int
     kind: Global___StreamOp.Kind.ValueType
     topic: _builtins.str
     partition: _builtins.int
@@ -180,6 +181,10 @@ class StreamOp(_message.Message):
     """APPEND: fail with UNKNOWN_SEQUENCE if the partition has no sequence number of the producer, and the batch's is
     not 0. It is set only once every node knows it.
     """
+    swept: _builtins.bool
+    """EXPIRE, and the participant that it adds: the partition gets a marker, but the producer may not write there
+    before its own JOIN. The answer to LEFT sets it, once every node knows it.
+    """
     def __init__(
         self,
         *,
@@ -198,10 +203,11 @@ class StreamOp(_message.Message):
         records_outcome: _builtins.bool = ...,
         always_marked: _builtins.bool = ...,
         starts_at_zero: _builtins.bool = ...,
+        swept: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "expected", b"expected", "leader_epoch", b"leader_epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "topic", b"topic"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "_leader_epoch", b"_leader_epoch", "aggregate", b"aggregate", "always_marked", b"always_marked", "data", b"data", "epoch", b"epoch", "expected", b"expected", "kind", b"kind", "leader_epoch", b"leader_epoch", "name", b"name", "number", b"number", "offset", b"offset", "partition", b"partition", "producer", b"producer", "records_outcome", b"records_outcome", "starts_at_zero", b"starts_at_zero", "swept", b"swept", "topic", b"topic"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015

@@ -156,7 +156,8 @@ def expire_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult
     """Abort a producer's transaction if it has timed out, and bump the epoch to fence the producer.
 
     `op` names a partition in which the producer has undecided records. They may have arrived after their own
-    transaction ended, so the partition is added to the current transaction and gets its marker.
+    transaction ended, so the partition is added to the current transaction and gets its marker. The sweep may
+    also be late itself, so `swept` distinguishes this participant from those that the producer has added.
 
     Nothing changes if the producer id is unknown or the transaction is already decided.
     """
@@ -169,7 +170,7 @@ def expire_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult
         return StreamOpResult(transaction=transaction)
     if not transaction.parts:  # No transaction is open, so the timeout of these late records starts now.
         transaction.since_ms = stamp.time_ms
-    _add_participant_once(transaction, StreamOp(topic=op.topic, partition=op.partition))
+    _add_participant_once(transaction, StreamOp(topic=op.topic, partition=op.partition, swept=op.swept))
     if stamp.time_ms - transaction.since_ms >= transaction.timeout_ms:
         _decide(transaction, ABORT)
         transaction.epoch += 1
@@ -208,9 +209,13 @@ def _is_fenced(op: StreamOp, transaction: StreamTransaction) -> bool:
 
 
 def _add_participant_once(transaction: StreamTransaction, participant: StreamOp) -> None:
+    """Add a participant unless it is there. The producer's own entry replaces that of a sweep."""
     names = (participant.topic, participant.partition, participant.name)
-    if all((part.topic, part.partition, part.name) != names for part in transaction.parts):
+    existing = next((part for part in transaction.parts if (part.topic, part.partition, part.name) == names), None)
+    if existing is None:
         transaction.parts.append(participant)
+    elif existing.swept:
+        existing.CopyFrom(participant)
 
 
 def _decide(transaction: StreamTransaction, decision: int) -> None:

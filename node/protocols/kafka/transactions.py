@@ -91,7 +91,9 @@ def check_participant(
         return
     if transaction.epoch != producer.epoch:
         raise KafkaError(ErrorCode.invalid_producer_epoch)
-    participants = [part.name or TopicPartition(part.topic, part.partition) for part in transaction.parts]
+    participants = [
+        part.name or TopicPartition(part.topic, part.partition) for part in transaction.parts if not part.swept
+    ]
     # Without `begun`, the participants only have leftovers. A decided transaction is already committing or aborting.
     if transaction.decided or not transaction.begun or participant not in participants:
         is_abortable = request.__version__ >= FIRST_VERSIONS_WITH_ABORTABLE[ApiKey(request.__api_key__)]

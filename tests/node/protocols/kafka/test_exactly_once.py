@@ -5,9 +5,11 @@ import asyncio
 import pytest
 from kio.schema.errors import ErrorCode
 
+from tenfold.node.engines.features import FEATURE_SWEPT_PARTICIPANTS
 from tenfold.node.engines.two_phase_commit.recovery import sweep_once
 from tenfold.node.protocols.kafka.messages import ApiKey
-from tenfold.proto.gen.stream_pb2 import StreamOp
+from tenfold.node.transport.peers import Peers
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 from tests.node.cluster_world import ClusterWorld
 from tests.node.protocols.kafka.kafka_world import SECOND, Kafka, kafka_world, offsets
 
@@ -139,3 +141,29 @@ async def test_a_sweep_of_pending_offsets_does_not_add_their_partition_to_the_tr
         assert await kafka.produce_as(producer) == ErrorCode.transaction_abortable
         assert not await kafka.error(ApiKey.END_TXN, **producer, committed=True)
         assert (await kafka.committed(require_stable=True)).committed_offset == 1
+
+
+@pytest.mark.parametrize("has_next_begun", [False, True])
+async def test_a_late_sweep_does_not_add_its_partition_to_the_next_transaction(has_next_begun):
+    async with kafka_world() as kafka:
+        producer = await kafka.begin("a")
+        assert not await kafka.add_partition(producer) and not await kafka.produce_as(producer)
+        (expire,) = (await kafka.stream.ask(1, StreamQuery(kind=StreamQuery.LEFT))).rows
+        assert not await kafka.error(ApiKey.END_TXN, **producer, committed=True)
+        if has_next_begun:
+            assert not await kafka.error(ApiKey.ADD_OFFSETS_TO_TXN, **producer, group_id="g")
+        await kafka.stream.run(1, expire)
+        assert not await kafka.error(ApiKey.ADD_OFFSETS_TO_TXN, **producer, group_id="g")
+        assert await kafka.produce_as(producer, sequence=1) == ErrorCode.transaction_abortable
+        assert not await kafka.add_partition(producer)
+        await kafka.stream.run(1, expire)  # It does not take back what the producer has added.
+        assert not await kafka.produce_as(producer, sequence=1)
+
+
+async def test_a_sweep_does_not_set_swept_while_a_node_would_ignore_it(monkeypatch):
+    monkeypatch.setattr(Peers, "all_support", lambda _, feature: feature != FEATURE_SWEPT_PARTICIPANTS)
+    async with kafka_world() as kafka:
+        producer = await kafka.begin("a")
+        assert not await kafka.add_partition(producer) and not await kafka.produce_as(producer)
+        (expire,) = (await kafka.stream.ask(1, StreamQuery(kind=StreamQuery.LEFT))).rows
+        assert not expire.swept
