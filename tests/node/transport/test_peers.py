@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import socket
 from dataclasses import replace
 
 import pytest
@@ -301,9 +302,9 @@ async def test_closing_is_clean_in_every_state(pair, caplog):
     """The links are up, refused, unanswered or unknown. Closing leaves no callback, task or warning."""
     with caplog.at_level(logging.DEBUG, logger="asyncio"):
         a, b = await pair()
-        listener = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", 0)
+        listener = socket.create_server(("127.0.0.1", 0))  # It accepts nothing, so it leaves no connection open.
         a.peers.set_address("c", "127.0.0.1:1")
-        a.peers.set_address("d", f"127.0.0.1:{listener.sockets[0].getsockname()[1]}")
+        a.peers.set_address("d", f"127.0.0.1:{listener.getsockname()[1]}")
         a.peers.send("b", 1, [message(1)] * 10)
         started = asyncio.get_running_loop().time()
         await a.peers.close()
