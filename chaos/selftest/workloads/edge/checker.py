@@ -25,6 +25,7 @@ from bisect import bisect
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 
 from tenfold.chaos.base.report.clock import shown_s
@@ -217,25 +218,29 @@ def _find_stale_routing(gets: list[Operation], route_changes: list[Operation]) -
     """Yield each GET that was answered by a service which no recent version of the route lists.
 
     A version is recent if it may have been current at any time from PROPAGATION_NS before the GET until its end. Only
-    a change that succeeded replaces the earlier ones.
+    a change that succeeded replaces the earlier ones. Two that overlap may take effect in either order.
     """
     changes = [change for change in route_changes if change.type != "fail"]
-    success_positions = [position for position, change in enumerate(changes) if change.type == "ok"]
-    success_times_ns = [changes[position].done_ns for position in success_positions]
+    successes = sorted((change for change in changes if change.type == "ok"), key=lambda change: change.done_ns)
+    success_times_ns = [change.done_ns for change in successes]
 
-    def changes_not_replaced_at(time_ns: int) -> list[Operation]:
-        """Return the last change that had succeeded by then and all later ones, or all changes if none had."""
-        success_count = bisect(success_times_ns, time_ns)
+    @cache
+    def changes_not_replaced(success_count: int) -> list[Operation]:
+        """Return the changes that may be current, or become so, once this many have succeeded."""
         if success_count == 0:
             return changes
-        last_success = success_positions[success_count - 1]
-        return changes[last_success:]
+        last_start_ns = max(change.invoked_ns for change in successes[:success_count])
+        return [
+            change
+            for change in changes
+            if change.invoked_ns >= last_start_ns or (change.type == "ok" and change.done_ns > last_start_ns)
+        ]
 
     for get in gets:
         if get.type != "ok" or get.value is None:
             continue
         propagated_ns = get.invoked_ns - PROPAGATION_NS
-        candidates = changes_not_replaced_at(propagated_ns)
+        candidates = changes_not_replaced(bisect(success_times_ns, propagated_ns))
         recent = [change for change in candidates if change.invoked_ns < get.done_ns]
         listed_services = {service for change in recent for service in str(change.value).split()}
         if get.value not in listed_services:

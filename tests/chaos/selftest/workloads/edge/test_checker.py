@@ -188,3 +188,24 @@ def test_lag_extends_a_grace_time_only_by_a_few_seconds(kind, at_s, verdict):
     problem = route_change(at_s, "fail", "") if kind == "failure" else successful_get(at_s, at_s + 0.1, 1, 1)
     faults = f"5-5.1 kill n2; 6 restart n2; 6 recovered n2; {stalls}"
     assert check([POST, SERVED, problem], faults).result.verdict == verdict
+
+
+def check_get_after_two_changes(first_end_s, service):
+    requests = [
+        ("route", "/shop", 40, first_end_s, "ok", {"value": "service-7"}),
+        ("route", "/shop", 41, 42, "ok", {"value": "service-8"}),
+        ("get", "1", 50, 50.1, "ok", {"value": service, "tries": 1}),
+    ]
+    return check(requests, "").violations
+
+
+@pytest.mark.parametrize("first_end_s", [41.5, 43])
+@pytest.mark.parametrize("service", ["service-7", "service-8"])
+def test_either_of_two_overlapping_route_changes_may_last(first_end_s, service):
+    assert not check_get_after_two_changes(first_end_s, service)
+
+
+@pytest.mark.parametrize(("first_end_s", "service"), [(40.9, "service-7"), (43, "service-2")])
+def test_a_route_change_replaces_those_that_had_ended_when_it_began(first_end_s, service):
+    (violation,) = check_get_after_two_changes(first_end_s, service)
+    assert f"{service}, which had left the route" in violation
