@@ -132,7 +132,7 @@ def test_kafka_records_survive_faults_of_nodes_and_clients(tmp_path):
     sends = [operation for operation in history.operations if operation.f == "send"]
     assert {operation.type for operation in sends} >= {"ok", "fail"}, "some transactions are taken back"
     readers = {
-        operation.process // 1_000_000 for operation in history.operations if operation.f == "done" and operation.found
+        operation.process // 1_000_000 for operation in history.operations if operation.f == "done" and operation.held
     }
     assert len(readers) >= 3, "a group"
     assert any(send.key.endswith("-output") for send in sends), "some consumers copy records in transactions"
