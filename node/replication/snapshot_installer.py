@@ -140,13 +140,15 @@ class SnapshotInstaller:
             yield SnapshotReply(next=snapshot.next_chunk)
             acknowledged_chunk = snapshot.next_chunk
             unacknowledged_bytes = 0
+            # If this node's larger size counted, the sender's window could fill before an acknowledgement was due.
+            chunk_bytes = header.chunk_bytes or self._limits.snapshot_chunk_bytes
             while not snapshot.complete:
                 chunk = await chunks.next()
                 await self._add_chunk(snapshot, chunk)
                 unacknowledged_bytes += len(chunk.pairs)  # `pairs` holds the encoded keys and values.
                 if (
                     snapshot.next_chunk - acknowledged_chunk >= ACKNOWLEDGE_CHUNKS
-                    or unacknowledged_bytes >= ACKNOWLEDGE_CHUNKS * self._limits.snapshot_chunk_bytes
+                    or unacknowledged_bytes >= ACKNOWLEDGE_CHUNKS * chunk_bytes
                 ):
                     acknowledged_chunk = snapshot.next_chunk
                     unacknowledged_bytes = 0

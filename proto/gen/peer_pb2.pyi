@@ -386,10 +386,13 @@ class SnapshotHeader(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     TIME_MS_FIELD_NUMBER: _builtins.int
     ID_FIELD_NUMBER: _builtins.int
+    CHUNK_BYTES_FIELD_NUMBER: _builtins.int
     time_ms: _builtins.int
     """shard time at that index"""
     id: _builtins.int
     """assigned when the sender froze the state; identifies the snapshot when resuming"""
+    chunk_bytes: _builtins.int
+    """the sender's chunk size, which determines its window; 0 before 0.8.0"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -403,10 +406,11 @@ class SnapshotHeader(_message.Message):
         message: Global___RaftMessage | None = ...,
         time_ms: _builtins.int = ...,
         id: _builtins.int = ...,
+        chunk_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hello", b"hello", "id", b"id", "message", b"message", "time_ms", b"time_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk_bytes", b"chunk_bytes", "hello", b"hello", "id", b"id", "message", b"message", "time_ms", b"time_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

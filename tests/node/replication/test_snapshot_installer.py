@@ -1,11 +1,13 @@
 """Tests of receiving snapshots over broken streams: each chunk is received once, and nothing is left behind."""
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.types import AGE_UNKNOWN_MS
+from tenfold.node.transport.snapshot_stream import WINDOW_CHUNKS
 from tenfold.proto.gen import node_pb2, peer_pb2
 from tests.node.cluster_world import first_replica
 from tests.node.replication.snapshot_world import LaggingWorld, intercept_chunks, never, pause_ready_loop, slow_flush
@@ -163,3 +165,13 @@ async def test_a_replica_that_waits_for_its_snapshot_reports_an_unknown_age(worl
     reply = await world.call(world.get_request(b"key-49", node_pb2.STALE), node=node)
     assert reply.stale_ms == AGE_UNKNOWN_MS, "its clock restarted with the machine"
     assert world.leader_replica.leading and node.snapshots.installer.installed == 0
+
+
+async def test_a_receiver_with_larger_chunks_acknowledges_before_the_senders_window_is_full(world):
+    """One value fills the sender's window, but is less than a chunk of the receiver."""
+    window_bytes = WINDOW_CHUNKS * world.limits.snapshot_chunk_bytes
+    for key in (b"large-1", b"large-2"):
+        assert (await world.put(key, b"x" * window_bytes)).code == 0
+    world.limits = replace(world.limits, snapshot_chunk_bytes=4 * window_bytes)
+    await world.installed(await world.start_lagging_node())
+    assert world.tap.start_chunks == [0], "no stream timed out"
