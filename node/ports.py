@@ -14,6 +14,7 @@ from tenfold.cluster.ports import Clock, Dial, Disk, Handlers, Random, Spawn, St
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
+from tenfold.node.replication.slices import TimeSlices
 
 
 class ProcessStats(NamedTuple):
@@ -63,3 +64,8 @@ class Ports:
     """The table of injected faults. With None, the node creates an empty one."""
     requests: RequestCounters = field(default_factory=RequestCounters)
     recent_events: RecentEvents = field(default_factory=RecentEvents)
+    slices: TimeSlices = field(init=False)
+    """The node's share of the event loop for long work."""
+
+    def __post_init__(self) -> None:
+        self.slices = TimeSlices(self.stopwatch or self.clock.monotonic)
