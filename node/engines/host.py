@@ -7,7 +7,7 @@ which clients reach the services, such as that of Redis or Kafka.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Protocol, TypeVar, cast
 
 from tenfold.cluster.limits import Limits
@@ -25,6 +25,7 @@ from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.ports import Ports
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.security.node_security import NodeSecurity
+from tenfold.node.status import Reports
 from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.peer_streams import PeerStreams
 from tenfold.node.transport.peers import Peers
@@ -65,9 +66,7 @@ class HostNode(Protocol):
     faults: NodeFaults
     access: CredentialTable
     native_guard: NativeGuard
-    count_missing_files: Callable[[], int]
-    count_files: Callable[[], int]
-    protocols_not_ready: Callable[[], list[str]]
+    reports: Reports
     stopped: asyncio.Future[BaseException | None]
 
     @property

@@ -21,7 +21,8 @@ class TelemetryService:
     shard_map: Callable[[], meta_pb2.ShardMap]
     requests: RequestCounters
     events: RecentEvents
-    postgres: Callable[[], telemetry_pb2.PostgresStatus | None]
+    details: Callable[[], telemetry_pb2.TelemetryReply]
+    """Returns the fields that other parts of the node report, such as Postgres."""
 
     async def read(self, request: telemetry_pb2.TelemetryRequest, context: object) -> telemetry_pb2.TelemetryReply:
         """Return the node's status and counters, with the events and the shard map that the caller lacks.
@@ -32,10 +33,11 @@ class TelemetryService:
         status = self.status()
         # Event numbers start again when the node restarts, so the caller's number is valid only in its incarnation.
         after_event = request.after_event if request.incarnation == status.incarnation else 0
-        return telemetry_pb2.TelemetryReply(
+        reply = telemetry_pb2.TelemetryReply(
             status=status,
             map=self.shard_map() if status.epoch > request.above_epoch else None,
             operations=self.requests.to_messages(),
             events=self.events.after(after_event),
-            postgres=self.postgres(),
         )
+        reply.MergeFrom(self.details())
+        return reply

@@ -24,6 +24,7 @@ from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobOp, BlobQuery
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -74,7 +75,7 @@ class BlobTasks(BackgroundTasks):
         self._host = host
         self.chunks.disk_faults = host.node.faults.disk
         self.chunks.hang = lambda: host.node.health.hang
-        host.node.count_files = lambda: len(self.chunks.names)
+        host.node.reports.status["chunk files"] = lambda: StatusReply(files=len(self.chunks.names))
         work = [
             repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),
             self._maintain_files(host),
@@ -104,14 +105,14 @@ class BlobTasks(BackgroundTasks):
         chunks = self.chunks
         node = host.node
         await chunks.in_use.wait()
-        node.count_missing_files = lambda: 1  # Unknown until the repairer runs.
+        node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=1)  # Unknown until the repairer runs.
         blob = (await host.client()).blob
         # These modules import the client, which most nodes never need.
         from tenfold.node.engines.blob.garbage import GarbageCollector
         from tenfold.node.engines.blob.repair import Repairer
 
         repairer = Repairer(node.config.node, blob, chunks, node.ports.clock, node.peers.all_support)
-        node.count_missing_files = repairer.count_backlog
+        node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=repairer.count_backlog())
         collector = GarbageCollector(blob, chunks, node.ports.clock)
 
         async def sweep_unless_backing_up() -> None:

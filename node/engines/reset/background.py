@@ -249,7 +249,7 @@ class ResetService:
 
     def _starting_protocols(self) -> list[str]:
         """Return the protocols that are in use but have yet to start here, and so to add their hooks."""
-        return [name for name in self._host.node.protocols_not_ready() if name not in self._host.reset_hooks]
+        return [name for name in self._host.node.reports.protocols_not_ready() if name not in self._host.reset_hooks]
 
 
 TASKS_CLASS = ResetTasks

@@ -67,6 +67,7 @@ from tenfold.node.transport.detours import Detours
 from tenfold.node.transport.in_process import InProcessChannel
 from tenfold.node.transport.peer_streams import PEER_PORT, PeerStreams
 from tenfold.node.transport.server import Server
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 if TYPE_CHECKING:
     from tenfold.client.embedding import EmbeddedClient  # imported on first use, to keep the node's start fast
@@ -237,8 +238,9 @@ class Endpoints:
         self.node = node
         self.faults = node.faults
         self.is_open = True
-        node.protocols_not_ready = self._protocols_not_ready
-        node.protocols_starting = lambda: sorted(self._starting)
+        node.reports.not_ready["protocols"] = self._protocols_not_ready
+        # A rolling restart also waits for a protocol that is starting for its first client.
+        node.reports.status["protocols"] = lambda: StatusReply(behind=sorted(self._starting))
         if self._peer_port is not None:
             self.peer_streams = self._peer_port.open(node, self.security, spawn)
         for name, sock in self._sockets.items():

@@ -34,7 +34,7 @@ def readiness_problems(endpoints: Endpoints) -> list[str]:
     behind = {shard for shard, replica in node.shards.replicas.items() if is_behind(replica)}
     if shards := sorted(behind | node.shards.quarantined.keys()):
         problems.append(f"behind: the replicas of shards {', '.join(map(str, shards))} are catching up")
-    if protocols := node.protocols_not_ready():
+    if protocols := node.reports.protocols_not_ready():
         problems.append(f"behind: the protocols {', '.join(protocols)} are starting or catching up")
     return problems
 

@@ -38,6 +38,8 @@ from tenfold.node.protocols.postgres.handoff import HandoffListener
 from tenfold.node.protocols.postgres.proxy import POLL_S, Proxy
 from tenfold.node.protocols.postgres.reset import PostgresReset
 from tenfold.node.protocols.postgres.row_security import RowSecurityWatch
+from tenfold.proto.gen.node_pb2 import StatusReply
+from tenfold.proto.gen.telemetry_pb2 import TelemetryReply
 
 PLAINTEXT_REFUSAL = PostgresError(INVALID_AUTHORIZATION, REQUIRES_TLS.decode()).encode()
 LEAVE_TO_PEERS_S = 10.0
@@ -132,7 +134,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.now = node.ports.clock.monotonic
     proxy.network = node.faults.network
     node.faults.on_change.append(proxy.end_unreachable_sessions)
-    node.postgres_status = proxy.status
+    node.reports.telemetry["postgres"] = lambda: TelemetryReply(postgres=proxy.status())
     return proxy
 
 
@@ -160,7 +162,7 @@ def _register_callbacks(endpoints: Endpoints, member: Member, proxy: Proxy, serv
     endpoints.security.on_secret_changed.append(lambda: member.change_secret(endpoints.settings.secret))
     # The node does not report itself as ready while its server is catching up.
     endpoints.lag_checks["postgres"] = lambda: member.is_catching_up
-    endpoints.node.postgres_trouble = lambda: member.trouble
+    endpoints.node.reports.status["postgres"] = lambda: StatusReply(postgres_trouble=member.trouble)
     endpoints.parts.add(proxy)
     endpoints.parts.add(server)
     endpoints.parts.add(DumpSessions(server))

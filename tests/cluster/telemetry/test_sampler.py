@@ -12,6 +12,7 @@ from tenfold.cluster.telemetry.shards import ShardRates
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.metrics.service import TelemetryService
+from tenfold.node.status import Reports
 from tenfold.proto.gen.meta_pb2 import Member, Replica, Shard, ShardMap
 from tenfold.proto.gen.node_pb2 import PeerProgress, ReplicaStatus, StatusReply
 
@@ -36,7 +37,7 @@ class ScriptedNode:
     def restart(self):
         self.status.incarnation += 1
         self.service = TelemetryService(
-            self.copy_status, lambda: SHARD_MAP, RequestCounters(), RecentEvents(), lambda: None
+            self.copy_status, lambda: SHARD_MAP, RequestCounters(), RecentEvents(), Reports().collect_telemetry
         )
 
     def copy_status(self):

@@ -10,6 +10,7 @@ from tenfold.cluster.raft.messages import Entry, Message, MessageKind
 from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.cluster.wire.credentials import Credentials
 from tenfold.node.faults.node_faults import NodeFaults
+from tenfold.node.transport.link import Identity
 from tenfold.node.transport.peer_service import PeerService
 from tenfold.node.transport.peers import Peers
 from tenfold.node.transport.server import Server
@@ -125,9 +126,8 @@ class Station:
         self.recorder = Recorder()
         self.tasks = []
         self.clock = NodeFaults("").clock
-        self.peers = Peers(
-            name, cluster_id, incarnation, "", dial or self.dial, self.spawn, self.clock, limits, self.recorder
-        )
+        identity = Identity(cluster_id, name, incarnation, "")
+        self.peers = Peers(identity, dial or self.dial, self.spawn, self.clock, limits, self.recorder)
         self.server = Server([("Peer", PeerService(self.peers))], address=f"127.0.0.1:{port}", limits=limits)
 
     def spawn(self, work, name):

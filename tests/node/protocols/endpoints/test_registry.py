@@ -14,6 +14,7 @@ from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.shared_ports import SharedPorts
 from tenfold.node.protocols.endpoints.siblings import cluster_key
+from tenfold.node.status import Reports
 
 HOST = "127.0.0.1"
 NAMES = ("n1", "n2", "n3")
@@ -252,15 +253,13 @@ async def test_no_socket_goes_to_or_comes_from_another_user(host, monkeypatch):
 
 async def test_a_node_is_behind_until_its_protocols_in_use_have_started_and_caught_up():
     endpoints = Endpoints(HOST, ProtocolSettings(["redis", "sqs"]), {}, {"redis"})
-    node = SimpleNamespace(
-        faults=None,
-    )
+    node = SimpleNamespace(faults=None, reports=Reports())
     endpoints.open(node, lambda work, name: work.close())
-    assert node.protocols_not_ready() == ["redis"], "SQS had no clients"
+    assert node.reports.protocols_not_ready() == ["redis"], "SQS had no clients"
     endpoints._stops["redis"] = lambda: asyncio.sleep(0)
-    assert node.protocols_not_ready() == []
+    assert node.reports.protocols_not_ready() == []
     endpoints.lag_checks["redis"] = lambda: True
-    assert node.protocols_not_ready() == ["redis"]
+    assert node.reports.protocols_not_ready() == ["redis"]
     await endpoints.close()
 
 
@@ -269,7 +268,7 @@ async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_re
     while_starting = []
 
     async def open_endpoint(*_):
-        while_starting.extend((node.protocols_starting(), node.protocols_not_ready()))
+        while_starting.extend((node.reports.collect_status().behind, node.reports.protocols_not_ready()))
         return AsyncMock()
 
     module = SimpleNamespace(open_endpoint=open_endpoint)
@@ -277,9 +276,9 @@ async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_re
     await host.start("n1", serve=False)
     endpoints = host.nodes["n1"]
     monkeypatch.setattr(endpoints, "_on_started", lambda name: None)
-    node = SimpleNamespace(faults=None, stopping=False, protocols_starting=list)
+    node = SimpleNamespace(faults=None, stopping=False, reports=Reports())
     endpoints.open(node, lambda work, name: work.close())
     with socket.create_connection((HOST, endpoints.ports["redis"])):
         await endpoints._start_protocol("redis", endpoints._sockets["redis"])
     assert while_starting == [["redis"], []], "the node stays ready for its other clients"
-    assert node.protocols_starting() == []
+    assert node.reports.collect_status().behind == []

@@ -1,0 +1,52 @@
+"""Collects what the parts of a node report about themselves.
+
+A part registers a function when it starts, which for a protocol may be long after the node has begun to listen. The
+function returns a reply with only the part's own fields, and all those replies are merged. The node therefore needs to
+know neither the parts nor whether they have started:
+
+    node.reports.status["chunk files"] = lambda: StatusReply(files=len(chunks.names))
+
+Each function has a name, so that a part that starts again replaces its earlier one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from tenfold.proto.gen.node_pb2 import StatusReply
+from tenfold.proto.gen.telemetry_pb2 import TelemetryReply
+
+
+class Reports:
+    """The registered functions of one node, by name. They must return at once."""
+
+    def __init__(self) -> None:
+        self.status: dict[str, Callable[[], StatusReply]] = {}
+        """Fields of the node's status, which other nodes and `tenfold status` read."""
+        self.counters: dict[str, Callable[[], Mapping[str, int]]] = {}
+        """Counters in that status."""
+        self.telemetry: dict[str, Callable[[], TelemetryReply]] = {}
+        """Details that only the readers of telemetry need, such as the dashboard."""
+        self.not_ready: dict[str, Callable[[], Iterable[str]]] = {}
+        """The names of protocols in use that have yet to start or to catch up."""
+
+    def collect_status(self) -> StatusReply:
+        """Return the fields and counters of all parts. A protocol that is not ready counts as `behind`."""
+        reply = StatusReply()
+        for report in self.status.values():
+            reply.MergeFrom(report())
+        reply.behind[:] = sorted({*reply.behind, *self.protocols_not_ready()})
+        for count in self.counters.values():
+            reply.counters.update(count())
+        return reply
+
+    def collect_telemetry(self) -> TelemetryReply:
+        """Return the details of all parts."""
+        reply = TelemetryReply()
+        for report in self.telemetry.values():
+            reply.MergeFrom(report())
+        return reply
+
+    def protocols_not_ready(self) -> list[str]:
+        """List the protocols in use that have yet to start or to catch up."""
+        return [protocol for report in self.not_ready.values() for protocol in report()]
