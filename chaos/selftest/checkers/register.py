@@ -10,11 +10,12 @@ which every checker reports a violation: one line of text, and the operations th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import cache
 from itertools import chain
 from pathlib import Path
+from typing import NamedTuple
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.effects import Effect
@@ -76,39 +77,20 @@ def check_registers(
     """
     try:
         by_key = model.group_by_key(history.operations)
-        findings = [model.check_key(operations) for operations in by_key.values()]
+        order = _check_order(history, by_key, missing_keys or (), faults_abort_cas=faults_abort_cas)
     except model.UncheckableHistory as error:
         raise HistoryError(line_of_event(error.event), str(error)) from None
-    violations = [finding for finding in findings if finding.verdict is Verdict.VIOLATION]
-    undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
     durability = model.check_durability(by_key)
-    unread = [key for key in durability.unread if key not in (missing_keys or ()) and key not in destroyed_keys]
-    wiped_shards = destroyed_shards(history) if missing_keys is None else set()
-    wiped = [by_key[key] for key in unread if by_key[key][0].shard in wiped_shards]
-    unread = [key for key in unread if by_key[key][0].shard not in wiped_shards]
-    rollbacks = (
-        find_rolled_back_writes(history, model.acknowledged_writes(by_key[finding.key])) for finding in violations
-    )
-    lost = list({loss.write.invoked: loss for loss in chain(durability.lost, *rollbacks)}.values())
+    lost = _with_rollbacks(history, durability.lost, [by_key[finding.key] for finding in order.violations])
+    wiped, unverified = _split_unread(history, [by_key[key] for key in durability.unread], missing_keys, destroyed_keys)
     losses = _describe_losses(lost, wiped, [by_key[key] for key in destroyed_keys])
-    present = (operations for key, operations in by_key.items() if key not in (missing_keys or ()))
-    refusals, undecided_refusals = _check_refusals(history, present, faults_abort_cas=faults_abort_cas)
-    undecided += undecided_refusals
-    linearizable: bool | None
-    if violations or refusals:
-        linearizable = False
-    elif by_key and not undecided:
-        linearizable = True
-    else:
-        linearizable = None
-    contradictions = [Witness(f"key {finding.key}: {finding.reason}") for finding in violations]
-    witnesses = [*breaking(DURABLE, losses), *breaking(LINEARIZABLE, contradictions, refusals)]
-    unanswered = [f"{key}: no final read was answered" for key in unread]
+    witnesses = [*breaking(DURABLE, losses), *order.witnesses]
+    unanswered = [f"{operations[0].key}: no final read was answered" for operations in unverified]
 
     @cache
     def counterexamples() -> list[model.KeyFinding]:
         """Shrink the first violations. This is slow, so it happens only if a report is written."""
-        return [shrink_violation(by_key[finding.key], finding) for finding in violations[:COUNTEREXAMPLES_MAX]]
+        return [shrink_violation(by_key[finding.key], finding) for finding in order.violations[:COUNTEREXAMPLES_MAX]]
 
     check = build_result(
         history,
@@ -116,14 +98,14 @@ def check_registers(
         DURABLE_CLAIM if missing_keys is None else CACHE_CLAIM,
         acknowledged=durability.acknowledged,
         lost=len(losses),
-        unverified=sum(len(model.acknowledged_writes(by_key[key])) for key in unread),
+        unverified=sum(len(model.acknowledged_writes(operations)) for operations in unverified),
         keys=len(by_key),
-        linearizable=linearizable,
+        linearizable=order.is_linearizable if by_key else None,
         violations=witnesses,
-        undecided=[*undecided, *unanswered],
+        undecided=[*order.undecided, *unanswered],
         guarantees=[
             _assess_durability(history, set(durability.unread), witnesses, unanswered),
-            _assess_linearizability(history, witnesses, undecided),
+            _assess_linearizability(history, witnesses, order.undecided),
         ],
         proofs=chain(
             _counterexample_sections(counterexamples),
@@ -132,9 +114,66 @@ def check_registers(
     )
     return replace(
         check,
-        witnesses=lambda: [*losses[:1], *map(_to_witness, counterexamples()), *losses[1:], *refusals],
+        witnesses=lambda: [*losses[:1], *map(_to_witness, counterexamples()), *losses[1:], *order.refusals],
         lost_writes=[loss.operations[0] for loss in losses],
     )
+
+
+class _Order(NamedTuple):
+    """What the search for a linearization of each key has found."""
+
+    violations: list[model.KeyFinding]
+    refusals: list[Witness]
+    """The compare-and-sets that were wrongly refused."""
+    undecided: list[str]
+
+    @property
+    def is_linearizable(self) -> bool | None:
+        if self.violations or self.refusals:
+            return False
+        return None if self.undecided else True
+
+    @property
+    def witnesses(self) -> Iterable[Witness]:
+        contradictions = [Witness(f"key {finding.key}: {finding.reason}") for finding in self.violations]
+        return breaking(LINEARIZABLE, contradictions, self.refusals)
+
+
+def _check_order(
+    history: History, by_key: Mapping[str, list[Operation]], missing_keys: Collection[str], *, faults_abort_cas: bool
+) -> _Order:
+    """Check that each key is linearizable. Raises UncheckableHistory."""
+    findings = [model.check_key(operations) for operations in by_key.values()]
+    violations = [finding for finding in findings if finding.verdict is Verdict.VIOLATION]
+    undecided = [f"{finding.key}: {finding.reason}" for finding in findings if finding.verdict is Verdict.UNKNOWN]
+    present = (operations for key, operations in by_key.items() if key not in missing_keys)
+    refusals, undecided_refusals = _check_refusals(history, present, faults_abort_cas=faults_abort_cas)
+    return _Order(violations, refusals, [*undecided, *undecided_refusals])
+
+
+def _with_rollbacks(
+    history: History, lost: Iterable[model.LostWrite], broken_keys: Iterable[list[Operation]]
+) -> list[model.LostWrite]:
+    """Add the rolled-back writes of keys that are not linearizable to those that the final reads missed."""
+    rollbacks = (find_rolled_back_writes(history, model.acknowledged_writes(operations)) for operations in broken_keys)
+    once_per_write = {loss.write.invoked: loss for loss in chain(lost, *rollbacks)}
+    return list(once_per_write.values())
+
+
+def _split_unread(
+    history: History,
+    unread: Iterable[list[Operation]],
+    missing_keys: Collection[str] | None,
+    destroyed_keys: Collection[str],
+) -> tuple[list[list[Operation]], list[list[Operation]]]:
+    """Of the keys without a final read, return those whose shard was destroyed, and those whose fate is unknown."""
+    is_cache = missing_keys is not None
+    wiped_shards = set() if is_cache else destroyed_shards(history)
+    explained_keys = {*(missing_keys or ()), *destroyed_keys}
+    unexplained = [operations for operations in unread if operations[0].key not in explained_keys]
+    wiped = [operations for operations in unexplained if operations[0].shard in wiped_shards]
+    unverified = [operations for operations in unexplained if operations[0].shard not in wiped_shards]
+    return wiped, unverified
 
 
 def _check_refusals(
