@@ -46,6 +46,8 @@ KILLS = chaos_run.Options(
     faults=("kill", PowerCut.name),
     workloads=("kv", "lock"),
     small_limits=True,
+    aims_faults=True,
+    compares_under_load=True,
 )
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""

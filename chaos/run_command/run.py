@@ -146,6 +146,7 @@ async def run(
     require_file_for_client_faults(workloads, kinds)
     if strict_timing and not {"lock", "zookeeper"}.intersection(workloads):
         raise invalid("strict_timing", "applies only to the workloads lock and zookeeper")
+    small_limits = sync and not shipped_limits  # Frequent flushes would save what --no-sync is meant to lose.
     options = experiment.Options(
         nodes=nodes,
         replicas=replicas,
@@ -165,7 +166,9 @@ async def run(
         rate=rate,
         file=str(file or ""),
         has_faults_of_file=file is not None and not was_passed(context, "faults"),
-        small_limits=sync and not shipped_limits,  # Frequent flushes would save what --no-sync is meant to lose.
+        small_limits=small_limits,
+        aims_faults=small_limits,  # With the shipped limits, a fault would wait in vain for a flush or a snapshot.
+        compares_under_load=small_limits and not strict_timing,  # Feeds of the shipped size take long to compare.
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     return await _run_and_report(
@@ -297,7 +300,9 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     await running_cluster.claim_empty_cluster(cluster)
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
-    return msgspec.structs.replace(options, faults=faults, small_limits=False, **size)
+    return msgspec.structs.replace(
+        options, faults=faults, small_limits=False, aims_faults=False, compares_under_load=False, **size
+    )
 
 
 def print_verdict(findings: CheckResult, output: Output, report_path: Path | None = None) -> int:

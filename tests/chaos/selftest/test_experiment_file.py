@@ -10,6 +10,7 @@ import pytest
 
 from tenfold import compose
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.nemesis.schedules.timeline import TIMELINE_START
 from tenfold.chaos.selftest import experiment
@@ -173,5 +174,5 @@ def test_the_reports_count_from_the_start_of_the_timeline(tmp_path):
         recorder.record(2, "ok", "get", key="k", version=0, shard=1, final=True)
     experiment.check_run(tmp_path, lambda line: None, ClusterTimeline())
     assert "| 1.000 | kill | invoke |" in (tmp_path / experiment.REPORT).read_text(encoding="utf-8")
-    page = (tmp_path / experiment.HTML_REPORT).read_text(encoding="utf-8")
+    page = (tmp_path / HTML_REPORT).read_text(encoding="utf-8")
     assert ">1.00 s<" in page and ">-2.0000 s<" in page

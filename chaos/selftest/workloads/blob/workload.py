@@ -24,6 +24,7 @@ from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.workloads.blob.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic import register
+from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.client.blob.file_objects import Reader
 from tenfold.client.blob.state import s3_error_name
 from tenfold.client.client import Client
@@ -142,5 +143,9 @@ def check_blobs(history: History, path: Path) -> CheckResult:
 
 
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
-    check=check_blobs, guarantees=(*REGISTER_GUARANTEES, REPAIRED), probes=PROBES, not_checked=NOT_CHECKED
+    check=check_blobs,
+    guarantees=(*REGISTER_GUARANTEES, REPAIRED),
+    probes=PROBES,
+    not_checked=NOT_CHECKED,
+    final_checks=[INTACT_FILES],
 )

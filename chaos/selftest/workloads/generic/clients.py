@@ -27,6 +27,7 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.history import MISMATCH, EventFields, EventType, Json, Recorder, make_header
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -133,6 +134,9 @@ class BaseWorkload:
     async def run(self) -> None:
         """Run the clients. Return when `stop` was called and every operation has ended."""
         raise NotImplementedError
+
+    async def before_rounds(self, effects: Effect) -> None:
+        """Prepare for the rounds of a fault with these effects. The clients are running."""
 
     async def read_back(self) -> None:
         """Read the final state, and record these operations as `final`."""

@@ -9,7 +9,7 @@ Each `chaos/selftest/workloads/NAME/workload.py` defines a `WorkloadSpec` called
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -20,6 +20,7 @@ from tenfold.chaos.selftest.history import History, Operation, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 
@@ -50,6 +51,10 @@ class ProcessContext(NamedTuple):
     intensity: float = 1.0
     """A workload that has a rate of its own multiplies it by this. It is below 1 if many workloads share the host."""
     topology: Topology = DEFAULT_TOPOLOGY
+    cluster: ClusterHandle | None = None
+    """The cluster under test, for checks that look at its nodes."""
+    small_limits: bool = False
+    """Whether the nodes have the limits of `recovery/limits.py`."""
 
     @property
     def token(self) -> str:
@@ -75,6 +80,19 @@ class WorkloadContext(NamedTuple):
     """The requested number of operations per second, of all the workload's clients together."""
     processes: ProcessContext | None = None
     """None in the simulator."""
+
+
+class FinalCheck(NamedTuple):
+    """A step after the final reads on real processes. It runs once, even if several workloads list it."""
+
+    subject: str
+    """What the run is waiting for meanwhile, such as "the repair of blob files"."""
+    run: Callable[[WorkloadContext], Awaitable[None]]
+    """Records its findings in the history. Raises RecoveryError if the cluster fails it."""
+    timeout_s: float | None = None
+    """None if `run` has a deadline of its own."""
+    runs_alone: bool = False
+    """Whether the workloads are closed first, because it would disturb them."""
 
 
 class WorkloadSpec(NamedTuple):
@@ -103,3 +121,4 @@ class WorkloadSpec(NamedTuple):
     """The scenarios that run around staged failovers on real processes. The workloads of a service share them."""
     missed_short_deadline: Callable[[Operation], bool] = lambda operation: False
     """Whether an operation failed only by a deadline of the workload's own, which only `--strict-timing` enforces."""
+    final_checks: Sequence[FinalCheck] = ()

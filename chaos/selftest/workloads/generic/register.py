@@ -19,6 +19,7 @@ from random import Random
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
+from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.checkers.register_model import ABSENT_VERSION
 from tenfold.chaos.selftest.history import EventFields, Json, Recorder
@@ -177,7 +178,11 @@ class RegisterWorkload(BaseWorkload):
             tasks.append(start(self._run_register_client(lane, number, store, mean_pause_s), "register"))
         await self.run_clients(tasks)
 
-    async def leave_finished_keys(self) -> None:
+    async def before_rounds(self, effects: Effect) -> None:
+        if effects & Effect.LOSES_UNSYNCED_DATA:
+            await self._leave_finished_keys()
+
+    async def _leave_finished_keys(self) -> None:
         """Make the running clients write a few keys of each shard and move on from them.
 
         What a later fault does to those keys shows in the final reads. An active key would be overwritten first.

@@ -25,6 +25,7 @@ from tenfold.chaos.selftest.workloads.generic.register import (
 )
 from tenfold.chaos.selftest.workloads.kv.probes import DURABLE, NOT_CHECKED, PROBES, WATCHED
 from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks
+from tenfold.chaos.selftest.workloads.kv.stalled_watch import STALLED_WATCH
 from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
 from tenfold.chaos.selftest.workloads.probes.scenarios import eventually
 from tenfold.chaos.selftest.workloads.probes.trial import Violated
@@ -130,5 +131,10 @@ class KvWorkload(RegisterWorkload):
 
 
 WORKLOAD = WorkloadSpec(
-    KvWorkload, check_registers, guarantees=REGISTER_GUARANTEES, probes=PROBES, not_checked=NOT_CHECKED
+    KvWorkload,
+    check_registers,
+    guarantees=REGISTER_GUARANTEES,
+    probes=PROBES,
+    not_checked=NOT_CHECKED,
+    final_checks=[STALLED_WATCH],
 )

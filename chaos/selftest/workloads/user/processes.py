@@ -17,6 +17,7 @@ import msgspec
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS, ClientFault
 from tenfold.chaos.selftest.history import PROGRAM
 from tenfold.chaos.selftest.workloads.generic.clients import start_task
+from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Undo, Worker, WorkerPool
 from tenfold.chaos.selftest.workloads.registry import FILE_CLIENTS
@@ -32,7 +33,12 @@ RESTART_DELAY_S = (0.1, 0.5)
 
 
 def create_spec(path: Path) -> WorkloadSpec:
-    return WorkloadSpec(lambda context: ClientProcesses(context, path), check_history, guarantees=GUARANTEES)
+    return WorkloadSpec(
+        lambda context: ClientProcesses(context, path),
+        check_history,
+        guarantees=GUARANTEES,
+        final_checks=[INTACT_FILES],
+    )
 
 
 class ClientProcesses(WorkerPool):

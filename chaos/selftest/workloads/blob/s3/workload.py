@@ -11,6 +11,7 @@ from dataclasses import replace
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.blob.probes import PROBES
 from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
+from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
 
@@ -51,4 +52,5 @@ WORKLOAD = WorkloadSpec(
     libraries=["boto3"],
     guarantees=(*REGISTER_GUARANTEES, REPAIRED),
     probes=PROBES,
+    final_checks=[INTACT_FILES],
 )

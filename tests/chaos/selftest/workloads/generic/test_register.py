@@ -12,9 +12,10 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.real_target import RealTarget
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import PlannedFault, RandomSchedule
-from tenfold.chaos.selftest import experiment, waiting
+from tenfold.chaos.selftest import waiting
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
+from tenfold.chaos.selftest.experiment import phases
 from tenfold.chaos.selftest.history import History, Recorder, make_header, read_history
 from tenfold.chaos.selftest.report import summary
 from tenfold.chaos.selftest.workloads.generic.register import UNKNOWN_WRITES_MAX, RegisterOptions, RegisterWorkload
@@ -133,7 +134,7 @@ async def run_with_one_kill(cluster, store, path):
         await schedule.start()
         work = schedule.run([PlannedFault(0.05, "node", 0.0, 0.01)], 0.2)
         async with asyncio.timeout(20):
-            await experiment.run_under_load(
+            await phases.run_under_load(
                 cluster, [RegisterWorkload(recorder, [store], 6, 1)], recorder, nemesis, work, print
             )
 
@@ -162,7 +163,7 @@ async def test_final_reads_that_hang_are_named_and_end_the_run(tmp_path, monkeyp
         await asyncio.Event().wait()
 
     monkeypatch.setattr(RegisterWorkload, "read_back", hang)
-    monkeypatch.setattr(experiment, "READ_BACK_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(phases, "READ_BACK_TIMEOUT_S", 0.01)
     with pytest.raises(RecoveryError, match="the final reads of kv timed out"):
         await run_with_one_kill(FakeCluster(), CorrectStore(unknown=0), tmp_path / "history")
     assert "still waiting for the final reads of kv" in capsys.readouterr().out

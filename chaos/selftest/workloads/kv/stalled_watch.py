@@ -14,6 +14,7 @@ from functools import partial
 from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.history import CLUSTER, PROBE, Recorder
+from tenfold.chaos.selftest.workloads.generic.interface import FinalCheck, WorkloadContext
 from tenfold.client.client import Client
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.client.kv.watch import parse_event
@@ -28,10 +29,12 @@ WRITES = 2 * DEFAULT.frame_bytes_max // VALUE_BYTES
 """Twice the flow-control window of a gRPC stream."""
 
 
-async def check_stalled_watch(client: Client, recorder: Recorder) -> None:
+async def check_stalled_watch(context: WorkloadContext) -> None:
     """Record a violation of `GUARANTEE`, or the watchers that fell behind. Raises RecoveryError if a request fails."""
+    if context.processes is None or not context.processes.small_limits:
+        return  # A feed of the shipped size holds all of `WRITES`.
     try:
-        await _overrun_watches(client, recorder)
+        await _overrun_watches(context.slots[0].client, context.recorder)
     except TenfoldError as error:
         raise RecoveryError(f"the check of a stalled watch failed: {error.message}") from error
 
@@ -66,3 +69,6 @@ async def _find_gap(changes: AsyncIterator[tuple[object, KvEvent | None]], versi
         if event.version != version:
             return f"reported version {event.version} of {KEY.decode()} in place of {version}"
     return ""
+
+
+STALLED_WATCH = FinalCheck("a stalled watch", check_stalled_watch, timeout_s=180.0, runs_alone=True)

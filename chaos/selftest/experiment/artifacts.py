@@ -1,0 +1,86 @@
+"""The files that an experiment leaves in its directory.
+
+OUT/options.json    the options, including the seed
+OUT/history.jsonl   every operation and every fault
+OUT/report.html     the verdict for people, with charts
+OUT/report.md       the verdict as text, with its plots beside it
+OUT/logs/           the nodes' logs
+OUT/cluster/        the nodes' directories; deleted if the verdict is ok
+"""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+
+from tenfold.chaos.base.report.clock import counting_from
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.report.page import HTML_REPORT
+from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.experiment.options import Options
+from tenfold.chaos.selftest.history import (
+    read_history,
+)
+from tenfold.chaos.selftest.report import summary
+from tenfold.chaos.selftest.report.experiment_page import repeat_command, write_experiment_report
+from tenfold.chaos.selftest.verdict import check_history, workload_names
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
+from tenfold.chaos.selftest.workloads.requirements import load_model
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.topology import Topology
+
+HISTORY = "history.jsonl"
+REPORT = "report.md"
+LOGS = "logs"
+
+
+def write_options(options: Options, directory: Path) -> None:
+    (directory / "options.json").write_bytes(msgspec.json.format(msgspec.json.encode(options)) + b"\n")
+
+
+async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
+    """Return the nodes, the replicas of each shard and the election timeout, for the header of a history."""
+    shard_map = await cluster.shard_map()
+    replicas = {str(shard.id): [replica.node for replica in shard.replicas] for shard in shard_map.shards}
+    data_shards = len(shard_map.shards) - 1  # without the metadata shard
+    timeout_s = Topology.of(shard_map).election_timeout_s
+    return {"nodes": cluster.nodes, "shards": data_shards, "replicas": replicas, "election_timeout_s": timeout_s}
+
+
+def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
+    """Check the history in `directory`, and write the reports beside it."""
+    path = directory / HISTORY
+    progress("checking the history")
+    history = read_history(path)
+    for name in filter(is_workload_file, workload_names(history.header)):
+        with suppress(TenfoldError):  # The checker then reports that it lacks the model.
+            history.model = load_model(Path(name))
+    check = check_history(history, path)
+    with counting_from(check.zero_s):
+        summary.write_report(directory / REPORT, history, check, progress)
+        write_experiment_report(directory / HTML_REPORT, history, check, timeline)
+    return replace(check, figures=[*check.figures, ("replay", repeat_command(history.header))])
+
+
+def keep_logs(cluster_directory: Path, into: Path) -> None:
+    """Copy the logs of all nodes from the cluster's directory, if it exists, to the directory `into`."""
+    layout = Layout(cluster_directory)
+    if layout.exists():
+        for node in layout.read().names:
+            keep_log(layout, node, into)
+
+
+def keep_log(layout: Layout, node: str, into: Path) -> None:
+    """Copy the log of one node, and the logs of its child processes such as Postgres, to the directory `into`."""
+    into.mkdir(exist_ok=True)
+    if layout.log_path(node).exists():
+        shutil.copyfile(layout.log_path(node), into / f"{node}.log")
+    for log in layout.node_directory(node).glob("*/*.log"):
+        if log.stem == log.parent.name:  # a text log is named after its folder; other `.log` files are binary
+            shutil.copyfile(log, into / f"{node}-{log.name}")

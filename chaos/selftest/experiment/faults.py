@@ -1,0 +1,116 @@
+"""The faults of an experiment: which schedules and rounds run, and for how long.
+
+Most faults follow a random schedule or a timeline. The others run in rounds, which are fixed sequences of steps, such
+as a restart of every node in turn.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from tenfold.chaos.base.convergence import wait_until_converged
+from tenfold.chaos.nemesis.ambush import Ambush
+from tenfold.chaos.nemesis.catalog import fault_named, step_named
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.clock import ClockFaults
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
+from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
+from tenfold.chaos.nemesis.schedules.timeline import Timeline
+from tenfold.chaos.selftest.checkers.result import Progress
+from tenfold.chaos.selftest.experiment.artifacts import keep_log
+from tenfold.chaos.selftest.experiment.options import Options
+from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
+from tenfold.chaos.selftest.history import (
+    Recorder,
+)
+from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together
+from tenfold.chaos.selftest.workloads.probes.runner import ProbeRunner
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+WARM_UP_S = 10.0
+"""A crowded run keeps two cores busy for its first seconds, in which requests with short deadlines time out.
+
+The faults wait this long. Otherwise those seconds would be all that a checker sees of a cluster without faults.
+"""
+AIMED_RUN_S_MIN = 10.0
+"""A shorter schedule is not prolonged for an aimed kill."""
+
+
+@dataclass
+class FaultPhase:
+    """Injects the faults of `options` while the workloads run. The caller heals the nemesis afterwards."""
+
+    cluster: ClusterHandle
+    options: Options
+    nemesis: Nemesis
+    recorder: Recorder
+    monitor: RecoveryMonitor
+    workloads: Sequence[BaseWorkload]
+    probes: ProbeRunner | None
+    clocks: ClockFaults | None
+    logs: Path
+    progress: Progress
+
+    async def run(self) -> None:
+        """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
+        options = self.options
+        all_rounds = [fault.rounds for fault in map(fault_named, options.faults) if fault.rounds]
+        # Without any fault, an empty schedule takes the time.
+        has_schedule = len(all_rounds) < len(options.faults) or not all_rounds or bool(options.timeline)
+        total_weight = sum(rounds.weight for rounds in all_rounds) + (1 if has_schedule else 0)
+        phase_s = options.duration_s / total_weight
+        if options.is_crowded:
+            await asyncio.sleep(WARM_UP_S)
+        ambush = self._create_ambush()
+        if has_schedule:
+            await self._run_schedules(ambush, options.duration_s if options.timeline else phase_s)
+        for create_rounds in all_rounds:
+            assert isinstance(self.cluster, LocalCluster), "these faults need the nodes' directories"
+            keep_node_log = partial(keep_log, self.cluster.layout, into=self.logs)
+            rounds = create_rounds(self.cluster, self.recorder, options.seed, self.progress, keep_node_log)
+            rounds.probes = self.probes
+            rounds.ambush = ambush
+            effects = step_named(rounds.evidence).effects
+            await run_together(workload.before_rounds(effects) for workload in self.workloads)
+            await rounds.run(rounds.weight * phase_s, options.rounds)
+        if self.clocks is not None:
+            await self.clocks.reset()
+
+    async def _run_schedules(self, ambush: Ambush | None, duration_s: float) -> None:
+        """Run the timeline and the random faults side by side, and wait until their nodes have caught up."""
+        options = self.options
+        nemesis = self.nemesis
+        probes = None if self.probes is None else TimelineProbes(nemesis, self.probes, self.cluster)
+        timeline = Timeline(nemesis, options.timeline, duration_s, options.seed, probes)
+        schedule = RandomSchedule(
+            nemesis,
+            clocks=self.clocks,
+            probes=self.probes,
+            ambush=None if options.timeline else ambush,  # An aimed kill could last into a fault of the timeline.
+            must_wait=timeline.takes_node_down_soon,
+        )
+        await schedule.start()
+        await run_together(
+            [timeline.run(), schedule.run(plan_faults(options.seed, duration_s, options.faults), duration_s)]
+        )
+        await schedule.settle()
+        if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
+            await wait_until_converged(self.cluster, HEAL_TIMEOUT_S)
+            await timeline.settle()
+        if duration_s >= AIMED_RUN_S_MIN:
+            await schedule.add_aimed_kill()
+        await schedule.repeat_missed_failovers()
+
+    def _create_ambush(self) -> Ambush | None:
+        options = self.options
+        if not options.aims_faults or not isinstance(self.cluster, LocalCluster):
+            return None
+        may_partition = options.has_effect(Effect.PARTITIONS)
+        return Ambush(self.nemesis, self.cluster, options.seed, self.monitor.record_hit, may_partition=may_partition)

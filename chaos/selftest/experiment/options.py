@@ -1,0 +1,104 @@
+"""The options of an experiment, and the settings that follow from them."""
+
+from __future__ import annotations
+
+import secrets
+
+import msgspec
+
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.entry import Entry
+from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
+
+REPAIR_AFTER_S = 3.0
+"""With membership changes, how long a node may be away before its replicas are rebuilt elsewhere."""
+REPAIR_AFTER_S_WITH_OTHER_FAULTS = 20.0
+"""The same delay if other faults run too. It is longer, so that a temporary fault does not start a repair."""
+RATE_PER_S = 800.0
+"""Operations per second of all workloads together."""
+CROWDED_WORKLOADS_MIN = 10
+"""So many workloads saturate two cores."""
+FULL_RATE_WORKLOADS_MAX = 4
+REDUCED_INTENSITY = 0.1
+"""With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
+
+
+class Options(msgspec.Struct, frozen=True):
+    """The options of `chaos run`, as stored in `options.json` and in the header of the history."""
+
+    nodes: int = 5
+    replicas: int = 3
+    shards: int = 12
+    duration_s: float = 60.0
+    seed: int = 0
+    """The seed fixes the workloads and the fault schedule. How they interleave depends on the machine."""
+    rounds: int = 0
+    """The number of rounds of each fault that has rounds. 0 runs as many as start within its share of the time."""
+    fencing: bool = True
+    """Whether writes under a lock carry its fencing token."""
+    strict_timing: bool = False
+    """Whether the limits on the speed of locks count for the verdict."""
+    faults: tuple[str, ...] = ("kill",)
+    workloads: tuple[str, ...] = msgspec.field(default=(DEFAULT_WORKLOAD,), name="loads")
+    zones: tuple[str, ...] = ()
+    """Assigned to the nodes in turn."""
+    topology: Topology = DEFAULT_TOPOLOGY
+    require: tuple[str, ...] = ()
+    """The guarantees that must have been exercised for the verdict to be ok, or `all`."""
+    bug: str = ""
+    """The planted bug with which the nodes and the clients of this process run."""
+    sync: bool = True
+    """Whether the nodes sync their logs before they acknowledge a write."""
+    small_limits: bool = False
+    """Whether a temporary cluster gets the limits of `recovery/limits.py`."""
+    aims_faults: bool = False
+    """Whether some faults wait for a sync, a flush or a snapshot. That needs a temporary cluster."""
+    compares_under_load: bool = False
+    """Whether replicas are also compared soon after each recovery, which blocks their nodes for a moment."""
+    rate: int | None = None
+    """Replaces `RATE_PER_S`."""
+    file: str = ""
+    """The experiment file, if there is one."""
+    has_faults_of_file: bool = False
+    """Whether the random faults are the file's, because no `--faults` has replaced them."""
+    timeline: tuple[Entry, ...] = ()
+
+    @property
+    def all_faults(self) -> list[str]:
+        """The names of the random faults and of those in the timeline."""
+        return [*self.faults, *(entry.kind for entry in self.timeline)]
+
+    def has_effect(self, effects: Effect) -> bool:
+        """Return whether a requested fault of nodes has any of these effects."""
+        return any(has_effect(name, effects) for name in self.all_faults)
+
+    @property
+    def is_crowded(self) -> bool:
+        return len(self.workloads) >= CROWDED_WORKLOADS_MIN
+
+    @property
+    def intensity(self) -> float:
+        """The share of its usual rate at which each workload runs."""
+        return 1.0 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
+
+    @property
+    def workload_rate_per_s(self) -> float:
+        """The operations per second of each workload."""
+        return self.intensity * (self.rate or RATE_PER_S) / len(self.workloads)
+
+    @property
+    def repair_after_s(self) -> float | None:
+        """How long a node may be away before its replicas are rebuilt elsewhere, or None to use the default."""
+        if "members" not in self.faults:
+            return None
+        repair_after_s = REPAIR_AFTER_S if self.all_faults == ["members"] else REPAIR_AFTER_S_WITH_OTHER_FAULTS
+        later_suspicion_ms = self.topology.limits(DEFAULT).suspect_after_ms - DEFAULT.suspect_after_ms
+        return repair_after_s + later_suspicion_ms / 1000
+
+
+def draw_seed() -> int:
+    """Return a random seed that is short enough to type."""
+    return secrets.randbelow(1_000_000)

@@ -1,0 +1,350 @@
+"""Starts the cluster of an experiment, opens its workloads, and records its history."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.base.running_cluster import with_stable_endpoints
+from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.catalog import cuts_clients, step_named
+from tenfold.chaos.nemesis.client_links import ClientLinks
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.nemesis.faults.clock import ClockFaults
+from tenfold.chaos.nemesis.real_target import PausableWorkers, RealTarget
+from tenfold.chaos.nemesis.runner import Nemesis
+from tenfold.chaos.nemesis.schedules.random import PlannedFault, RandomSchedule, plan_faults
+from tenfold.chaos.selftest.bugs.planted_node import wrapper_for
+from tenfold.chaos.selftest.checkers.leaders import record_loop_lag
+from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.experiment.artifacts import (
+    HISTORY,
+    LOGS,
+    check_run,
+    describe_cluster,
+    keep_logs,
+    write_options,
+)
+from tenfold.chaos.selftest.experiment.faults import FaultPhase
+from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, Options
+from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
+from tenfold.chaos.selftest.history import (
+    INTERRUPTED,
+    PROBE,
+    Header,
+    Recorder,
+    make_header,
+    merge_worker_histories,
+)
+from tenfold.chaos.selftest.recovery.limits import use_small_limits
+from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.verdict import probes_by_workload
+from tenfold.chaos.selftest.waiting import wait_with_progress
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
+from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
+from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
+from tenfold.chaos.selftest.workloads.registry import load_spec
+from tenfold.client.clusters import create_client
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.power import prepare_for_power_cuts
+from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.topology import Topology
+
+CLIENTS = 4
+
+
+class Outcome(NamedTuple):
+    """How an experiment ended."""
+
+    check: CheckResult
+    recovery_error: str
+    """Why the cluster did not recover, or "" if it did."""
+
+
+async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
+    """Run an experiment on a new cluster in `directory`, and write its results there.
+
+    The nodes' data is deleted if the verdict is ok and the cluster healed. Raises TenfoldError if it cannot start.
+    """
+    write_options(options, directory)
+    size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
+    progress(f"starting {size}; seed {options.seed}")
+    recovery_error = ""
+    timeline = ClusterTimeline()
+    cluster_directory = directory / "cluster"
+    cluster = LocalCluster(
+        options.nodes,
+        options.replicas,
+        options.shards,
+        cluster_directory,
+        zones=options.zones,
+        **options.topology.arguments(),
+        repair_after_s=options.repair_after_s,
+    )
+    try:
+        async with AsyncExitStack() as stack:
+            if options.has_effect(Effect.LOSES_UNSYNCED_DATA) or not options.sync:
+                prepare_for_power_cuts(cluster.launcher, sync=options.sync)
+            if options.small_limits:
+                use_small_limits(cluster.launcher, options.seed)
+            if options.bug:
+                _plant_bug(options.bug, cluster, stack)
+            await stack.enter_async_context(cluster)
+            try:
+                await _Experiment(cluster, options, directory, progress).record_history(timeline)
+            except RecoveryError as error:
+                recovery_error = str(error)
+            progress("stopping the nodes")
+    finally:
+        keep_logs(cluster_directory, directory / LOGS)  # also after an error, which the logs may explain
+    check = check_run(directory, progress, timeline)
+    if check.result.verdict is Verdict.OK and not recovery_error:
+        shutil.rmtree(cluster_directory)
+    return Outcome(check, recovery_error)
+
+
+async def run_on(cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> Outcome:
+    """Run an experiment on an empty cluster that is running, and leave it healed, with the workloads' data in it.
+
+    The results go to `directory`. If the cluster does not recover, the outcome has a `recovery_error` and nothing is
+    raised for that.
+    """
+    write_options(options, directory)
+    progress(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}")
+    recovery_error = ""
+    timeline = ClusterTimeline()
+    try:
+        async with with_stable_endpoints(cluster):
+            await _Experiment(cluster, options, directory, progress).record_history(timeline)
+    except RecoveryError as error:
+        recovery_error = str(error)
+    return Outcome(check_run(directory, progress, timeline), recovery_error)
+
+
+def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
+    """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
+    from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS  # It imports most of the node.
+    from tenfold.chaos.selftest.bugs.patch import inject_bug
+
+    cluster.launcher.wrapper = wrapper_for(name)
+    stack.enter_context(inject_bug(ALL_BUGS[name]))
+
+
+class _Experiment:
+    """The part of an experiment in which the cluster is running."""
+
+    def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
+        self._cluster = cluster
+        self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
+        self._links = ClientLinks(cluster) if any(map(cuts_clients, options.all_faults)) else None
+        self._options = options
+        self._progress = progress
+        self._history_path = directory / HISTORY
+        # Some workloads start worker processes. Each writes its own history here, in a folder named after the workload.
+        self._worker_histories = directory / "parts"
+        self._logs = directory / LOGS
+        self._probes: ProbeRunner | None = None
+        self._monitor: RecoveryMonitor  # created with the history
+        self._canary_client = self._links.attach(create_client(cluster)) if self._links else create_client(cluster)
+        self._open_workloads = AsyncExitStack()
+        self._start_ns = time.monotonic_ns()
+
+    async def record_history(self, timeline: ClusterTimeline) -> None:
+        """Run the workloads under faults and leave one merged history file. Raises RecoveryError.
+
+        Meanwhile, `timeline` is filled with the leaders and the events of the cluster. The histories of worker
+        processes are merged even if the run fails.
+        """
+        header = await self._make_header()
+        fault_names = ", ".join(dict.fromkeys(map(standard_fault_name, self._options.all_faults))) or "none"
+        self._progress(f"workload: {', '.join(self._options.workloads)}; faults: {fault_names}")
+        try:
+            async with AsyncExitStack() as stack:
+                if self._clocks is not None:
+                    stack.push_async_callback(self._clocks.reset)  # in case the run fails before it can heal
+                    await self._clocks.start()
+                recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
+                stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
+                self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
+                watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
+                await stack.enter_async_context(watching)
+                slots = await open_client_slots(stack, self._cluster, self._links)
+                await stack.enter_async_context(self._canary_client)
+                await self._inject_while_idle(recorder)
+                await stack.enter_async_context(self._open_workloads)
+                context = self._create_context(recorder, slots)
+                workloads = [
+                    await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
+                ]
+                self._probes = self._open_probes(stack, recorder)
+                workloads += [self._probes] if self._probes is not None else []
+                await self._run_workloads(workloads, context)
+        finally:
+            files = sorted(self._worker_histories.glob("*/*.jsonl"))
+            merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
+            shutil.rmtree(self._worker_histories, ignore_errors=True)
+
+    async def _make_header(self) -> Header:
+        """Return the history's header: the options and the cluster's layout."""
+        options = msgspec.to_builtins(self._options)
+        options["lying_clocks"] = self._options.has_effect(Effect.SKEWS_CLOCK)
+        return make_header(self._options.seed, options, await describe_cluster(self._cluster))
+
+    async def _create_nemesis(self, recorder: Recorder, worker_pools: Sequence[PausableWorkers] = ()) -> Nemesis:
+        timeout_s = Topology.of(await self._cluster.shard_map()).election_timeout_s
+        target = RealTarget(self._cluster, worker_pools, clients=self._links, election_timeout_s=timeout_s)
+        return Nemesis(target, recorder)
+
+    async def _inject_while_idle(self, recorder: Recorder) -> None:
+        """Inject each fault that needs idle shards once before the workloads start. Raises RecoveryError.
+
+        Leases keep a shard busy, and the failover of one busy shard wakes all others that have the same leader.
+        """
+        for name in self._options.faults:
+            if not step_named(name).needs_idle_shards:
+                continue
+            self._progress(f"injecting {name} once while all shards are idle")
+            nemesis = await self._create_nemesis(recorder)
+            schedule = RandomSchedule(nemesis)
+            try:
+                async with self._monitor.observing_service(self._canary_client, nemesis):
+                    await schedule.start()
+                    await schedule.run([PlannedFault(0.0, "leader", victim_draw=0.0, down_s=0.0, form=name)], 0.0)
+                    await schedule.settle()
+            finally:
+                await nemesis.heal()
+
+    def _create_context(self, recorder: Recorder, slots: Sequence[ClientSlot]) -> WorkloadContext:
+        """Return what all workloads share."""
+        options = self._options
+        processes = ProcessContext(
+            addresses=self._cluster.addresses,
+            history_directory=self._worker_histories,
+            start_ns=self._start_ns,
+            faults=options.faults,
+            fencing=options.fencing,
+            variables=self._cluster.env(),
+            logs=self._logs,
+            intensity=options.intensity,
+            topology=options.topology,
+            cluster=self._cluster,
+            small_limits=options.small_limits,
+        )
+        return WorkloadContext(recorder, slots, options.shards, options.seed, options.workload_rate_per_s, processes)
+
+    async def _open_workload(
+        self, name: str, create: Callable[[WorkloadContext], BaseWorkload], shared: WorkloadContext
+    ) -> BaseWorkload:
+        """Create and open a workload, whose events and worker histories are marked with `name`."""
+        assert shared.processes is not None
+        history_directory = self._worker_histories / Path(name).name  # The name of a workload file is its path.
+        history_directory.mkdir(parents=True)
+        processes = shared.processes._replace(history_directory=history_directory)
+        workload = create(shared._replace(recorder=shared.recorder.for_workload(name), processes=processes))
+        self._open_workloads.push_async_callback(workload.close)
+        await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
+        return workload
+
+    def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
+        """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""
+        options = self._options
+        probes = [probe for group in probes_by_workload(options.workloads).values() for probe in group]
+        if not probes:
+            return None
+        if options.is_crowded:  # On a saturated host, most probes miss their occasion.
+            advice = f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+            for probe in probes:
+                recorder.record(PROBE, "info", probe.name, note=advice)
+            return None
+        if options.timeline and not options.faults:  # This is shown if the timeline gives a probe no occasion.
+            for probe in probes:
+                advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
+                recorder.record(PROBE, "info", probe.name, note=advice)
+        new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)
+        runner = ProbeRunner(
+            recorder.for_workload("probes"), probes, new_client, options.shards, options.seed, options.all_faults
+        )
+        stack.push_async_callback(runner.close)
+        return runner
+
+    async def _run_workloads(self, workloads: Sequence[BaseWorkload], context: WorkloadContext) -> None:
+        """Run the workloads under faults, and then their final checks.
+
+        Raises RecoveryError, after recording in the history that healing failed.
+        """
+        recorder = context.recorder
+        worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
+        nemesis = await self._create_nemesis(recorder, worker_pools)
+        faults = self._observe_faults(nemesis, recorder, workloads)
+        try:
+            async with self._monitor.observing(self._progress, compares_under_load=self._options.compares_under_load):
+                await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
+            checks = [check for name in self._options.workloads for check in load_spec(name).final_checks]
+            await run_final_checks(checks, context, self._open_workloads, self._progress)
+        except RecoveryError as error:  # recorded, because the verdict comes from the history alone
+            recorder.record_fault("fail", "healed", error=str(error))
+            raise
+        except asyncio.CancelledError:
+            recorder.record_fault("fail", INTERRUPTED)
+            raise
+
+    async def _observe_faults(self, nemesis: Nemesis, recorder: Recorder, workloads: Sequence[BaseWorkload]) -> None:
+        """Inject the faults, and observe meanwhile whether the cluster serves."""
+        async with self._monitor.observing_service(self._canary_client, nemesis):
+            await FaultPhase(
+                cluster=self._cluster,
+                options=self._options,
+                nemesis=nemesis,
+                recorder=recorder,
+                monitor=self._monitor,
+                workloads=workloads,
+                probes=self._probes,
+                clocks=self._clocks,
+                logs=self._logs,
+                progress=self._progress,
+            ).run()
+
+
+async def open_client_slots(
+    stack: AsyncExitStack, cluster: ClusterHandle, links: ClientLinks | None = None
+) -> list[ClientSlot]:
+    """Open `CLIENTS` clients, each with its own connections and session. `stack` closes them.
+
+    A slot is a client together with the function that starts the tasks that use it. All workloads share the slots.
+    Faults can cut the clients off through `links`. If zones are at a distance, the clients are placed in them in turn.
+    """
+    topology = Topology.of(await cluster.shard_map())
+    clients = [create_client(cluster, zone=topology.client_zone(position)) for position in range(CLIENTS)]
+    if links:
+        clients = [links.attach(client) for client in clients]
+    return [ClientSlot(await stack.enter_async_context(client), start_task) for client in clients]
+
+
+async def inject_kills(cluster: LocalCluster, duration_s: float, seed: int, path: Path, progress: Progress) -> int:
+    """Kill and restart nodes of a running cluster, and record that at `path`. Return the number of kills.
+
+    Raises RecoveryError if a node does not recover.
+    """
+    options = {"duration_s": duration_s, "only": "nemesis"}  # the history has only faults, and no workload
+    with Recorder(path, make_header(seed, options, await describe_cluster(cluster))) as recorder:
+        nemesis = Nemesis(RealTarget(cluster), recorder, progress)
+        schedule = RandomSchedule(nemesis)
+        await schedule.start()
+        try:
+            await schedule.run(plan_faults(seed, duration_s), duration_s)
+            await schedule.settle()
+        finally:
+            await nemesis.heal()
+        recorder.record_fault("ok", "healed")
+    return nemesis.injected["kill"]
