@@ -10,8 +10,8 @@ import pytest
 def stage_of(path, markers):
     """Return the stage of a test from its path in the repository and the names of its markers."""
     folder = path.split("/")[1]
-    if folder == "container":
-        return "container"
+    if folder in ("container", "readme"):
+        return folder
     if folder == "stream_processors":
         return "stream-processors"
     if folder == "languages":

@@ -1,4 +1,4 @@
-# Runs .ci/run, which holds every step of continuous integration. This file only gives it a machine.
+# Runs .ci/run, which holds every step of continuous integration. This file only gives each stage a machine.
 name: CI
 
 on:
@@ -17,7 +17,11 @@ concurrency:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90 # .ci/run may take 60 on a slow machine, and the image and packages must be downloaded.
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [gate, test-experiments, test-long, test-walkthroughs, test-adapters]
+    timeout-minutes: 60 # Twice what the longest stage needs, with the download of the image and the packages.
     container:
       # The script installs Debian's packages, and some tests need root. In CI, a skipped test fails.
       image: python:3.11-bookworm
@@ -34,11 +38,11 @@ jobs:
         uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.stage }}
       - name: Keep the histories of failed experiments
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: chaos
+          name: chaos-${{ matrix.stage }}
           path: build/chaos
           if-no-files-found: ignore

@@ -4,26 +4,66 @@ import os
 import subprocess
 import sys
 import venv
+from importlib import metadata
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from tests.process.command import LIMIT_S, REPOSITORY
 
 
-@pytest.fixture(scope="module")
-def installed(tmp_path_factory):
-    """Install the wheel in a virtual environment that sees this one's packages, and return its `bin` folder."""
-    root = tmp_path_factory.mktemp("installed")
+def install_wheel(root):
+    """Build the wheel, install it alone into the new environment `root/venv`, and return its site-packages."""
     pip = [sys.executable, "-m", "pip", "--no-input", "--disable-pip-version-check"]
     offline = ["--quiet", "--no-deps", "--no-index"]
     run([*pip, "wheel", *offline, "--no-build-isolation", "--wheel-dir", root, REPOSITORY], root)
     (wheel,) = root.glob("tenfold-*.whl")
     venv.create(root / "venv", with_pip=False, symlinks=True)
     (packages,) = (root / "venv").glob("lib/python*/site-packages")
-    site_packages = Path(pytest.__file__).parents[1]
-    (packages / "present.pth").write_text(f"{site_packages}\n")
     run([*pip, "--python", root / "venv/bin/python", "install", *offline, "--ignore-installed", wheel], root)
+    return packages
+
+
+def required_distributions(distribution):
+    """Return the distributions of this environment that pip would install along with `distribution`."""
+    required, visited = {}, set()
+    pending = [(distribution, "")]
+    while pending:
+        dependent, extra = pending.pop()
+        for requirement in map(Requirement, dependent.requires or ()):
+            applies = not requirement.marker or requirement.marker.evaluate({"extra": extra})
+            if applies and requirement not in visited:
+                visited.add(requirement)
+                dependency = metadata.distribution(requirement.name)
+                required[dependency.name] = dependency
+                pending += [(dependency, name) for name in ("", *requirement.extras)]
+    return required.values()
+
+
+def install_without_extras(root):
+    """Install the wheel with only the dependencies that it declares, and return the environment's `bin` folder.
+
+    The dependencies are links to this environment's files, so they have the pinned versions and need no download.
+    """
+    packages = install_wheel(root)
+    (wheel,) = metadata.distributions(path=[str(packages)])
+    for dependency in required_distributions(wheel):
+        for file in dependency.files:
+            link = packages / file
+            is_script = ".." in file.parts
+            if not is_script and not link.is_symlink():
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(file.locate())
+    return root / "venv/bin"
+
+
+@pytest.fixture(scope="module")
+def installed(tmp_path_factory):
+    """Install the wheel in a virtual environment that sees this one's packages, and return its `bin` folder."""
+    root = tmp_path_factory.mktemp("installed")
+    packages = install_wheel(root)
+    (packages / "present.pth").write_text(f"{Path(pytest.__file__).parents[1]}\n")
     (packages / "proto").mkdir()
     (packages / "proto/__init__.py").write_text("OWNER = 'Google'\n")
     return root / "venv/bin"

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.command import LIMIT_S, REPOSITORY
+from tests.process.command import LIMIT_S
 from tests.process.installation import installed, run
 from tests.tidy import tree
 from tests.tidy.blocks import runnable
@@ -114,10 +114,3 @@ assert proto.OWNER == "Google"
 def test_an_old_program_runs_unchanged(program, users_folder, installed, tmp_path):
     interpreter = "bash" if program.endswith(".sh") else "python"
     assert run([interpreter, OLD / program, users_folder / ".tenfold"], tmp_path, installed).endswith("ok\n")
-
-
-def test_the_wheel_has_every_top_level_module(installed):
-    """pyproject.toml lists them one by one, and a checkout finds one that it omits."""
-    (package,) = installed.parent.glob("lib/python*/site-packages/tenfold")
-    modules = {path.name for path in (REPOSITORY / "tenfold").glob("*.py")}
-    assert modules - {path.name for path in package.glob("*.py")} == {"old_names.py"}  # It lies beside the package.

@@ -8,7 +8,6 @@ import sys
 from pathlib import Path
 
 import pytest
-import yaml
 
 ROOT = Path(__file__).parents[2]
 SKIPPING_TESTS = """
@@ -40,12 +39,6 @@ def test_a_skip_is_a_failure_in_ci(tmp_path, ci, code, summary):
         command, cwd=tmp_path, env=os.environ | {"CI": ci}, capture_output=True, text=True, timeout=120
     )
     assert result.returncode == code and summary in result.stdout, result.stdout
-
-
-def test_the_workflow_of_the_forge_runs_the_script_and_cannot_hide_its_failure():
-    (job,) = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())["jobs"].values()
-    assert {"run": ".ci/run"} in job["steps"] and not {"if", "continue-on-error"} & job.keys()
-    assert os.access(ROOT / ".ci/run", os.X_OK)
 
 
 def test_ci_stops_before_the_tests_if_a_program_is_missing(tmp_path):

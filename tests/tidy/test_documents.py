@@ -3,27 +3,20 @@
 A fenced block marked `sh run` or `python run` is executed in an empty directory with the project's commands on the
 PATH. The blocks of one document run in order and share that directory. A block must succeed, or with the mark `fails`
 exit with 1. The mark `slow` makes its page's test extended. A `text output` block that follows quotes its
-output. Every `tenfold` command that a document shows on a line of its own must parse.
+output. Every `tenfold` command that a document shows on a line of its own must parse. tests/readme runs the README.
 """
 
-import contextlib
-import os
 import re
-import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from tenfold.cluster import manual
-from tenfold.node.engines.postgres import programs
 from tests.tidy import tree
-from tests.tidy.blocks import runnable
+from tests.tidy.blocks import execute, is_quoted_from, run_blocks, runnable
 from tests.tidy.command_lines import parse
 
 COMMAND = re.compile(r"^(?: {4})?tenfold (.+?)(?: +#.*| {3,}.*)?$", re.MULTILINE)
 """A command line without its trailing comment or explanation."""
-BLOCK_SECONDS_MAX = 300
 EXTENDED_PAGES = frozenset(
     f"docs/{manual.find_page(page).path}.md"
     for page in (
@@ -35,33 +28,6 @@ EXTENDED_PAGES = frozenset(
 """Pages with slow examples, whose commands also have tests of their own."""
 ALONE_PAGES = frozenset({"docs/guides/failover.md"})
 """Pages whose examples must keep a rate."""
-
-
-def can_run(code, directory):
-    """Return False for an example of SQL if the host has no Postgres."""
-    with contextlib.suppress(LookupError):
-        return "tenfold sql" not in code or bool(programs.find(directory))
-    return False
-
-
-def execute(language, code, directory):
-    command = ["bash", "-eu", "-o", "pipefail", "-c", code] if language == "sh" else [sys.executable, "-c", code]
-    environment = os.environ | {"PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"}
-    environment |= {"VIRTUAL_ENV": sys.prefix}
-    environment.pop("PYTEST_XDIST_WORKER", None)  # A document's pytest would take itself for a worker of this one.
-    # The examples get the pytest plugin of this tree, whether or not its entry point is installed.
-    environment |= {"PYTEST_ADDOPTS": "-p no:tenfold -p tenfold.pytest_plugin"}
-    return subprocess.run(
-        command,
-        cwd=directory,
-        env=environment,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-        stdin=subprocess.DEVNULL,
-        timeout=BLOCK_SECONDS_MAX,
-    )
 
 
 def test_the_readme_has_something_to_run():
@@ -80,13 +46,6 @@ def test_no_marked_block_is_overlooked():
         blocks, text = runnable().get(name, []), tree.read(name)
         assert len(blocks) == len(re.findall(r"^```(?:sh|python) run", text, re.MULTILINE)), name
         assert sum(bool(block.output) for block in blocks) == text.count("\n```text output"), name
-
-
-def is_quoted_from(quotation, output):
-    """Return whether each line of `quotation` is a line of `output`, in order. `...` stands for any text."""
-    lines = iter(output.splitlines())
-    patterns = [".*".join(map(re.escape, line.split("..."))) for line in quotation.splitlines() if line != "..."]
-    return all(any(re.fullmatch(pattern, line.rstrip()) for line in lines) for pattern in patterns)
 
 
 @pytest.mark.parametrize(
@@ -145,22 +104,3 @@ def marks_of(name):
 )
 def test_the_examples_of_a_document_run(name, tmp_path):
     run_blocks(runnable()[name], tmp_path)
-
-
-@pytest.mark.alone
-def test_the_whole_readme_runs_in_order(tmp_path):
-    run_blocks(runnable()["README.md"], tmp_path)
-    assert "<html" in (tmp_path / "build/bench/replication.html").read_text()
-
-
-def run_blocks(blocks, directory):
-    try:
-        for block in blocks:
-            if not can_run(block.code, directory):
-                continue
-            result = execute(block.language, block.code, directory)
-            assert result.returncode == (1 if block.fails else 0), f"{block.code}\n{result.stdout}"
-            assert is_quoted_from(block.output, result.stdout), f"{block.output}\nis not in\n{result.stdout}"
-    finally:
-        if (directory / ".tenfold").exists():
-            execute("sh", "tenfold down --purge", directory)

@@ -3,10 +3,12 @@
 import itertools
 import os
 import re
+import shutil
 import subprocess
 import tomllib
 
 import pytest
+import yaml
 
 from tests.conftest import collect_ignore
 from tests.stages import stage_of
@@ -14,7 +16,7 @@ from tests.tidy import tree
 
 
 def ci_targets():
-    return re.findall(r"^(?:stage|nice -n 19 make) ([a-z-]+)", tree.read(".ci/run"), re.MULTILINE)
+    return re.search(r"^STAGES=\((.*)\)", tree.read(".ci/run"), re.MULTILINE)[1].split()
 
 
 def dry_run(*targets):
@@ -55,13 +57,47 @@ def test_every_test_runs_in_ci_or_in_the_release_check_whatever_its_markers():
         assert is_collected(folder, stages[stage]), f"the stage {stage} does not collect {folder}"
 
 
-def test_ci_runs_the_targets_of_make_check_and_the_experiments_first():
+def test_ci_runs_the_targets_of_make_check_and_the_gate_first():
     prerequisites = re.search(r"^check: (.*) ##", tree.read("Makefile"), re.MULTILINE)[1].split()
     assert ci_targets() == prerequisites
-    assert prerequisites[0] == "test-experiments"
+    assert prerequisites[0] == "gate"
+
+
+def test_ci_repeats_nothing_of_the_gate():
+    checks = re.compile(r"--stage [a-z-]+|bin/mypy|bin/ruff \w+|bin/lint-imports")
+    in_gate, afterwards = (set(checks.findall(dry_run(*targets))) for targets in (["gate"], ci_targets()[1:]))
+    assert in_gate >= {"--stage quick", "--stage readme", "bin/mypy", "bin/ruff check"}
+    assert afterwards and not in_gate & afterwards
+
+
+def test_the_workflow_of_the_forge_runs_every_stage_and_cannot_hide_a_failure():
+    (job,) = yaml.safe_load(tree.read(".github/workflows/ci.yml"))["jobs"].values()
+    assert job["strategy"]["matrix"] == {"stage": ci_targets()}
+    assert {"run": ".ci/run ${{ matrix.stage }}"} in job["steps"] and not {"if", "continue-on-error"} & job.keys()
+    assert os.access(tree.ROOT / ".ci/run", os.X_OK)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "failing", "exit_code", "targets"),
+    [
+        ([], "", 0, ci_targets()),
+        ([], "gate", 1, ["gate"]),
+        (["test-long"], "", 0, ["test-long"]),
+        (["gate", "clean"], "", 64, []),
+    ],
+)
+def test_ci_runs_the_named_stages_until_one_fails(tmp_path, arguments, failing, exit_code, targets):
+    (tmp_path / ".ci").mkdir()
+    (tmp_path / ".ci/programs").touch()
+    script = shutil.copy(tree.ROOT / ".ci/run", tmp_path / ".ci")
+    (tmp_path / "make").write_text(f'#!/bin/sh\necho "made $1"\n[ "$1" != "{failing}" ]\n')
+    (tmp_path / "make").chmod(0o755)
+    environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    result = subprocess.run([script, *arguments], env=environment, capture_output=True, text=True, timeout=60)
+    assert (result.returncode, re.findall(r"made (.*)", result.stdout)) == (exit_code, targets)
 
 
 def test_ci_reads_the_clock_only_to_print_it():
-    for line in (tree.read(".ci/run") + tree.read("Makefile")).splitlines():
+    for line in (tree.read(".ci/run") + tree.read("Makefile") + tree.read("tests/third_party.mk")).splitlines():
         if re.search(r"\bdate\b|\b(SECONDS|RANDOM)\b", line):
             assert line.lstrip().startswith(("#", "echo ")), line

@@ -56,7 +56,9 @@ def test_tests_share_code_only_through_helper_modules():
 
 
 def test_make_targets_named_in_documents_exist():
-    targets = set(re.findall(r"^([a-z][a-z-]*):", tree.read("Makefile"), re.MULTILINE))
+    targets = set(
+        re.findall(r"^([a-z][a-z-]*):", tree.read("Makefile") + tree.read("tests/third_party.mk"), re.MULTILINE)
+    )
     named = [
         (name, target)
         for name in tree.markdown_files()
