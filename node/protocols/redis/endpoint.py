@@ -19,7 +19,7 @@ from tenfold.node.engines.cache.peer_connection import PeerConnection
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import memcached, shard_operations, waits
 from tenfold.node.engines.cache.sharding.change_reports import ChangeReports
-from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, InternalCommand
+from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, TERM_BEFORE, InternalCommand
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
 from tenfold.node.engines.cache.transactions import cross_shard, isolation, locks, multi_exec
@@ -79,6 +79,7 @@ def internal_commands(
         b"_SPUBLISH": channels.on_shard_publish,
         b"_STATS": partial(keyspace_commands.report_statistics, engine),
         b"_SUBSCRIPTIONS": channels.on_list,
+        TERM_BEFORE: engine.on_term_before,
         change_feed.UNFOLLOW: change_reports.on_unfollow,
         b"_UNWAIT": partial(waits.stop_waiting, engine),
         b"_WAIT": partial(waits.wait_for_keys, engine),
@@ -100,9 +101,9 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     scripts = ScriptCache(engine, config)
     invalidations = Invalidations(engine, clients)
     engine.internal_commands |= internal_commands(engine, clients, channels, scripts, invalidations)
-    maintenance = engine.spawn(engine.run_maintenance())
     settings_watch = SettingsWatch(engine, client, config)
     await settings_watch.load()
+    maintenance = engine.spawn(engine.run_maintenance())  # A takeover must know each database's persistence.
     endpoints.parts.add(engine)
     endpoints.parts.add(invalidations)
     endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)

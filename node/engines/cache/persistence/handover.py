@@ -60,6 +60,11 @@ class InheritedWrites:
         """Drop a key's write, so that the store keeps the value that it has."""
         self._keys.pop(key, None)
 
+    def abandon(self) -> None:
+        """Drop all writes, and report them as lost."""
+        self._space.report_unwritten(len(self._keys))
+        self._keys.clear()
+
     async def adopt(self, source_term: int) -> None:
         """Apply the writes to the keyspace, which flushes them, except those that are superseded.
 

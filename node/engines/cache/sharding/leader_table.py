@@ -8,6 +8,8 @@ Invariants:
 - A shard's keys are served from memory only while its Raft leader lease holds, so no two nodes serve a key at once.
 - A new leader fetches the keys of the previous leader before it serves any. This is the takeover. The previous leader
   retires its state: it stops serving, but keeps the keys for a while to hand them over.
+- Keys come only from the last term that was served. A term is skipped only if its own leader confirms that it never
+  served. In any doubt the shard starts empty, because older keys may have been overwritten or deleted since.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ from tenfold.node.engines.cache.reply import (
 )
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_directly
-from tenfold.node.engines.cache.sharding.shard_state import ShardState
+from tenfold.node.engines.cache.sharding.shard_state import NO_CURSOR, ShardState
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.replica import Replica
@@ -68,6 +70,7 @@ SILENT_S = 0.75
 """A node whose heartbeats have stopped for this long is sent no new commands, since it may be paused."""
 DEFAULT_KEY_PREFIX = b"redis/"
 """The keys of a database that is only in memory are hashed with this prefix to find their shards."""
+TERM_BEFORE = b"_TERM_BEFORE"
 
 T = TypeVar("T")
 InternalCommand = Callable[..., Coroutine[object, None, bytes]]
@@ -129,6 +132,10 @@ class LeaderTable:
         """The cache of routes that the subclass `Router` fills. It is valid until `LocalExecutor.turn` changes."""
         self._retired_states: dict[int, ShardState] = {}
         """Shards that this node no longer serves, kept until the next leader has fetched their keys."""
+        self._last_served_terms: dict[int, int] = {}
+        """By shard. This outlasts the term's keys."""
+        self._incoming_states: dict[int, ShardState] = {}
+        """The states that the takeovers are filling."""
         self._takeovers: dict[int, asyncio.Task[None]] = {}
         self._leader_reports: dict[int, LeaderReport] = {}
         self._leader_refresh: asyncio.Task[None] | None = None
@@ -155,6 +162,12 @@ class LeaderTable:
     def shard_of_key(self, db: int, key: bytes) -> int:
         """Return a key's shard. A key that is persisted in the key-value store has the same shard there."""
         return shard_of(self.key_prefixes[db] + key, self.shard_count)
+
+    def reset_database(self, db: int) -> None:
+        """Discard a database's keys in memory, including those that are on their way between two leaders."""
+        for state in (*self.shard_states, *self._incoming_states.values(), *self._retired_states.values()):
+            if state is not None:
+                state.reset_database(db)
 
     # Background tasks
 
@@ -353,8 +366,8 @@ class LeaderTable:
         Every leader that served has an entry in the log, so the log names the term to ask for. Keys of any other
         term are stale.
         """
-        state = ShardState(self, replica)
-        term = replica.previous_terms.get(state.term, 0)
+        state = self._incoming_states[shard] = ShardState(self, replica)
+        term = self._term_before_unserved(shard, state.term)
         try:
             while term:  # It is 0 if there is no earlier leader to ask.
                 # A stopping node ends its Raft stream first, and then still answers over its link.
@@ -368,10 +381,19 @@ class LeaderTable:
             raise
         finally:  # Let `_renew_lease` start another takeover if this one does not end with serving the shard.
             del self._takeovers[shard]
+            del self._incoming_states[shard]
         if replica.leading and replica.core.term == state.term:
             self.shard_states[shard] = state
+            self._last_served_terms[shard] = state.term
         else:
             state.close()
+
+    def _term_before_unserved(self, shard: int, term: int) -> int:
+        """Return the term of the leader before `term` if this process led `term` and never served it, or else 0."""
+        replica = self.shards.replicas.get(shard)
+        if replica is None or term <= self._last_served_terms.get(shard, 0):
+            return 0
+        return replica.previous_terms.get(term, 0)
 
     async def _fetch_keys(self, node: str, state: ShardState, shard: int, term: int) -> int:
         """Copy the keys that `node` served in `term` into `state`, for as long as the node's heartbeats arrive.
@@ -392,7 +414,23 @@ class LeaderTable:
             if cursor == 0:  # That was the last page.
                 return 0
             if cursor < 0:  # The node has no such keys, and sends an earlier term, negated (see `on_hand_over`).
-                return -cursor
+                return await self._confirm_earlier_term(node, shard, term)
+
+    async def _confirm_earlier_term(self, node: str, shard: int, term: int) -> int:
+        """Return the term before `term` if `node` confirms that it never served `term`, and otherwise 0.
+
+        Up to release 0.8.0, a node also names the earlier term after it has served and discarded its keys. Those
+        releases do not know this command.
+        """
+        try:
+            return int(decode(await self._call_while_heard(node, [TERM_BEFORE, b"%d" % shard, b"%d" % term])))
+        except (OSError, RedisError) as error:
+            log.warning("handover of volatile keys failed", shard=shard, node=node, error=repr(error))
+            return 0
+
+    async def on_term_before(self, context: Context, shard: bytes, term: bytes) -> bytes:
+        """Handle `_TERM_BEFORE`: return the term before one that this node led and never served, or else 0."""
+        return encode(self._term_before_unserved(int(shard), int(term)), RESP2)
 
     async def _call_while_heard(self, node: str, args: list[bytes]) -> bytes:
         """Run an internal command on a node. Raises TimeoutError once it has been silent for HANDOVER_SILENCE_S."""
@@ -409,22 +447,20 @@ class LeaderTable:
         """Handle `_GIVE`: return a page of the keys that this node served in a term.
 
         The request proves that there is a newer leader, so this node stops serving even if Raft has not noticed yet.
-        Without such keys the page is empty, and its cursor is the negated term of the leader before, or 0 if unknown.
+        Without such keys the page is empty. Its cursor is 0, or the negated term of the leader before if this node led
+        that term and never served. Raises RedisError if the keys were discarded between two pages.
         """
         shard = int(shard_word)
         term = int(term_word)
         state = self.shard_states[shard]
-        replica = self.shards.replicas.get(shard)
         if state is not None and state.term == term:
             self._retire(shard, state)
         retired = self._retired_states.get(shard)
         if retired is not None and retired.term == term:
             return retired.export_page(int(cursor))
-        is_first_page = cursor == b"0"
-        earlier_term = 0
-        if replica is not None and is_first_page:
-            earlier_term = replica.previous_terms.get(term, 0)
-        return msgpack.encode([-earlier_term, []])  # A page is [cursor, keys].
+        if int(cursor) != NO_CURSOR:  # An empty page would pass for the last one, and could truncate a container.
+            raise RedisError("ERR the rest of the keys has been discarded")
+        return msgpack.encode([-self._term_before_unserved(shard, term), []])  # A page is [cursor, keys].
 
     def has_pending_handover(self) -> bool:
         """Return whether this node holds keys that a new leader has yet to fetch."""

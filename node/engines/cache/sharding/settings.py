@@ -80,9 +80,7 @@ def _apply_settings(table: LeaderTable, settings: list[Settings]) -> None:
         table.key_prefixes[db] = _key_prefix(db, new)
         table.memory.pool(db, new)  # Applies the new memory limit and eviction policy.
         if (old.write, old.store) != (new.write, new.store):
-            for state in table.shard_states:
-                if state is not None:
-                    state.reset_database(db)
+            table.reset_database(db)
 
 
 def _key_prefix(db: int, settings: Settings) -> bytes:

@@ -146,6 +146,8 @@ class ShardState:
         """The keys that each export has yet to send, by its cursor."""
         self._inherited_writes: dict[int, InheritedWrites] = {}
         """By write-back database, the previous leader's uncommitted writes that have arrived so far."""
+        self._reset_databases: set[int] = set()
+        """The previous leader's keys of these databases are outdated."""
         self._last_imported: DatabaseKey | None = None
         """The key that arrived last from the previous leader, which `abort_import` checks."""
 
@@ -169,6 +171,9 @@ class ShardState:
         Every watched or awaited key of the database counts as changed, and all scans in `scans` start again.
         """
         space = self.spaces.pop(db, None)
+        self._reset_databases.add(db)
+        if (inherited := self._inherited_writes.pop(db, None)) is not None:
+            inherited.abandon()
         self.key_counts.pop(db, None)
         self.scans.clear()  # What their lists mean depends on the persistence.
         if isinstance(space, PersistedKeyspace):
@@ -350,6 +355,8 @@ class ShardState:
         """Yield the keys of all databases for the next leader."""
         for db, space in list(self.spaces.items()):
             for key in space.start_handover():
+                if self.spaces.get(db) is not space:  # It was reset between two pages. Its keys were not deleted.
+                    break
                 value = space.data.get(key)
                 expiry_ms = space.expiry_ms(key)
                 tags = space.tags.get(key, ())
@@ -366,10 +373,15 @@ class ShardState:
         """
         cursor, entries = msgpack.decode(page)
         for db, key, expiry_ms, packed_value, *tags in entries:
+            if db in self._reset_databases:
+                continue
+            is_later_part = self._last_imported == (db, key)
             self._last_imported = db, key
             space = self.space(db)
             if not isinstance(space, PersistedKeyspace):
-                space.import_key(key, expiry_ms, packed_value, tags)
+                has_lost_first_parts = is_later_part and key not in space.data  # They were evicted.
+                if packed_value is not None and not has_lost_first_parts:
+                    space.import_key(key, expiry_ms, packed_value, tags)
             elif space.is_write_back:
                 if db not in self._inherited_writes:
                     self._inherited_writes[db] = InheritedWrites(space, self.replica)

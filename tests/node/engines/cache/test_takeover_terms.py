@@ -1,0 +1,134 @@
+"""A new leader gets the keys of the last term that was served, or none."""
+
+import asyncio
+from collections import deque
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+from msgspec import msgpack
+
+from tenfold.client.core.tasks import LoopClock
+from tenfold.node.engines.cache.errors import unknown_command
+from tenfold.node.engines.cache.sharding import shard_state
+from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, TERM_BEFORE, LeaderTable
+
+pytestmark = pytest.mark.virtual_time
+DB = 15
+
+
+class Leaders:
+    """The leader tables of three nodes, which call each other directly. Raft's part is played by `elect`."""
+
+    def __init__(self):
+        self.term = 0
+        self.cut_off = set()
+        self.after_call = lambda: None
+        self.tables = {}
+        for name in ("n1", "n2", "n3"):
+            self.start(name)
+
+    def start(self, name):
+        host = MagicMock()
+        host.node.config.node = name
+        host.node.ports.clock = LoopClock()
+        host.node.shards = SimpleNamespace(data_shards=1, replicas={1: MagicMock(shard=1, previous_terms={})})
+        table = self.tables[name] = LeaderTable(host)
+        table.internal_commands = {b"_GIVE": table.on_hand_over, TERM_BEFORE: table.on_term_before}
+        table.live_nodes = lambda: sorted(self.tables.keys() - self.cut_off)
+        table.call_node = self._call
+
+    async def _call(self, node, context, args):
+        handler = self.tables[node].internal_commands.get(args[0])
+        if handler is None:
+            raise unknown_command(args)
+        reply = await handler(context, *args[1:])
+        self.after_call()
+        return reply
+
+    def elect(self, name):
+        replica = self.tables[name].shards.replicas[1]
+        self.term += 1
+        replica.core.term = self.term
+        replica.previous_terms[self.term] = self.term - 1
+
+    async def take_over(self, name):
+        table = self.tables[name]
+        table._takeovers[1] = table.spawn(table._take_over(1, table.shards.replicas[1]))
+        await table._takeovers[1]
+        return table.shard_states[1].space(DB)
+
+    async def serve(self, name):
+        self.elect(name)
+        return await self.take_over(name)
+
+    def retire(self, name):
+        self.tables[name]._retire(1, self.tables[name].shard_states[1])
+
+
+async def leave_outdated_key_on_n1():
+    """Let n2 overwrite a key while n1 is cut off, and then discard its own keys."""
+    leaders = Leaders()
+    (await leaders.serve("n1")).put(b"key", b"old")
+    leaders.cut_off = {"n1"}
+    (await leaders.serve("n2")).put(b"key", b"new")
+    leaders.retire("n2")
+    await asyncio.sleep(DEADLINE_S + 1)
+    leaders.cut_off = set()
+    return leaders
+
+
+@pytest.mark.parametrize("successor", ["n1", "n2", "n3"])
+async def test_a_term_whose_keys_were_discarded_is_not_skipped(successor):
+    leaders = await leave_outdated_key_on_n1()
+    assert (await leaders.serve(successor)).data == {}
+
+
+async def test_nor_by_a_second_takeover_in_the_same_term():
+    leaders = await leave_outdated_key_on_n1()
+    assert (await leaders.take_over("n2")).data == {}
+
+
+async def test_nor_after_its_leader_has_restarted():
+    leaders = await leave_outdated_key_on_n1()
+    leaders.start("n2")
+    assert (await leaders.serve("n3")).data == {}
+
+
+async def test_nor_on_the_word_of_release_0_8():
+    async def name_earlier_term(context, shard, term, cursor):
+        return msgpack.encode([1 - int(term), []])
+
+    leaders = await leave_outdated_key_on_n1()
+    leaders.tables["n2"].internal_commands = {b"_GIVE": name_earlier_term}
+    assert (await leaders.serve("n3")).data == {}
+
+
+async def test_terms_that_were_never_served_are_skipped():
+    leaders = Leaders()
+    (await leaders.serve("n1")).put(b"key", b"kept")
+    leaders.elect("n2")
+    leaders.elect("n1")
+    assert (await leaders.serve("n3")).data == {b"key": b"kept"}
+
+
+@pytest.mark.parametrize("node", ["n1", "n2"], ids=["retired", "incoming"])
+async def test_a_change_of_persistence_discards_the_keys_between_two_leaders(node):
+    leaders = Leaders()
+    (await leaders.serve("n1")).put(b"key", b"outdated")
+    leaders.retire("n1")
+    leaders.after_call = lambda: leaders.tables[node].reset_database(DB)
+    leaders.after_call()
+    assert (await leaders.serve("n2")).data == {}
+
+
+@pytest.mark.parametrize("mishap", ["discarded at the source", "evicted at the target"])
+async def test_a_container_that_loses_parts_on_its_way_is_dropped(monkeypatch, mishap):
+    monkeypatch.setattr(shard_state, "PAGE_BYTES", 0)
+    leaders = Leaders()
+    (await leaders.serve("n1")).put(b"list", deque([b"element"] * (shard_state.PART_ELEMENTS + 1)))
+    if mishap == "discarded at the source":
+        leaders.after_call = leaders.tables["n1"]._retired_states.clear
+    else:
+        leaders.tables["n2"].memory.limit_bytes = 10_000
+    assert (await leaders.serve("n2")).data == {}
