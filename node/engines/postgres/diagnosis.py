@@ -1,8 +1,8 @@
 """Collects the evidence that this node's Postgres data is damaged. damage.py decides what follows from it.
 
-The evidence is an entry in the server's log (server_log.py), a WAL that ends too early (sync_marks.py), a forgotten
-commit (commit_marks.py), a server that does not start, or a query of the node's own that keeps failing. It is kept in
-memory until the data is replaced.
+The evidence is a confirmed entry of the server's log (confirmation.py), a WAL that ends too early (sync_marks.py), a
+forgotten commit (commit_marks.py), a server that does not start, or a query of the node's own that keeps failing. It is
+kept in memory until the data is replaced.
 """
 
 from __future__ import annotations
@@ -15,8 +15,9 @@ from collections.abc import Iterator
 import structlog
 
 from tenfold.node.engines.postgres import commit_marks, sync_marks, timing
+from tenfold.node.engines.postgres.confirmation import Suspicion, is_suspicious, subject_of
 from tenfold.node.engines.postgres.errors import CANNOT_CONNECT_NOW, DATA_CORRUPTED, ServerError
-from tenfold.node.engines.postgres.server_log import LogReader, confirm_damage
+from tenfold.node.engines.postgres.server_log import Entry, LogReader
 
 TRANSIENT_CLASSES = ("01", "08", "25", "40", "53", "55P03", "57")
 """The SQLSTATEs that load, locks, a shutdown or a change of role can cause in the node's own queries."""
@@ -35,19 +36,28 @@ class Diagnosis:
         self.commit_marks = commit_marks.CommitMarks()
         self._socket_path = socket_path
         self._log = LogReader()
+        self._confirmation: asyncio.Task[None] | None = None
         self._failing_since: dict[str, float] = {}  # by the purpose of a query
 
     async def read_log(self) -> None:
-        """Look for damage in the entries that the server has logged since the last call."""
-        if self.finding or not self._log.has_news:
+        """Look for damage in the entries that the server has logged since the last call.
+
+        A long confirmation, such as that of a large table, continues in the background. Later entries wait for it.
+        """
+        is_confirming = self._confirmation is not None and not self._confirmation.done()
+        if self.finding or is_confirming or not self._log.has_news:
             return
-        entries = await asyncio.to_thread(self._log.read)
-        for entry in dict.fromkeys(entry for entry in entries if entry.suggests_damage):
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timing.UNRESPONSIVE_AFTER_S):
-                    if await confirm_damage(entry, self._socket_path):
-                        self._find(f"its data is damaged ({entry.message})")
-                        return
+        self._confirmation = asyncio.create_task(self._confirm(await asyncio.to_thread(self._log.read)))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timing.UNRESPONSIVE_AFTER_S):
+                await asyncio.shield(self._confirmation)
+
+    async def _confirm(self, entries: list[Entry]) -> None:
+        for entry in {subject_of(entry): entry for entry in entries if is_suspicious(entry)}.values():
+            if await Suspicion(entry, self._socket_path).confirm():
+                self._find(f"its data is damaged ({entry.message})")
+                return
+            log.info("an error of Postgres was not confirmed as damage", error=entry.message)
 
     async def check_replayed(self, replayed_lsn: int) -> None:
         """Raise ServerError with DATA_CORRUPTED if the server, whose replay has ended, lacks what it once had."""

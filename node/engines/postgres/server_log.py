@@ -6,7 +6,8 @@ An entry has a line with the SQLSTATE and the message, and a later one with its 
     2026-01-01 12:00:00.000 UTC [71] LOCATION:  ReadBuffer_common, bufmgr.c:1044
 
 A client can raise any SQLSTATE with any message, but cannot choose the location. Nor can it forge a line, because
-Postgres writes a tab after each line break in a text. So only entries from the code that reads files count.
+Postgres writes a tab after each line break in a text. So only entries from the code that reads files count, and only
+once confirmation.py has confirmed them.
 
 Warnings do not count. Postgres only warns of a page that it can rebuild, such as one of a free space map, which a power
 cut may tear.
@@ -17,49 +18,14 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from types import MappingProxyType
 from typing import NamedTuple
 
-from tenfold.node.engines.postgres.errors import (
-    DATA_CORRUPTED,
-    INDEX_CORRUPTED,
-    INTERNAL_ERROR,
-    IO_ERROR,
-    UNDEFINED_FILE,
-    ServerError,
-)
 from tenfold.node.engines.postgres.processes import LOG_FILE
-from tenfold.node.engines.postgres.superuser import query
 
 READ_BYTES_MAX = 8 << 20
 """The most that one call reads. A server that logs faster than that delays only the detection."""
 FIRST_LINE = re.compile(r"([0-9A-Z]{5}): (.*?)(?: at character \d+)?")
 LOCATION = re.compile(r"(\w+), (\w+\.c):\d+")
-RELATION_FILE = re.compile(r'"base/(\d+)/(\d+)[^"]*"')
-
-UNREADABLE = (DATA_CORRUPTED, UNDEFINED_FILE, IO_ERROR)
-DAMAGE_CODES = MappingProxyType(
-    {
-        "bufpage.c": (DATA_CORRUPTED,),  # a page's layout
-        "bufmgr.c": (DATA_CORRUPTED,),  # a page's checksum
-        "md.c": UNREADABLE,  # the file of a table or index
-        "heaptoast.c": (DATA_CORRUPTED,),  # the pieces of a long value
-        "nbtpage.c": (INDEX_CORRUPTED,),
-        "hashutil.c": (INDEX_CORRUPTED,),
-        "gistutil.c": (INDEX_CORRUPTED,),
-        "RelationBuildTupleDesc": (INTERNAL_ERROR,),  # missing rows of pg_attribute
-        "GetMultiXactIdMembers": (DATA_CORRUPTED,),
-        "read_seq_tuple": (INTERNAL_ERROR,),
-        "SlruReportIOError": (*UNREADABLE, INTERNAL_ERROR),  # the status of transactions
-        "load_relmap_file": (*UNREADABLE, INTERNAL_ERROR),  # pg_filenode.map, in Postgres 14
-        "read_relmap_file": (*UNREADABLE, INTERNAL_ERROR),
-        "ValidatePgVersion": ("22023",),
-        "perform_base_backup": (DATA_CORRUPTED,),  # A base backup verifies every checksum.
-    }
-)
-"""The SQLSTATEs that mean damage, by the source file or function of Postgres that reports them."""
-
-IS_PERMANENT = "select from pg_class where oid = pg_filenode_relation(0, %s::oid) and relpersistence = 'p'"
 
 
 class Entry(NamedTuple):
@@ -70,10 +36,6 @@ class Entry(NamedTuple):
     is_fatal: bool
     function: str = ""
     file: str = ""
-
-    @property
-    def suggests_damage(self) -> bool:
-        return self.code in DAMAGE_CODES.get(self.function, DAMAGE_CODES.get(self.file, ()))
 
 
 class LogReader:
@@ -112,23 +74,3 @@ class LogReader:
             elif label.endswith("LOCATION") and self._entry and (location := LOCATION.fullmatch(text)):
                 yield self._entry._replace(function=location[1], file=location[2])
                 self._entry = None
-
-
-async def confirm_damage(entry: Entry, socket_path: str) -> bool:
-    """Return whether an entry that suggests damage is about data that the server at `socket_path` must have.
-
-    SQL can make an intact server miss a file or a block: that of an unlogged table on a standby, or of an index whose
-    expression reads its own table while it is built. Such a file belongs to no committed, permanent relation.
-    """
-    if entry.file != "md.c" or '"global/' in entry.message:
-        return True
-    relation = RELATION_FILE.search(entry.message)
-    if relation is None:  # a temporary table
-        return False
-    database_oid, file_number = relation.groups()
-    try:
-        for (name,) in await query(socket_path, "select datname from pg_database where oid = %s::oid", [database_oid]):
-            return bool(await query(socket_path, IS_PERMANENT, [file_number], database=name))
-    except ServerError as error:
-        return error.code in UNREADABLE  # The catalogs themselves are damaged.
-    return False

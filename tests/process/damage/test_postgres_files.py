@@ -43,6 +43,7 @@ IN_CI = [
     ("standby", "term catalog", "older"),
     ("standby", "version", "flip"),
     ("primary", "table", "delete"),
+    ("standby", "long values", "older"),
 ]
 UNNOTICED = {
     *itertools.product(("table", "index", "sequence"), ("cut", "older")),

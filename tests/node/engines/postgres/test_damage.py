@@ -8,6 +8,7 @@ import msgspec
 import pytest
 
 from tenfold.node.engines.postgres import timing
+from tenfold.node.engines.postgres.confirmation import Suspicion, is_suspicious
 from tenfold.node.engines.postgres.damage import REPAIRS_MAX, DamagePolicy
 from tenfold.node.engines.postgres.election import Position, Promise, State
 from tenfold.node.engines.postgres.errors import ServerError
@@ -16,6 +17,7 @@ from tenfold.node.engines.postgres.member import Member
 from tenfold.node.engines.postgres.ports import Ports
 from tenfold.node.engines.postgres.programs import DATA
 from tenfold.node.engines.postgres.relay import Relay
+from tenfold.node.engines.postgres.server_log import Entry
 from tenfold.node.engines.postgres.standby import Standby
 from tests.process.damage.postgres_data import run_sql
 from tests.process.damage.postgres_servers import create_primary, enter_node
@@ -117,11 +119,32 @@ async def test_damage_that_every_copy_brings_back_causes_only_a_few_copies():
 
 
 LOOKALIKE = "ERROR:  XX001: invalid page in block 0 of relation base/5/1259\nLOCATION:  ReadBuffer, bufmgr.c:1\n"
+USE_VALUE_AFTER_TRUNCATE = "select keep_one_row()"
+CREATE_NOTES = """
+    create table notes (id serial primary key, body text);
+    insert into notes (body) select string_agg(md5(n::text), '') from generate_series(1, 1000) as n;
+    create function keep_one_row() returns void language plpgsql as $$ declare kept text;
+        begin select body into kept from notes; truncate notes; insert into notes (body) values (kept); end $$
+"""
 HARMLESS_ERRORS = [
     *((code, f"do $$ begin raise '{LOOKALIKE}' using errcode = '{code}'; end $$") for code in ("XX001", "XX002")),
     ("22P02", f"select '\n{LOOKALIKE}'::int"),
     ("58P01", "select pg_read_file('base/5/1')"),
     ("XX001", "create index on numbers (look_up(n))"),  # Postgres reads the index before it has a first block.
+    ("XX001", USE_VALUE_AFTER_TRUNCATE),
+    ("XX001", f"set exit_on_error = on; {USE_VALUE_AFTER_TRUNCATE}"),
+]
+ERRORS_THAT_DO_NOT_RECUR = [
+    ("XX001", "bufmgr.c", "invalid page in block 0 of relation {}"),
+    ("XX001", "bufmgr.c", "2 invalid pages among blocks 0..9 of relation base/1/1249"),
+    ("XX001", "bufpage.c", "corrupted page pointers: lower = 0, upper = 0, special = 0"),
+    ("58030", "md.c", 'could not read block 0 in file "{}": Input/output error'),
+    ("XX002", "nbtpage.c", 'index "notes_pkey" contains unexpected zero page at block 1'),
+    ("XX002", "nbtpage.c", 'failed to re-find parent key in index "notes_pkey" for deletion target page 1'),
+    ("XX000", "read_seq_tuple", 'bad magic number in sequence "notes_id_seq": 00000000'),
+    ("XX000", "RelationBuildTupleDesc", "pg_attribute catalog is missing 1 attribute(s) for relation OID 1259"),
+    ("58P01", "SlruReportIOError", "could not access status of transaction 99999999"),
+    ("XX000", "read_relmap_file", 'relation mapping file "global/pg_filenode.map" contains incorrect checksum'),
 ]
 
 
@@ -137,11 +160,17 @@ async def test_sql_cannot_imitate_damage(postgres, tmp_path):
                     as $$ begin return (select n from public.numbers where n = $1); end $$;
                 select pg_relation_filepath('numbers')""",
             )
+            await run_sql(server.socket_path, CREATE_NOTES)
             for code, statement in HARMLESS_ERRORS:
                 with pytest.raises(ServerError, match=code):
                     await run_sql(server.socket_path, statement)
                 await server.look_for_damage()
                 assert not server.damage
+
+            await run_sql(server.socket_path, "checkpoint")
+            for code, location, message in ERRORS_THAT_DO_NOT_RECUR:
+                entry = Entry(code, message.format(path), False, location, location)
+                assert is_suspicious(entry) and not await Suspicion(entry, server.socket_path).confirm(), entry
 
             (DATA / path).unlink()
             with pytest.raises(ServerError):
