@@ -55,14 +55,21 @@ def _nodes_outside(root: Path) -> Iterator[_RunningNode]:
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with suppress(OSError):  # The process has ended, or belongs to another user.
             with open(f"/proc/{pid}/cmdline", "rb") as file:
-                if not is_node(os.fsdecode(file.read()).split("\0")):
-                    continue
+                arguments = os.fsdecode(file.read()).split("\0")
+            if not is_node(arguments):
+                continue
             directory = Path(f"/proc/{pid}/cwd")
             is_reachable = os.readlink(f"/proc/{pid}/ns/net") == os.readlink("/proc/thread-self/ns/net")
             if is_reachable and not root.samefile(directory / "..") and (config := _read_node_file(directory)):
                 is_linked_into_root = _runs_in(int(pid), root / config.node)
                 if not is_linked_into_root:
-                    yield _RunningNode(int(pid), directory.readlink(), config)
+                    yield _RunningNode(int(pid), _directory_in_cluster(int(pid), arguments), config)
+
+
+def _directory_in_cluster(pid: int, arguments: list[str]) -> Path:
+    """Return a node's `--dir`, which may be a link, or its working directory if it was moved since its start."""
+    given = Path(arguments[arguments.index("--dir") + 1])
+    return given if given.is_absolute() and _runs_in(pid, given) else Path(f"/proc/{pid}/cwd").readlink()
 
 
 def _describe_copy(root: Path, other: _RunningNode) -> str:

@@ -4,6 +4,9 @@ They are stored in `master-keys` in the cluster's directory, which may be a symb
 a name and 32 bytes in hexadecimal. The last key is the newest and encrypts new data keys. A *ring* is the set of
 master keys by name (see cluster/formats/key_ring.py).
 
+Releases up to 0.8.0 made a node whose directory is a link use a file beside the link's target instead. These *stray*
+keys are *adopted*, that is, copied into the cluster's file. Their file is never changed, because clusters may share it.
+
 Invariant: a key is removed only when no data key is encrypted with it or can still be.
 """
 
@@ -23,7 +26,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats import key_ring
 from tenfold.cluster.formats.key_ring import KEY_BYTES, DamagedKeys, Ring
 from tenfold.cluster.local.durable_files import replace_file
-from tenfold.cluster.local.layout import MASTER_KEYS
+from tenfold.cluster.local.layout import MASTER_KEYS, NODE_FILE
 
 FORMAT = 1
 NONCE_BYTES = 12
@@ -104,16 +107,40 @@ class MasterKeys(DataKeyCipher):
 
     def open(self, sealed: bytes, name: str) -> bytes:
         """Decrypt a data key. A missing file is not created for that, because a new key would decrypt nothing."""
+        is_known = os.path.lexists(self._path) and name in self._load_keys()
+        if not is_known and name in (strays := self.read_strays()):
+            self.adopt({name: strays[name]})
         if not os.path.lexists(self._path):
-            raise TenfoldError(Code.CONDITION_FAILED, f"{self._path.absolute()} is missing; restore it or a backup")
+            raise TenfoldError(Code.CONDITION_FAILED, f"{_display_path(self._path)} is missing; restore it or a backup")
         return super().open(sealed, name)
+
+    def read_strays(self) -> Ring:
+        """Return the stray keys of all nodes in the file's directory."""
+        rings = map(read_keys_beside, sorted(self._path.parent.glob("*")))
+        return {name: key for ring in rings for name, key in ring.items()}
+
+    def read_with_strays(self) -> Ring:
+        """Return the file's keys and the stray ones, without writing anything. A missing or damaged file has none.
+
+        Raises OSError if the file is unreadable or a dangling link.
+        """
+        try:
+            stored = _read_ring(self._path) if os.path.lexists(self._path) else {}
+        except DamagedKeys:
+            stored = {}
+        return _with_strays(stored, self.read_strays())
+
+    def adopt(self, strays: Ring) -> None:
+        """Add stray keys to the file."""
+        if strays:
+            self._update_file(lambda stored: _with_strays(stored, strays))
 
     def renew(self) -> None:
         """Start a key rotation by adding a master key.
 
-        If there are several keys already, an earlier rotation is unfinished. Nothing is added, so that it can resume.
+        Keys of several generations mean that a rotation is unfinished. Nothing is added then, so that it can resume.
         """
-        self._update_file(lambda stored: stored | key_ring.new_key() if len(stored) < 2 else stored)
+        self._update_file(key_ring.begin_rotation)
 
     def remove(self, names: list[str]) -> None:
         """Remove the master keys with these names. No data key may be encrypted with them any more."""
@@ -142,6 +169,28 @@ class MasterKeys(DataKeyCipher):
             os.close(directory)
 
 
+def read_keys_beside(node_directory: Path) -> Ring:
+    """Return the stray keys of a node. A file that is damaged or belongs to another user has none."""
+    with suppress(OSError, DamagedKeys):
+        if node_directory.is_symlink() and (node_directory / NODE_FILE).exists():
+            path = node_directory.resolve().with_name(MASTER_KEYS)
+            if path.stat().st_uid == (node_directory / NODE_FILE).stat().st_uid:
+                return _read_ring(path)
+    return {}
+
+
+def _with_strays(stored: Ring, strays: Ring) -> Ring:
+    """Return both rings as one. The newest key stays the newest, unless a stray one is of a later generation."""
+    newest_generation = max(map(key_ring.generation_of, stored), default=0)
+    missing = {name: key for name, key in strays.items() if name not in stored}
+    older = {name: key for name, key in missing.items() if key_ring.generation_of(name) <= newest_generation}
+    return older | stored | missing
+
+
+def _display_path(path: Path) -> Path:
+    return path.parent.resolve() / path.name
+
+
 def _read_ring(path: Path) -> Ring:
     """Return the keys in a master key file. Raises DamagedKeys."""
     with suppress(ValueError):
@@ -149,7 +198,7 @@ def _read_ring(path: Path) -> Ring:
         ring = {name: bytes.fromhex(key) for name, key in map(str.split, lines)}
         if ring and all(key_ring.is_intact(name, key) for name, key in ring.items()):
             return ring
-    raise DamagedKeys(Code.CONDITION_FAILED, f"{path.absolute()} is damaged; restore that file or a backup")
+    raise DamagedKeys(Code.CONDITION_FAILED, f"{_display_path(path)} is damaged; restore that file or a backup")
 
 
 def format_ring(ring: Ring) -> list[str]:

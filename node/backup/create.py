@@ -9,6 +9,7 @@ A `LocalCluster` runs on this host, so its directory can be read directly. Any o
 
 from __future__ import annotations
 
+import tempfile
 import time
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -18,11 +19,12 @@ import msgspec
 
 from tenfold.client.blob.chunk_stores import RemoteChunkStore
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.key_ring import Ring
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.client_tls import ClientTls
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.local.master_keys import format_ring
+from tenfold.cluster.local.master_keys import MasterKeys, format_ring
 from tenfold.cluster.protocols import PROTOCOLS
 from tenfold.cluster.remote.master_keys import exchange_with_majority
 from tenfold.cluster.topology import Topology
@@ -37,6 +39,7 @@ from tenfold.node.backup.file_format import (
     write_backup,
 )
 from tenfold.node.backup.freeze import CALL_ERRORS, FrozenCluster, freeze
+from tenfold.node.backup.needed_keys import DatabaseCopy
 
 
 class BackupSummary(NamedTuple):
@@ -129,37 +132,48 @@ async def create_backup(cluster: ClusterHandle, path: Path, report: ReportProgre
         # A concurrent rotation may add or remove a key, so the keys are read both before and during the freeze.
         keys_before = await _read_master_keys(cluster)
         async with freeze(bytes.fromhex(settings.cluster_id), settings.shards, channels) as frozen:
-            keys_during = await _read_master_keys(cluster)
-            master_keys = list(dict.fromkeys(keys_before + keys_during))  # In order, without duplicates.
+            master_keys = keys_before | await _read_master_keys(cluster)
             try:
-                progress, chunk_file_count = await _copy_frozen_data(frozen, len(channels), writer, report)
+                progress, chunk_file_count = await _copy_frozen_data(
+                    frozen, len(channels), master_keys, path.parent, writer, report
+                )
             except CALL_ERRORS as error:
                 raise TenfoldError(Code.UNAVAILABLE, f"the backup failed: {error}") from None
         if master_keys:
             with writer.section(MasterKeysHeading()):
-                writer.write(b"".join(line + b"\n" for line in master_keys))
+                writer.write("".join(f"{line}\n" for line in format_ring(master_keys)).encode())
         has_postgres = await postgres.copy_from_primary(cluster, writer, progress.update)
         progress.advance()
     return BackupSummary(writer.size_bytes, settings.shards, chunk_file_count, has_postgres)
 
 
 async def _copy_frozen_data(
-    frozen: FrozenCluster, node_count: int, writer: BackupWriter, report: ReportProgress
+    frozen: FrozenCluster,
+    node_count: int,
+    master_keys: Ring,
+    scratch: Path,
+    writer: BackupWriter,
+    report: ReportProgress,
 ) -> tuple[_BackupProgress, int]:
     """Copy the shards and the chunk files. Return the progress so far and the number of chunk files.
 
     `node_count` is the number of nodes in the cluster, including those that did not take part in the freeze. Raises
-    Unavailable if a chunk of an object cannot be restored from the files that were readable.
+    Unavailable if a chunk of an object cannot be restored from the files that were readable, and CONDITION_FAILED if
+    an object needs a key that is not among `master_keys`. `scratch` is the directory for temporary files.
     """
     holders = await list_chunk_files([RemoteChunkStore(channel) for channel in frozen.channels.values()])
     postgres_steps = 1
     progress = _BackupProgress(len(frozen.shards) + len(holders) + postgres_steps, writer, report)
     for shard, frozen_shard in frozen.shards.items():
         leader = frozen_shard.replica
-        with writer.section(ShardHeading(shard, leader.applied_index, leader.applied_term, leader.time_ms)):
+        heading = ShardHeading(shard, leader.applied_index, leader.applied_term, leader.time_ms)
+        with writer.section(heading), tempfile.TemporaryFile(dir=scratch) as file:
+            database = DatabaseCopy(file)
             async for pairs in frozen.read_shard(shard):
                 writer.write(pairs)
+                database.add(pairs)
                 progress.update()
+            database.require_master_keys(master_keys)
         progress.advance()
     unreadable = await copy_chunk_files(holders, writer, progress.advance)
     incomplete = find_incomplete_chunks(holders, unreadable, all_nodes_listed=len(frozen.channels) == node_count)
@@ -172,13 +186,9 @@ async def _copy_frozen_data(
     return progress, len(holders) - len(unreadable)
 
 
-async def _read_master_keys(cluster: ClusterHandle) -> list[bytes]:
-    """Return the lines of the master key file, the newest key last. A cluster that never encrypted has none."""
-    if not isinstance(cluster, LocalCluster):
-        # Offering no keys makes the exchange a read. It returns the merged keys of a majority of the nodes.
-        key_ring = await exchange_with_majority(cluster.dial, cluster.addresses.values(), {})
-        return [line.encode() for line in format_ring(key_ring)]
-    path = cluster.directory / MASTER_KEYS
-    if not path.exists() and not path.is_symlink():  # A dangling link must fail the backup, not omit the keys.
-        return []
-    return [line for line in path.read_bytes().splitlines() if line.strip()]
+async def _read_master_keys(cluster: ClusterHandle) -> Ring:
+    """Return the master keys. A cluster that never encrypted has none."""
+    if isinstance(cluster, LocalCluster):
+        return MasterKeys(cluster.directory / MASTER_KEYS).read_with_strays()
+    # Offering no keys makes the exchange a read. It returns the merged keys of a majority of the nodes.
+    return await exchange_with_majority(cluster.dial, cluster.addresses.values(), {})

@@ -21,6 +21,7 @@ from tenfold.cluster.local.launcher import Condition
 from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout, make_directory
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.ports import StateDamaged
 from tenfold.cluster.topology import Topology
 from tenfold.node.backup import postgres
@@ -139,6 +140,8 @@ def replace_cluster(layout: Layout, staging: Layout) -> Path:
     candidates = (layout.root / BEFORE_RECOVERY / str(number) for number in itertools.count(1))
     previous = Layout(next(path for path in candidates if not path.exists()))
     make_directory(previous.root, 0o700)
+    master_keys = MasterKeys(layout.root / MASTER_KEYS)
+    master_keys.adopt(master_keys.read_strays())  # Only the old nodes' links lead to them.
     move_cluster(layout, previous, with_keys=False)
     move_cluster(staging, layout, with_keys=False)
     return previous.root

@@ -17,6 +17,7 @@ from tenfold.cluster.security.addresses import is_loopback
 from tenfold.cluster.security.host_directory import TrustFiles
 from tenfold.cluster.types import Transport
 from tenfold.node.config import CERTIFICATE_LIFETIME_S, NodeConfig
+from tenfold.node.directories import cluster_directory
 from tenfold.node.security.certificate import NodeCertificate
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.transport.server import Server
@@ -31,7 +32,7 @@ def create_security(config: NodeConfig, directory: Path) -> NodeSecurity:
     """
     settings = config.doors or ProtocolSettings(only=[])  # `doors` is the key of the protocol settings in node.json.
     if config.tls is None:
-        return _local_security(config, settings, ClientTls(directory.resolve().parent))
+        return _local_security(config, settings, ClientTls(cluster_directory().resolve()))
     files = TrustFiles(directory)
     try:
         certificate = NodeCertificate(

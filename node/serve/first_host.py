@@ -146,7 +146,7 @@ class _GatheringService:
         self._answered.add(founder.node)
         if len(self._answered) == founding.expect - 1:  # All founders but this host.
             self._all_answered.set()
-        return enrollment_reply(founding.config_of(founder), self._security, self._node_directory)
+        return enrollment_reply(founding.config_of(founder), self._security, self._node_directory.parent)
 
     def __getattr__(self, _method: str) -> Callable[[object, object], NoReturn]:
         """Return `_refuse` as the handler of every RPC that this class does not define."""

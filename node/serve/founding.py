@@ -162,11 +162,11 @@ def check_request(request: EnrollRequest, own_address: str) -> None:
         )
 
 
-def enrollment_reply(config: NodeConfig, security: HostSecurity, node_directory: Path) -> EnrollReply:
+def enrollment_reply(config: NodeConfig, security: HostSecurity, host_directory: Path) -> EnrollReply:
     """Return what an enrolled host needs to start.
 
     That is `config`, the certificate authority with its private key, the secrets, and the master keys for encrypted
-    objects. `security` and `node_directory` belong to the node that answers.
+    objects. `security` and `host_directory` belong to the node that answers.
     """
     authority = security.certificate.authority
     return EnrollReply(
@@ -174,5 +174,5 @@ def enrollment_reply(config: NodeConfig, security: HostSecurity, node_directory:
         ca_certificate=authority.certificate,
         ca_key=authority.key,
         secrets=msgspec.json.encode(security.secrets),
-        master_keys=(node_directory / ".." / MASTER_KEYS).read_bytes(),
+        master_keys=(host_directory / MASTER_KEYS).read_bytes(),
     )

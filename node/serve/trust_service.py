@@ -27,6 +27,7 @@ from tenfold.cluster.security.token import Token, hash_certificate
 from tenfold.node.app import Node
 from tenfold.node.config import FORMAT as NODE_FORMAT
 from tenfold.node.config import NodeConfig, read_config
+from tenfold.node.directories import cluster_directory
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.serve.founding import check_request, choose_name, enrollment_reply, read_founding
 from tenfold.node.serve.removal import fetch_is_removed
@@ -94,7 +95,7 @@ class TrustService:
         check_request(request, node.address)
         founding = read_founding(security.files)
         if founding is not None and (founder := founding.find(request.enrollment)) is not None:
-            return enrollment_reply(founding.config_of(founder), security, self._directory)
+            return enrollment_reply(founding.config_of(founder), security, cluster_directory())
         async with self._enrolling:
             shard_map = node.meta.leader_map()
             name = _name_for(request, node, shard_map)
@@ -112,7 +113,7 @@ class TrustService:
             repair_after_s=node.config.repair_after_s,
             stored_topology=node.config.stored_topology,
         )
-        return enrollment_reply(config, security, self._directory)
+        return enrollment_reply(config, security, cluster_directory())
 
     # -- Secrets -------------------------------------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.local.sync_journal import SyncJournal
+from tenfold.node.directories import cluster_directory
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
@@ -60,7 +61,7 @@ class BlobTasks(BackgroundTasks):
     def __init__(self, chunks: ChunkService | None = None) -> None:
         if chunks is None:
             files = ChunkFiles(RealFolder(Path(CHUNKS_DIRECTORY), SyncJournal.find(Path())))
-            master_keys_path = Path("..") / MASTER_KEYS  # In the cluster's directory, which contains the node's.
+            master_keys_path = cluster_directory() / MASTER_KEYS
             chunks = ChunkService(files, master_keys_path, Threads(IO_THREADS, "chunks").run)
         self.chunks = chunks
         self.handlers = [("Chunk", self.chunks), ("MasterKeys", self.chunks.key_exchange)]

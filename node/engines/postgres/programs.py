@@ -17,6 +17,8 @@ from glob import glob
 from pathlib import Path
 from typing import NamedTuple
 
+from tenfold.node.directories import cluster_directory
+
 FOLDER = Path("postgres")
 """The folder of a node's Postgres files, relative to the node's own folder, which is the working directory."""
 DATA = FOLDER / "data"
@@ -38,13 +40,13 @@ class Programs(NamedTuple):
         return any((self.folder.parent / lib / f"{name}.so").exists() for lib in ("lib", "lib/postgresql"))
 
 
-def find(cluster_folder: Path = Path("..")) -> Programs:
-    """Return the installation for the cluster whose nodes have their folders in `cluster_folder`.
+def find(cluster_folder: Path | None = None) -> Programs:
+    """Return the installation for the cluster in `cluster_folder`, by default that of this process's node.
 
     Raises LookupError, with a message that says what to install, if there is none or this user cannot run it. Root runs
     Postgres as the user `nobody`, so for root an installation qualifies only if other users may enter its folder.
     """
-    data_major = _read_data_version(cluster_folder)
+    data_major = _read_data_version(cluster_folder or cluster_directory())
     inaccessible: Path | None = None
     for folder in dict.fromkeys(_candidate_folders()):  # without duplicates, in order
         if not all(os.access(folder / name, os.X_OK) for name in REQUIRED_PROGRAMS):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tenfold.node.directories import cluster_directory
 from tenfold.node.engines.postgres.programs import FOLDER
 
 SERVER_SOCKET = ".s.PGSQL.1"
@@ -19,8 +20,8 @@ DETOURS_FOLDER = FOLDER / "detours"
 
 
 def peer_socket(node: str, socket_name: str) -> str:
-    """Return the path of another node's socket in a local cluster, where the folders of all nodes are siblings."""
-    return str(Path("..", node, FOLDER, socket_name))
+    """Return the path of another node's socket in a local cluster."""
+    return str(cluster_directory() / node / FOLDER / socket_name)
 
 
 def tunnel_socket(node: str, folder: Path = TUNNELS_FOLDER) -> str:
@@ -33,7 +34,6 @@ def peer_of(path: str) -> str:
     socket_path = Path(path)
     if socket_path.is_relative_to(TUNNELS_FOLDER):
         return socket_path.parent.name
-    match socket_path.parts:
-        case ("..", node, *_):
-            return node
+    if socket_path.is_relative_to(directory := cluster_directory()):
+        return socket_path.parts[len(directory.parts)]
     return ""

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable, Sequence
-from pathlib import Path
 
 import structlog
 
@@ -20,6 +19,7 @@ from tenfold.client.edge.bans import BAN_PREFIX
 from tenfold.client.edge.spec import PREFIX
 from tenfold.client.kv.watch import Change, WatchEvent
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.directories import cluster_directory
 from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.engines.edge.table import ABSENT, StoredValues
 from tenfold.node.engines.reset.hook import Lifetime, NotRestorable, ResetHook, SavedState
@@ -54,7 +54,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
         admin_token=cluster_secret,
         log_path="access.log",
     )
-    edge.directory = Path.cwd().parent  # a node runs in its folder of the cluster's directory
+    edge.directory = cluster_directory().resolve()
     if endpoints.settings.serves("s3") and "aws" in endpoints.addresses:
         edge.policies.s3 = S3Endpoint(endpoints.addresses["aws"], cluster_secret)
     edge.tunnels_only_own_user = endpoints.settings.has_sql_superuser

@@ -25,6 +25,7 @@ import psutil
 import structlog
 
 from tenfold.cluster.local.process import is_node
+from tenfold.node.directories import find_entry
 from tenfold.node.engines.edge.balance import LiveService, Server
 from tenfold.node.protocols.edge.proxy import CONNECT_TIMEOUT_S, Proxy
 from tenfold.node.protocols.edge.tunnel import PendingEnd, open_tunnel
@@ -169,7 +170,7 @@ def _is_sibling(pid: int | None, directory: Path | None) -> bool:
         process = psutil.Process(pid)
         arguments = process.cmdline()
         if is_node(arguments):
-            return Path(process.cwd()).parent == directory
+            return find_entry(directory, Path(process.cwd())) is not None
     except psutil.Error:
         return False
     return WORKER_MODULE in arguments and str(directory) in arguments

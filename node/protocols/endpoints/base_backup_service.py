@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.directories import current_node_directory
 from tenfold.node.late_imports import load_module
 from tenfold.proto.gen.cluster_pb2 import BaseBackupPiece, BaseBackupRequest
 
@@ -24,7 +24,7 @@ class BaseBackupService:
 
         if not programs.DATA.exists():
             raise TenfoldError(Code.UNAVAILABLE, "cannot back up Postgres: this node has no copy of it")
-        async with aclosing(base_backup.read_base_backup(Path.cwd())) as pieces:
+        async with aclosing(base_backup.read_base_backup(current_node_directory())) as pieces:
             async for piece in pieces:
                 yield BaseBackupPiece(data=piece)
         yield BaseBackupPiece(last=True)

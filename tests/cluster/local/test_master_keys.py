@@ -32,3 +32,17 @@ def test_a_flipped_bit_anywhere_is_named_and_encrypts_nothing(tmp_path):
         path.write_bytes(intact[:offset] + bytes([byte ^ 1]) + intact[offset + 1 :])
         with pytest.raises(TenfoldError, match="master-keys is damaged"):
             MasterKeys(path).new()
+
+
+def test_a_key_beside_a_linked_node_is_adopted_and_does_not_hinder_a_rotation(tmp_path):
+    (tmp_path / "disk/n1").mkdir(parents=True)
+    (tmp_path / "disk/n1/node.json").touch()
+    (tmp_path / "n1").symlink_to("disk/n1")
+    plain, sealed, stray = MasterKeys(tmp_path / "disk/master-keys").new()
+    keys = MasterKeys(tmp_path / "master-keys")
+    [own] = keys.names
+    assert list(keys.read_with_strays()) == [stray, own]
+    assert keys.open(sealed, stray) == plain
+    assert keys.names == [stray, own]
+    keys.renew()
+    assert keys.names[:-1] == [stray, own]

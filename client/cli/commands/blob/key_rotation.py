@@ -50,6 +50,7 @@ async def rotate_local_cluster(blob: Blob, directory: Path, shard_count: int) ->
     """
     master_keys = MasterKeys(directory / MASTER_KEYS)
     master_keys.renew()  # Add a master key, unless an interrupted rotation has already added one.
+    master_keys.adopt(master_keys.read_strays())  # They are retired with the other old keys.
     *old_names, _new_name = master_keys.names
     name_and_count = await _reseal_data_keys(blob, master_keys, shard_count)
     master_keys.remove(old_names)
