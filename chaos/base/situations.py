@@ -14,3 +14,4 @@ class Situation(StrEnum):
     CRASH_IN_SNAPSHOT = "crashes_in_snapshot"
     PARTITION_IN_MOVE = "partitions_in_move"
     WATCHER_BEHIND_FEED = "watchers_behind_feed"
+    IDLE_FAULT = "faults_while_idle"

@@ -35,6 +35,7 @@ class ChunkDamage(FaultRounds):
     )
     evidence = "rot-chunks"
     first_sign = "make-whole"
+    repeats_idle = True
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
         """Wait until every node has enough files to corrupt, for at most half of the time, then run the rounds.
@@ -88,7 +89,7 @@ class ChunkDamage(FaultRounds):
     def _remove_folder(self, node: str) -> None:
         """Delete a node's chunk folder. It is renamed first, so that the running node loses all files at once."""
         folder = self._chunks.folder(node)
-        shutil.rmtree(folder.rename(folder.with_name("lost")))
+        shutil.rmtree(folder.rename(folder.with_name(f"{folder.name}-deleted")))
 
     def _flip_bits(self, node: str) -> None:
         """Flip one random bit in each of up to CORRUPTED_FILES files."""

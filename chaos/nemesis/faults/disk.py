@@ -108,6 +108,7 @@ class DiskLosses(FaultRounds):
         ),
     )
     evidence = first_sign = "refill"
+    repeats_idle = True
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
         await asyncio.sleep(LEAD_IN_S)
@@ -140,6 +141,7 @@ class Corruptions(FaultRounds):
     """Kills a node and damages a file of its log or state. In every other round, another node is behind."""
 
     evidence = first_sign = "corrupt"
+    repeats_idle = True
     _has_laggard = True
 
     async def run_round(self) -> None:

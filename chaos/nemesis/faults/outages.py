@@ -31,6 +31,7 @@ class MassKills(FaultRounds):
     """Kills all nodes in one round and a majority in the next, and starts them again."""
 
     weight = 0.25
+    repeats_idle = True
     steps: tuple[Step, ...] = (
         Step(
             "kill-all",

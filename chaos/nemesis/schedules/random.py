@@ -54,6 +54,7 @@ AIMED_TURN = 1
 REPEATED_FAILOVERS_MAX = 6
 """On a busy host, a probe can miss its occasion in several failovers in a row."""
 RESERVED_PAUSES = 2
+LAST_SHARD_DRAW = 0.999
 
 ReplicaSets = Mapping[int, frozenset[str]]
 """The voting nodes of each shard. Shard 0 is the metadata shard."""
@@ -227,17 +228,29 @@ class RandomSchedule:
             await self._inject(planned, node, is_staged=False)
             await self.settle()
 
+    @property
+    def has_killed(self) -> bool:
+        return Kill in self._kinds_run
+
+    async def add_plain_kill(self) -> bool:
+        """Kill the leader of a data shard, neither staged nor aimed, and wait for it. Return False if none can go."""
+        planned = PlannedFault(0.0, "leader", victim_draw=LAST_SHARD_DRAW, down_s=max(DOWN_S))
+        if node := await self._wait_for_victim_in_overtime(planned, is_staged=False):
+            fault = self._draw(planned, node)
+            await self._nemesis.inject(fault)
+            await self._recover(fault, planned.down_s)
+        return node is not None
+
     async def repeat_missed_failovers(self) -> None:
         """Stage further pauses or kills, if those have run, while a probe has had no occasion. Call `settle` first."""
         has_paused = Pause in self._kinds_run
-        has_killed = Kill in self._kinds_run
-        if self._probes is None or not (has_paused or has_killed):
+        if self._probes is None or not (has_paused or self.has_killed):
             return
         for attempt in range(REPEATED_FAILOVERS_MAX):
             if not await self._probes.have_missed(is_pause=has_paused):
                 return
             # Only a kill leaves unconfirmed writes on purpose. The last attempts are kept for probes that need a pause.
-            may_kill = has_killed and attempt < REPEATED_FAILOVERS_MAX - RESERVED_PAUSES
+            may_kill = self.has_killed and attempt < REPEATED_FAILOVERS_MAX - RESERVED_PAUSES
             wants_kill = may_kill and self._probes.wants_unconfirmed_writes
             is_kill = not has_paused or (wants_kill and await self._probes.have_missed(is_pause=False))
             planned = PlannedFault(

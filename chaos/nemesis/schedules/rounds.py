@@ -45,6 +45,8 @@ class FaultRounds:
     """The step whose start shows that the fault has hit the cluster, even if the round never ends."""
     weight = 1.0
     """Its share of a run's duration, relative to that of all scheduled faults together."""
+    repeats_idle = False
+    """Whether one more round follows while the workloads are idle."""
     probes: FailoverObserver | None = None
     """The probes for which a subclass may stage its faults."""
     ambush: RoundAmbush | None = None

@@ -12,12 +12,13 @@ from bisect import bisect_left, bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import accumulate
+from itertools import accumulate, groupby
 from operator import attrgetter
 from typing import NamedTuple
 
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_duration
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.delivery import RECEIVE, RECEIVE_DEAD_LETTERS
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_reported_faults
 from tenfold.chaos.selftest.checkers.result import SERVICE_ERRORS, counts_as_failed
@@ -82,17 +83,25 @@ def find_outages(history: History) -> list[FaultOutage]:
     """Return the outage around each fault of a history."""
     if history.program:  # The operations of a workload file may sleep or wait, so they show no outage.
         return []
-    return find_fault_outages(completed_requests(history), find_reported_faults(history), history.end_ns)
+    idle_ns = [event.occurred_ns or 0 for event in history.cluster_events if event.f == Situation.IDLE_FAULT]
+    return find_fault_outages(completed_requests(history), find_reported_faults(history), history.end_ns, idle_ns)
 
 
-def find_fault_outages(requests: Sequence[Operation], faults: Sequence[FaultPeriod], end_ns: int) -> list[FaultOutage]:
+def find_fault_outages(
+    requests: Sequence[Operation], faults: Sequence[FaultPeriod], end_ns: int, idle_ns: Sequence[int] = ()
+) -> list[FaultOutage]:
     """Return, for each fault and part, the longest wait for an answer that overlaps the fault.
 
     A wait is cut off at the start of the first fault that begins after this one has ended, because that later fault may
     have caused the rest of it. `requests` are in the order of their ends, and `end_ns` is the end of the run.
+    At the times `idle_ns`, the clients were told to rest, so a request that had failed before was not tried again.
     """
     # Several workloads may use one shard. Their waits are found separately, and the longest counts.
-    waits_by_part = [(part, _find_waits(part_requests, end_ns)) for part, part_requests in _split_by_part(requests)]
+    waits_by_part = [
+        (part, _find_waits([*period], min(until_ns, end_ns)))
+        for part, part_requests in _split_by_part(requests)
+        for until_ns, period in groupby(part_requests, lambda request: _first_after(idle_ns, request.done_ns))
+    ]
     fault_starts_ns = sorted(fault.start_ns for fault in faults)
     outages = []
     for fault in faults:

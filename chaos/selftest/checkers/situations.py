@@ -17,6 +17,7 @@ LABELS = {
     Situation.CRASH_IN_SNAPSHOT: "crashes in a snapshot",
     Situation.PARTITION_IN_MOVE: "partitions in a move",
     Situation.WATCHER_BEHIND_FEED: "watchers left behind",
+    Situation.IDLE_FAULT: "faults while idle",
 }
 ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)
 

@@ -8,6 +8,7 @@ options.py    what the user has asked for
 run.py        starts the cluster, opens the workloads, and records the history
 phases.py     the order of a run: load and faults, healing, final reads, final checks
 faults.py     which schedules and rounds run, and for how long
+idle.py       the faults that hit idle services
 artifacts.py  the files that a run leaves
 
 Nothing here names a workload. A workload takes part through the hooks of `BaseWorkload` and `WorkloadSpec`.

@@ -19,10 +19,12 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.faults.clock import ClockFaults
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.nemesis.schedules.random import RandomSchedule, plan_faults
+from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
 from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.experiment.artifacts import keep_log
+from tenfold.chaos.selftest.experiment.idle import inject_while_idle
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
 from tenfold.chaos.selftest.history import (
@@ -40,7 +42,7 @@ WARM_UP_S = 10.0
 The faults wait this long. Otherwise those seconds would be all that a checker sees of a cluster without faults.
 """
 AIMED_RUN_S_MIN = 10.0
-"""A shorter schedule is not prolonged for an aimed kill."""
+"""A shorter schedule is not prolonged for an aimed kill, nor a shorter run for faults that hit idle services."""
 
 
 @dataclass
@@ -80,6 +82,8 @@ class FaultPhase:
             effects = step_named(rounds.evidence).effects
             await run_together(workload.before_rounds(effects) for workload in self.workloads)
             await rounds.run(rounds.weight * phase_s, options.rounds)
+            if rounds.repeats_idle and self._has_idle_faults and not options.rounds:
+                await inject_while_idle(self.workloads, partial(_run_plain_round, rounds), self.recorder)
         if self.clocks is not None:
             await self.clocks.reset()
 
@@ -107,6 +111,12 @@ class FaultPhase:
         if duration_s >= AIMED_RUN_S_MIN:
             await schedule.add_aimed_kill()
         await schedule.repeat_missed_failovers()
+        if schedule.has_killed and self._has_idle_faults:
+            await inject_while_idle(self.workloads, schedule.add_plain_kill, self.recorder)
+
+    @property
+    def _has_idle_faults(self) -> bool:
+        return self.options.duration_s >= AIMED_RUN_S_MIN and not self.options.timeline
 
     def _create_ambush(self) -> Ambush | None:
         options = self.options
@@ -114,3 +124,9 @@ class FaultPhase:
             return None
         may_partition = options.has_effect(Effect.PARTITIONS)
         return Ambush(self.nemesis, self.cluster, options.seed, self.monitor.record_hit, may_partition=may_partition)
+
+
+async def _run_plain_round(rounds: FaultRounds) -> bool:
+    rounds.ambush = None  # An idle node reaches no flush or sync.
+    await rounds.run(0.0, rounds=1)
+    return True

@@ -33,6 +33,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 
 BACKGROUND_OPERATIONS = ("renew", "resend")
 """A lock client sends these by itself, so neither the progress nor the summary counts them as operations."""
+IDLE_POLL_S = 0.05
 
 TaskStarter = Callable[[Coroutine[Any, Any, Any], str], asyncio.Task[Any]]
 """Runs a coroutine as a task with the given name."""
@@ -117,6 +118,9 @@ class BaseWorkload:
         """The faults of its own processes that its summary counts, by name."""
         self.process_ids = itertools.count(1)
         self.stopping = asyncio.Event()
+        self.quiet = False
+        """While it is true, the clients of a workload that can become idle start no operation."""
+        self.calls_in_progress = 0
 
     @property
     def operations(self) -> int:
@@ -137,6 +141,22 @@ class BaseWorkload:
 
     async def before_rounds(self, effects: Effect) -> None:
         """Prepare for the rounds of a fault with these effects. The clients are running."""
+
+    async def become_idle(self) -> bool:
+        """Finish the work at hand and set `quiet`, which the runner clears. Return False if it cannot become idle.
+
+        Constant requests hide the bugs of an empty queue, or of background work that only a request wakes.
+        """
+        return False
+
+    async def after_idle_fault(self) -> None:
+        """Check what the cluster has to do by itself. It has recovered, and the workloads are still idle."""
+
+    async def silence_clients(self) -> None:
+        """Set `quiet`, and wait for the calls in progress."""
+        self.quiet = True
+        while self.calls_in_progress:
+            await asyncio.sleep(IDLE_POLL_S)
 
     async def read_back(self) -> None:
         """Read the final state, and record these operations as `final`."""
@@ -205,12 +225,15 @@ class LogicalProcess:
         `work` returns the fields of the completion. If it raises TenfoldError, that becomes a `fail` or an `info`.
         """
         complete = self.begin(f, key, **request)
+        self._workload.calls_in_progress += 1
         try:
             completion = Completion("ok", await work)
         except TenfoldError as error:
             completion = _completion_for(error)
         except ImpossibleReply as reply:
             completion = Completion("info", {"error": str(reply)})
+        finally:
+            self._workload.calls_in_progress -= 1
         complete(completion.type, **completion.fields)
         return completion
 

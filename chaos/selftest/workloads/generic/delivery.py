@@ -27,7 +27,7 @@ from tenfold.chaos.selftest.checkers.delivery import (
     SEND,
 )
 from tenfold.chaos.selftest.history import EventFields
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
+from tenfold.chaos.selftest.workloads.generic.clients import IDLE_POLL_S, BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client
 from tenfold.cluster.ring.ring import shard_of
@@ -49,6 +49,8 @@ DRAIN_TIMEOUT_S = 15.0
 """How long the final reads wait for accepted items that have not arrived."""
 STALL_TIMEOUT_S = 2 * DRAIN_TIMEOUT_S
 DRAIN_POLL_S = 0.01
+CATCH_UP_BATCH = 10
+"""The most that SQS delivers at once."""
 
 Receipts = Mapping[str, Any]
 """Items in the order of delivery, each with whatever its channel needs to acknowledge it."""
@@ -156,6 +158,7 @@ class DeliveryWorkload(BaseWorkload):
         super().__init__(context.recorder)
         self._slots = context.slots
         self._seed = context.seed
+        self._is_catching_up = False  # Producers then pause, and consumers acknowledge everything at once.
         self._options = options
         self._channels = [create_channel(slot.client) for slot in context.slots]
         self._lanes = one_lane_per_shard(context, options)
@@ -176,6 +179,23 @@ class DeliveryWorkload(BaseWorkload):
             tasks.append(self._slots[slot_index].start(role(lane, number, self._channels[slot_index]), lane.name))
         await self.run_clients(tasks)
 
+    async def become_idle(self) -> bool:
+        """Let the consumers empty every lane first."""
+        self._is_catching_up = True
+        try:
+            while not self.quiet or self._has_backlog():  # A last send may be accepted while the clients fall silent.
+                self.quiet = False
+                while self._has_backlog():
+                    await asyncio.sleep(IDLE_POLL_S)
+                await self.silence_clients()
+        finally:
+            self._is_catching_up = False
+            self.quiet = True
+        return True
+
+    def _has_backlog(self) -> bool:
+        return any(lane.outstanding for lane in self._lanes)
+
     async def read_back(self) -> None:
         """Consume what is left in every lane."""
         await asyncio.gather(*(self._slots[0].start(self._drain(lane), "drain") for lane in self._lanes))
@@ -193,7 +213,8 @@ class DeliveryWorkload(BaseWorkload):
         producer = self._new_client(lane, channel, number)
         item_numbers = itertools.count(1)
         while not await self._stopped_during_pause(producer.rng):
-            if len(lane.outstanding) < self._options.outstanding_max:
+            is_paused = self.quiet or self._is_catching_up
+            if not is_paused and len(lane.outstanding) < self._options.outstanding_max:
                 await self._send_batch(producer, self._draw_batch(producer, number, item_numbers))
 
     def _draw_batch(self, producer: LaneClient, producer_number: int, item_numbers: Iterator[int]) -> list[str]:
@@ -228,8 +249,19 @@ class DeliveryWorkload(BaseWorkload):
         """Receive and acknowledge batches until the workload is stopped."""
         consumer = self._new_client(lane, channel, number)
         while not await self._stopped_during_pause(consumer.rng):
-            dead_letters = lane.guarantees.has_dead_letters and consumer.rng.random() < DEAD_LETTER_SHARE
-            await self._consume_batch(consumer, dead_letters=dead_letters, final=False)
+            if self.quiet:
+                continue
+            if self._is_catching_up:
+                await self._catch_up(consumer)
+            else:
+                dead_letters = lane.guarantees.has_dead_letters and consumer.rng.random() < DEAD_LETTER_SHARE
+                await self._consume_batch(consumer, dead_letters=dead_letters, final=False)
+
+    async def _catch_up(self, consumer: LaneClient) -> None:
+        """Consume until the lane and its dead-letter queue have nothing for this consumer."""
+        for dead_letters in (False, True) if consumer.lane.guarantees.has_dead_letters else (False,):
+            while self._is_catching_up and await self._consume_batch(consumer, dead_letters=dead_letters, final=False):
+                await asyncio.sleep(DRAIN_POLL_S)
 
     async def _consume_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> bool:
         """Receive and acknowledge one batch. Return whether there may be more: False only after an empty reply.
@@ -239,12 +271,13 @@ class DeliveryWorkload(BaseWorkload):
         """
         batch = await self._receive_batch(consumer, dead_letters=dead_letters, final=final)
         items = list(batch.receipts)
-        if not final:
+        is_careless = not (final or self._is_catching_up)
+        if is_careless:
             items = _choose_items_to_ack(consumer, items, dead_letters=dead_letters)
         if not items:
             was_empty = batch.succeeded and not batch.receipts
             return not was_empty
-        if not final and consumer.rng.random() < LATE_ACK_SHARE:
+        if is_careless and consumer.rng.random() < LATE_ACK_SHARE:
             await self.wait_for_stop(batch.hidden_ms / 1000 * consumer.rng.uniform(*LATE_ACK_TIMEOUTS_RANGE))
         lane = consumer.lane
         lane.outstanding.difference_update(items)
@@ -256,7 +289,7 @@ class DeliveryWorkload(BaseWorkload):
     async def _receive_batch(self, consumer: LaneClient, *, dead_letters: bool, final: bool) -> ReceivedBatch:
         """Receive from the lane or its dead-letter queue with a random size and visibility timeout, and record it."""
         lane, channel, process, rng = consumer
-        size = rng.choice(self._options.batch_sizes)
+        size = CATCH_UP_BATCH if self._is_catching_up else rng.choice(self._options.batch_sizes)
         hidden_ms = rng.choice(self._options.hidden_ms)
         receipts: Receipts = {}
 

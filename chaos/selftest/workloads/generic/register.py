@@ -165,7 +165,6 @@ class RegisterWorkload(BaseWorkload):
             Lane(shard, keys_in_shard(shard, shards, f"chaos/{seed}"), options.operations_per_key)
             for shard in range(1, shards + 1)
         ]
-        self.quiet = False  # while true, clients start no operation
 
     async def run(self) -> None:
         """Run the clients of every lane, spread evenly over the stores, until the workload is stopped."""
@@ -177,6 +176,10 @@ class RegisterWorkload(BaseWorkload):
             start = self._starts[index % len(self._starts)]
             tasks.append(start(self._run_register_client(lane, number, store, mean_pause_s), "register"))
         await self.run_clients(tasks)
+
+    async def become_idle(self) -> bool:
+        await self.silence_clients()
+        return True
 
     async def before_rounds(self, effects: Effect) -> None:
         if effects & Effect.LOSES_UNSYNCED_DATA:

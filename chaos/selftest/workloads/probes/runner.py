@@ -118,6 +118,12 @@ class ProbeRunner(BaseWorkload):
             failover.end(moved_shards=())
             failover.resumed.set()
 
+    async def become_idle(self) -> bool:
+        self.quiet = True
+        for trial in self._trials:
+            await asyncio.shield(trial)
+        return False  # The probes alone are no idle service.
+
     async def read_back(self) -> None:
         await asyncio.gather(*self._trials)
 

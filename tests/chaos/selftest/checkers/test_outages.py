@@ -70,3 +70,10 @@ def test_both_reports_say_what_a_fault_means(tmp_path):
     write_experiment_report(tmp_path / "report.html", history, check, ClusterTimeline())
     for name in ("report.md", "report.html"):
         assert "The node was killed with SIGKILL." in (tmp_path / name).read_text()
+
+
+@pytest.mark.parametrize(("idle_ms", "longest_ms"), [(90, 0), (4000, 3990)])
+def test_an_abandoned_request_starts_no_outage_while_the_clients_rest(idle_ms, longest_ms):
+    history = history_with_a_kill([(10, 11, "info"), (5000, 5001)])
+    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=idle_ms * MS)]
+    assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
