@@ -271,7 +271,7 @@ class HealthMonitor:
         delays_s = {peer: report.round_trip_us / MICROSECONDS_PER_S for peer, report in reports.items()}
         is_suspect = (
             is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_ROUND_TRIP_S_MIN, delays_s, self._node_count)
-            and not self._ready_loop.is_sending_large_appends  # Heartbeats queue behind them.
+            and not self._ready_loop.congestion.is_sending_large_appends  # Heartbeats queue behind them.
         )
         self._slow_network.observe(is_suspect, now)
         if is_suspect and self._slow_network.is_set:

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Collection
 
 from tenfold.cluster.raft.messages import NOBODY
-from tenfold.node.replication.ready_loop import OVERLOAD_REPLICAS_MIN
+from tenfold.node.replication.congestion import OVERLOAD_REPLICAS_MIN
 from tenfold.node.replication.replica import Replica
 
 WOKEN_PER_TICK_MAX = 20

@@ -370,7 +370,7 @@ class SnapshotInstaller:
         time_ms = snapshot.header.time_ms
         if snapshot.closed or not self._is_hosted(replica) or not replica.core.wants_snapshot(message):
             return False
-        if self._ready_loop.batch_pending:  # The ready loop has just tried to write the applied changes, and could not.
+        if self._ready_loop.apply_scheduler.batch_pending:  # Writing the applied changes has just been refused.
             raise TenfoldError(Code.OVERLOADED, "the state engine is stalled")
         assert not replica.to_apply, "committed entries are applied before a job runs"
         assert message.configuration is not None, "a snapshot carries the configuration at its index"

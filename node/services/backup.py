@@ -45,7 +45,7 @@ class FrozenState:
         """
         if self.reply.done():  # The caller has gone away.
             return
-        if self._ready_loop.batch_pending:
+        if self._ready_loop.apply_scheduler.batch_pending:
             self.reply.set_exception(TenfoldError(Code.OVERLOADED, "the state engine is stalled"))
             return
         replicas = [self._freeze(replica) for replica in self._ready_loop.replicas.values()]

@@ -117,7 +117,7 @@ async def test_a_late_tick_extends_the_timeouts_only_in_a_large_cluster(nodes):
     async with ClusterWorld(nodes=nodes, shards=1, limits=LIMITS) as world:
         leader = await world.wait_for_leader()
         core = leader.shards.replicas[1].core
-        leader.ready_loop.note_lag(0.2)
+        leader.ready_loop.congestion.note_lag(0.2)
         assert (core.congested_until > core.clock) == (nodes == 10)
 
 

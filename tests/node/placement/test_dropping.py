@@ -88,7 +88,7 @@ async def test_start_up_deletes_state_that_has_no_log(world):
     await world.fill()
     node = await world.follower()
     victim = node.config.node
-    await world.until(lambda: not node.ready_loop.batch_pending, "the engine has it")
+    await world.until(lambda: not node.ready_loop.apply_scheduler.batch_pending, "the engine has it")
     await node.upkeep.flush_now()
     node.state.engine.flush = do_nothing
     await node.map.update(map_without(node))

@@ -57,7 +57,7 @@ class LaggingWorld(ClusterWorld):
 
     def has_caught_up(self, node, replica, other):
         reached = replica.core.applied_index == other.core.applied_index == other.core.commit_index
-        return reached and not replica.installing and not node.ready_loop.batch_pending
+        return reached and not replica.installing and not node.ready_loop.apply_scheduler.batch_pending
 
     def generations(self, shard=1):
         """Return the generations, live or not, of which the lagging node's state engine holds any key."""

@@ -8,9 +8,9 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.raft.messages import Message, MessageKind
-from tenfold.node.replication import ready_loop
-from tenfold.node.replication.ready_loop import BATCH_TICKS_MAX
-from tenfold.node.replication.replica import DEFERRED_ENTRIES_MAX, DEFERRED_MESSAGES_MAX
+from tenfold.node.replication import apply_scheduler
+from tenfold.node.replication.apply_scheduler import BATCH_TICKS_MAX, DEFERRED_ENTRIES_MAX
+from tenfold.node.replication.replica import DEFERRED_MESSAGES_MAX
 from tenfold.proto.gen import kv_pb2, node_pb2
 from tests.node.cluster_world import FAST, ClusterWorld, Context, first_replica
 
@@ -54,7 +54,7 @@ async def test_a_write_is_answered_before_the_deferred_work(world):
         assert first_replica(front).core.log.last_index == reply.index, "a quorum holds it"
         assert first_replica(other).core.log.last_index < reply.index, "the third is asked at the tick"
         assert first_replica(front).core.applied_index < reply.index, "the reply does not wait for a follower"
-        assert leader.ready_loop.batch_pending, "the engine gets it at the tick"
+        assert leader.ready_loop.apply_scheduler.batch_pending, "the engine gets it at the tick"
         assert (await world.get(b"key", node=leader)).value == b"2", "reads see it nevertheless"
     await world.until(
         lambda: all(first_replica(node).core.applied_index == reply.index for node in world.nodes.values()),
@@ -66,7 +66,7 @@ async def test_a_write_is_answered_before_the_deferred_work(world):
         assert reply.index - first_replica(front).core.applied_index <= DEFERRED_ENTRIES_MAX + 1, (
             "a follower's backlog is bounded"
         )
-        assert leader.ready_loop.batch_pending and front.ready_loop.has_deferred_work
+        assert leader.ready_loop.apply_scheduler.batch_pending and front.ready_loop.has_deferred_work
         for node in (front, leader):
             node.ready_loop.stop()
             await world.until(
@@ -78,20 +78,20 @@ async def test_a_write_is_answered_before_the_deferred_work(world):
 async def test_a_large_overlay_is_written_at_once(world, monkeypatch, limit):
     leader, *_ = await settle_cluster(world)
     if limit == "keys":
-        monkeypatch.setattr(ready_loop, "BATCH_KEYS_MAX", 40)
+        monkeypatch.setattr(apply_scheduler, "BATCH_KEYS_MAX", 40)
     else:
-        leader.ready_loop._limits = replace(FAST, flush_log_bytes=1000)
+        leader.ready_loop.apply_scheduler._limits = replace(FAST, flush_log_bytes=1000)
     with no_ticks(world):
         for number in range(60):
             await world.put(b"%d" % number, b"value")
-        assert len(leader.ready_loop._batch) < 60
+        assert len(leader.ready_loop.apply_scheduler._batch) < 60
 
 
 async def test_a_growing_overlay_is_written_within_its_tick_limit(world):
     leader, *_ = await settle_cluster(world)
     began, size = world.loop.time(), 0
-    while len(leader.ready_loop._batch) >= size:
-        size = len(leader.ready_loop._batch)
+    while len(leader.ready_loop.apply_scheduler._batch) >= size:
+        size = len(leader.ready_loop.apply_scheduler._batch)
         await world.put(b"%d" % size, b"value")
     ticks = (world.loop.time() - began) * 1000 / FAST.tick_ms
     assert BATCH_TICKS_MAX / 2 < ticks < BATCH_TICKS_MAX + 1
@@ -114,8 +114,8 @@ async def test_a_finished_sync_is_acknowledged_before_more_is_applied(monkeypatc
 
         with no_ticks(world), monkeypatch.context() as patch:
             patch.setattr(leader.ready_loop, "_log", SlowLog())
-            patch.setattr(leader.ready_loop, "_apply_slice", apply_slice)
-            patch.setitem(leader.ready_loop._apply_now, first_replica(leader), None)
+            patch.setattr(leader.ready_loop.apply_scheduler, "_apply_slice", apply_slice)
+            patch.setitem(leader.ready_loop.apply_scheduler._apply_now, first_replica(leader), None)
             await leader.ready_loop._sync()
         assert len(slices) >= 3
 
