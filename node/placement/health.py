@@ -35,7 +35,6 @@ from tenfold.cluster.ports import Clock
 from tenfold.cluster.raft.quorum import majority
 from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.topology import round_trips_from
-from tenfold.cluster.types import Role
 from tenfold.node.metrics.round_trips import MICROSECONDS_PER_S, RoundTrips
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.peer_events import PeerEvents
@@ -192,11 +191,9 @@ class HealthMonitor:
             can_be_replaced = bool(voters) and len(faster.intersection(voters)) >= majority(len(voters))
             self.has_withdrawn |= can_be_replaced
             # A leader without a quorum has stepped down by itself. Nodes that it cannot hear may have elected another.
-            may_have_successor = (
-                replica.leading
-                and replica.core.role is not Role.LEADER
-                and sum(voter not in hanging_too for voter in voters) >= majority(len(voters))
-            )
+            may_have_successor = replica.has_unhandled_step_down and sum(
+                voter not in hanging_too for voter in voters
+            ) >= majority(len(voters))
             if may_have_successor or (replica.leading and can_be_replaced):
                 self.resignations += 1
                 replica.resign(self.trouble, now)

@@ -44,8 +44,9 @@ class LeaderExecutor:
         self._queues: dict[str, deque[Proposal]] = {}  # By service. No queue is empty.
         self._in_flight: set[tuple[int, int]] = set()  # The (session, sequence) pairs that ran but are not applied.
 
-    def __bool__(self) -> bool:
-        """Return whether any command is queued."""
+    @property
+    def has_queued_commands(self) -> bool:
+        """Whether any command is waiting to be run."""
         return bool(self._queues)
 
     def add(self, proposal: Proposal) -> None:

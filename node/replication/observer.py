@@ -9,12 +9,13 @@ from collections.abc import Callable, Iterable
 
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import Message, MessageKind, Ready
+from tenfold.node.replication.hook import ReplicaHook
 from tenfold.proto.gen.explain_pb2 import Observation
 
 OBSERVED_MESSAGES = (MessageKind.APPEND, MessageKind.APPEND_REPLY, MessageKind.HEARTBEAT, MessageKind.HEARTBEAT_REPLY)
 
 
-class Observer:
+class Observer(ReplicaHook):
     """Collects observations until they are taken. `now` returns monotonic seconds, and `name_of` a replica's node."""
 
     def __init__(self, core: RaftCore, name_of: Callable[[int], str], now: Callable[[], float]) -> None:
@@ -54,7 +55,7 @@ class Observer:
         self._note(Observation.SYNCED, self._core.log.persisted_index)
         self._note_commit()  # The leader's own sync may complete a majority.
 
-    def on_applied(self) -> None:
+    def after_slice(self) -> None:
         self._note(Observation.APPLIED, self._core.applied_index)
 
     def _note_commit(self) -> None:

@@ -16,7 +16,9 @@ from tenfold.node.replication.replica import Replica
 
 def align_races(stepping: Collection[Replica]) -> None:
     """If one replica of a round is about to race its followers, let the others race in the same frames."""
-    proposing = [replica.core for replica in stepping if replica.proposals.queued or replica.executor]
+    proposing = [
+        replica.core for replica in stepping if replica.proposals.queued or replica.executor.has_queued_commands
+    ]
     if any(map(thrift.is_race_next, proposing)):
         for core in proposing:
             thrift.race_next(core)

@@ -55,13 +55,13 @@ class ExplainService:
         observer = Observer(replica.core, lambda peer: replica.node_of.get(peer, ""), self._clock.monotonic)
 
         def detach() -> None:
-            if observer in replica.observers:
-                replica.observers.remove(observer)
+            if observer in replica.hooks:
+                replica.hooks.remove(observer)
 
-        replica.observers.append(observer)
+        replica.hooks.append(observer)
         timer = asyncio.get_running_loop().call_later(OBSERVE_S_MAX, detach)
         try:
-            while observer in replica.observers and not self._node_service.draining:
+            while observer in replica.hooks and not self._node_service.draining:
                 yield Observations(observations=observer.take())
                 await asyncio.sleep(SEND_EVERY_S)
         finally:

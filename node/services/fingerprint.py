@@ -9,16 +9,27 @@ from __future__ import annotations
 
 import asyncio
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 import xxhash
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.replication.hook import ReplicaHook
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
 
 PAGE_KEYS = 1000
 """Even the longest keys then fit into one message."""
+
+
+class _AfterEachEntry(ReplicaHook):
+    """Calls a function at every index, since the state at that index is gone by the end of the slice."""
+
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self._callback = callback
+
+    def after_entry(self) -> None:
+        self._callback()
 
 
 def take_fingerprint(replica: Replica) -> StateFingerprint:
@@ -54,7 +65,8 @@ async def wait_for_fingerprint(replica: Replica, index: int, wait_s: float) -> S
             is_comparable = applied_index == index and not replica.installing
             result.set_result(take_fingerprint(replica) if is_comparable else None)
 
-    replica.after_each_entry.append(take_if_due)
+    hook = _AfterEachEntry(take_if_due)
+    replica.hooks.append(hook)
     try:
         take_if_due()
         async with asyncio.timeout(wait_s):
@@ -62,7 +74,7 @@ async def wait_for_fingerprint(replica: Replica, index: int, wait_s: float) -> S
     except TimeoutError:
         fingerprint = None
     finally:
-        replica.after_each_entry.remove(take_if_due)
+        replica.hooks.remove(hook)
     if fingerprint is None:
         position = f"shard {replica.shard} is at index {replica.state.applied_index}"
         raise TenfoldError(Code.UNAVAILABLE, f"{position}, and has no fingerprint at {index}")
@@ -77,7 +89,7 @@ def keep_after_replay(replica: Replica, fingerprints: dict[int, StateFingerprint
         if replica.state.applied_index == commit_index:
             fingerprints[replica.shard] = take_fingerprint(replica)
 
-    replica.after_each_entry.append(take_if_due)
+    replica.hooks.append(_AfterEachEntry(take_if_due))
     take_if_due()
 
 

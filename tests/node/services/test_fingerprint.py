@@ -45,7 +45,7 @@ async def test_a_replica_answers_only_for_the_requested_index():
         for other_index in (index - 1, index + 1):
             with pytest.raises(TenfoldError, match=f"no fingerprint at {other_index}"):
                 await wait_for_fingerprint(replica, other_index, 0.1)
-        assert not replica.after_each_entry
+        assert not replica.hooks
 
 
 async def test_pages_merge_into_the_whole_fingerprint():

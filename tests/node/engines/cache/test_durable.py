@@ -13,6 +13,7 @@ from tenfold.node.engines.cache.scripting import runner
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tests.node.engines.cache.journals import HeldJournal, leader_and_others
 from tests.node.protocols.redis.redis_world import DurableWorld, World
+from tests.node.replication.hooks import OnProposal
 
 
 def stored_records(world):
@@ -120,7 +121,7 @@ async def test_waiting_connections_share_log_entries_and_a_transaction_is_one():
         clients = [world.client() for _ in range(30)]
         entries = []
         await asyncio.gather(*(client.get("key") for client in clients))
-        world.leader(1).shards.replicas[1].listeners.append(entries.append)
+        world.leader(1).shards.replicas[1].hooks.append(OnProposal(entries.append))
         await clients[0].pipeline().set("a", 1).rpush("b", 1).eval("redis.call('SET', 'c', 1)", 0).execute()
         assert len(entries) == 1
         await asyncio.gather(*(client.incr("counter") for client in clients))
@@ -133,7 +134,7 @@ async def test_a_change_of_a_large_value_costs_what_it_changes():
         entries = []
         many = range(5000)
         await client.pipeline().rpush("list", *many).zadd("zset", {n: n for n in many}).set("s", "x" * MIB).execute()
-        world.leader(1).shards.replicas[1].listeners.append(entries.append)
+        world.leader(1).shards.replicas[1].hooks.append(OnProposal(entries.append))
         await client.pipeline().lpop("list").lrem("list", 1, 5).zrem("zset", 7).expire("s", 1000).execute()
         await client.setbit("s", 0, 1)
         assert entries[0].size < 2000 and entries[1].size < MIB // 10

@@ -22,6 +22,7 @@ from tenfold.node.replication.tickets import Latch
 from tenfold.proto.gen.kv_pb2 import KvOp
 from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
+from tests.node.replication.hooks import OnProposal
 
 
 @pytest.mark.parametrize("mode", ["through", "around", "back"])
@@ -104,7 +105,7 @@ async def test_writes_lost_by_write_back_are_counted():
 async def test_changing_a_long_list_writes_only_the_changed_rows():
     async with asyncio.timeout(60), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
         proposed = []
-        database.state.replica.listeners.append(lambda proposal: proposed.append(proposal.size))
+        database.state.replica.hooks.append(OnProposal(lambda proposal: proposed.append(proposal.size)))
         proposed_bytes = {}
         for size in 10, 20_000:
             for start in range(0, size, 5000):
@@ -432,7 +433,7 @@ async def test_concurrent_writes_share_one_proposal():
 
         await asyncio.gather(*map(write, clients))  # Now every node knows the leaders.
         for shard in range(1, 5):
-            world.leader(shard).shards.replicas[shard].listeners.append(proposed.append)
+            world.leader(shard).shards.replicas[shard].hooks.append(OnProposal(proposed.append))
         before = applied()
         await write(clients[0])
         assert applied() == [index + 1 for index in before] and len(proposed) == 4
