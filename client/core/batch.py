@@ -5,7 +5,10 @@ wait in their shard's `ShardQueue`, and are then combined into groups (`_group_r
 sub-request. The sub-requests of all shards that a node leads go into one call, which is one RPC (`_collect`).
 
 Each group of commands carries a session ID and a sequence number, so that the shard applies it at most once however
-often it is resent. session.py has the sessions, and decides whether a failed sub-request is retried.
+often it is resent. session.py has the sessions.
+
+A sub-request is retried until its deadline if its error is retriable or its attempt has timed out (retry.py). The retry
+leaves at once if the reply has named the leader, and otherwise after a backoff, which the queue's `Breaker` times.
 
 gRPC's cost is per call, not per operation. So a request waits only while a call to its node is in flight, never for a
 timer, and everything queued in one iteration of the event loop is sent together.
@@ -26,8 +29,8 @@ import math
 from collections import deque
 from dataclasses import dataclass, field
 
+from tenfold.client.core.breaker import Breaker
 from tenfold.client.core.request import Outcome, Request, RequestKind
-from tenfold.client.core.retry import backoff_s
 from tenfold.client.core.router import Router
 from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue
 from tenfold.client.core.tasks import ClientClock, Tasks
@@ -42,7 +45,6 @@ SWEEP_SLACK_S = 0.005
 queued together therefore expire together."""
 TIMER_RESOLUTION_S = 0.001  # The event loop cannot wait for less than this.
 TIMEOUT_DOUBLINGS_MAX = 2
-OVERLOAD_DOUBLINGS_MAX = 5  # how often the backoff may double beyond its usual limit; see `_start_backoff`
 SLOW_CALL_STEP_UP = 1.25  # the factors by which one call moves the slow-call threshold
 SLOW_CALL_STEP_DOWN = 0.8
 SLOW_CALL_FACTOR_MAX = 5  # The slow-call threshold grows to at most this multiple of `client_patience_ms`.
@@ -149,10 +151,11 @@ class Batcher:
         is_hedge = request.kind.is_hedge
         queue = self._queues.get((shard, stale, is_hedge))
         if queue is None:
+            breaker = Breaker(self._limits, self._random)
             if is_hedge:
-                queue = HedgeQueue(self._queues[shard, stale, False])
+                queue = HedgeQueue(self._queues[shard, stale, False], breaker)
             else:
-                queue = ShardQueue(shard, self._router, self._finish, self._clock, stale=stale)
+                queue = ShardQueue(shard, self._router, breaker, self._finish, self._clock, stale=stale)
             self._queues[shard, stale, is_hedge] = queue
         if request.kind.mode == node_pb2.COMMAND:
             queue.commands.append(request)
@@ -161,7 +164,7 @@ class Batcher:
 
         if request.deadline < self._sweep_at:
             self._schedule_sweep(request.deadline)
-        if not queue.in_call and queue.backoff_timer is None:
+        if not queue.in_call and not queue.breaker.is_open:
             self._make_ready(queue)
 
     def _finish(self, request: Request, outcome: Outcome) -> None:
@@ -203,14 +206,14 @@ class Batcher:
         budget = CallBudget(self._limits)
         contents: CallContents = []
         for queue in list(sender.ready):
-            if queue.in_call or queue.backoff_timer is not None:
+            if queue.in_call or queue.breaker.is_open:
                 del sender.ready[queue]
             elif queue.target != sender.node:  # The leader has changed since the queue became ready.
                 del sender.ready[queue]
                 self._make_ready(queue)
             elif budget.sub_requests_left > 0:
                 queue.called_node = sender.node
-                take = self._take_one_group if queue.is_half_open else self._take_groups
+                take = self._take_one_group if queue.breaker.is_half_open else self._take_groups
                 groups = take(queue, budget)
                 if groups or not queue.has_unsent:  # A queue of which nothing fitted stays ready for the next call.
                     del sender.ready[queue]
@@ -219,10 +222,7 @@ class Batcher:
         return contents
 
     def _take_one_group(self, queue: ShardQueue, budget: CallBudget) -> list[RequestGroup]:
-        """Return only the first sub-request of a queue that keeps failing, as a half-open circuit breaker would.
-
-        Resending the whole backlog at every attempt would make the load grow for as long as the outage lasts.
-        """
+        """Return only the first sub-request of a queue whose breaker is half-open."""
         withheld = budget.sub_requests_left - 1
         budget.sub_requests_left -= withheld
         groups = self._take_groups(queue, budget)
@@ -247,10 +247,7 @@ class Batcher:
             groups.append(RequestGroup(queue.shard, kind, None, max(request.deadline for request in queue.commands)))
         if queue.queries:
             groups += self._group_requests(queue.shard, queue.queries, None, len(queue.queries), budget)
-        for group in groups:
-            queue.in_flight[group] = None
-        queue.in_call = bool(groups)
-        queue.redirected = None  # A failure of the new call may change the queue's target again.
+        queue.begin_call(groups)
         return groups
 
     def _group_requests(
@@ -447,7 +444,7 @@ class Batcher:
             sender.calls_in_flight -= 1
             for queue, _ in contents:
                 queue.in_call = False
-                if queue.has_unsent and queue.backoff_timer is None:
+                if queue.has_unsent and not queue.breaker.is_open:
                     self._make_ready(queue)
 
     def _handle_call_failure(
@@ -467,36 +464,22 @@ class Batcher:
     # -- Backoff and deadlines -----------------------------------------------------------------------------------------
 
     def _start_backoff(self, queue: ShardQueue, sender: NodeSender, call_started_at: float, *, was_sent: bool) -> None:
-        """Pause a shard's queue after a failed call, unless it is already paused.
+        """Pause a shard's queue after a failed call, unless it is already paused."""
+        if not queue.breaker.is_open:
+            delay_s = self._clock.monotonic() - call_started_at - (sender.fastest_call_s or 0.0)
+            queue.breaker.start_backoff(delay_s, lambda: self._resume(queue), was_sent=was_sent)
 
-        During a failover, the other replicas refuse at once, and the pause stays short. Calls that keep failing slowly
-        show that the nodes are overloaded. The pause then goes on doubling, or the retries alone would keep them so.
-        A call that was never sent adds no load, however long it has waited for a connection to a node that hangs.
-        """
-        if queue.backoff_timer is not None:
-            return
-        queue.failures += 1
-        queue.redirects = 0
-        pause_s = backoff_s(queue.failures, self._limits, self._random)
-        delay_s = self._clock.monotonic() - call_started_at - (sender.fastest_call_s or 0.0)
-        is_slow = was_sent and delay_s > self._limits.client_backoff_ms_max / 1000
-        queue.slow_failures = min(OVERLOAD_DOUBLINGS_MAX + 1, max(0, queue.slow_failures + (1 if is_slow else -1)))
-        if queue.is_congested:
-            pause_s *= 2 ** (queue.slow_failures - 1)
-        queue.backoff_timer = asyncio.get_running_loop().call_later(pause_s, self._end_backoff, queue)
-
-    def _end_backoff(self, queue: ShardQueue) -> None:
-        """Resume a paused queue."""
-        queue.backoff_timer = None
+    def _resume(self, queue: ShardQueue) -> None:
+        """Send what has waited for the end of a backoff."""
         if queue.has_unsent and not queue.in_call:
             self._make_ready(queue)
 
     def _on_shards_moved(self, shards: frozenset[int]) -> None:
         """End the backoff of the queues of `shards` that were rejected because of the old shard map."""
         for queue in self._queues.values():
-            if queue.needs_new_map and queue.backoff_timer is not None and queue.shard in shards:
-                queue.backoff_timer.cancel()
-                self._end_backoff(queue)
+            if queue.breaker.awaits_new_map and queue.shard in shards:
+                queue.breaker.cancel_backoff()
+                self._resume(queue)
 
     def _schedule_sweep(self, deadline: float) -> None:
         """Run `_sweep` at `deadline`, instead of when it was due. One timer serves the deadlines of all requests."""

@@ -1,4 +1,4 @@
-"""Client sessions, which make a retried command apply at most once, and the retry state of each shard.
+"""Client sessions, which make a retried command apply at most once, and the unfinished requests of each shard.
 
 This follows section 6.3 of Ongaro's dissertation, "Consensus: Bridging Theory and Practice". Each command carries a
 session ID and a sequence number, and the shard answers a duplicate with the stored result.
@@ -22,21 +22,18 @@ Queries have no effect, so they need no session and are regrouped for each attem
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
 
+from tenfold.client.core.breaker import Breaker
 from tenfold.client.core.fence_errors import explain_fence_error
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.retry import FailureHistory, deadline_error, error_from_reply, final_error, should_retry
 from tenfold.client.core.router import Router
 from tenfold.client.core.tasks import ClientClock
-from tenfold.cluster.errors import TABLE, Code, Refresh, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
-
-REDIRECTS_MAX = 3
-"""The number of leader hints followed without a backoff. Two replicas may name each other as leader for a while."""
 
 
 class Session:
@@ -140,13 +137,20 @@ class ShardQueue:
     Invariant: a request is in exactly one place. It is in `in_flight` during a call, in `resend` if its command must be
     retried, and otherwise in `commands` or `queries`.
 
-    At most one call at a time carries requests of this queue, so a slow shard occupies only one call. After a failure
-    the queue backs off, unless the reply redirected it to another node. A `stale` queue holds only stale reads and may
-    use any replica. `finish` delivers the outcome of a request.
+    At most one call at a time carries requests of this queue, so a slow shard occupies only one call. After a failure,
+    `breaker` decides when the next call may start. A `stale` queue holds only stale reads and may use any replica.
+    `finish` delivers the outcome of a request.
     """
 
     def __init__(
-        self, shard: int, router: Router, finish: Callable[[Request, Outcome], None], clock: ClientClock, *, stale: bool
+        self,
+        shard: int,
+        router: Router,
+        breaker: Breaker,
+        finish: Callable[[Request, Outcome], None],
+        clock: ClientClock,
+        *,
+        stale: bool,
     ) -> None:
         self.shard = shard
         self.session: Session | None = None
@@ -156,25 +160,15 @@ class ShardQueue:
         self.in_flight: dict[RequestGroup, None] = {}  # an ordered set
         self.in_call = False
         self.called_node = ""  # where the latest call went
-        self.backoff_timer: asyncio.TimerHandle | None = None
-        self.needs_new_map = False  # whether the last rejection blamed the shard map
-        self.is_half_open = False  # whether the next call carries only one sub-request, because it will probably fail
-        self.failures = 0  # consecutive backoffs
-        self.slow_failures = 0  # those of them that followed a slow call, less those that followed a fast one
-        self.redirects = 0  # leader hints followed since the last backoff or success
+        self.breaker = breaker
         # None until the current call has had a retriable error. Then, whether that error named a leader to try at once.
-        self.redirected: bool | None = None
+        self._redirected: bool | None = None
         self.stale_node = router.any_replica(shard) if stale else ""  # the replica for stale reads, or ""
         self._history: FailureHistory | None = None
         self._open_session_error: TenfoldError | None = None
         self._router = router
         self._finish = finish
         self._clock = clock
-
-    @property
-    def is_congested(self) -> bool:
-        """Whether calls keep failing slowly. One such failure is usual when a leader hangs."""
-        return self.slow_failures > 1
 
     @property
     def has_unsent(self) -> bool:
@@ -185,6 +179,13 @@ class ShardQueue:
     def target(self) -> str:
         """The node to which the next call goes."""
         return self.stale_node or self._router.leaders[self.shard]
+
+    def begin_call(self, groups: list[RequestGroup]) -> None:
+        """Mark the sub-requests of a new call as in flight."""
+        for group in groups:
+            self.in_flight[group] = None
+        self.in_call = bool(groups)
+        self._redirected = None  # A failure of the new call may change the target again.
 
     # -- Replies and failures ------------------------------------------------------------------------------------------
 
@@ -197,11 +198,7 @@ class ShardQueue:
             return self.handle_failure(group, error, maybe_applied, node, reply.leader, from_log=from_log)
         outcomes = group.kind.outcomes(group.requests, reply) if group.requests else ()
         del self.in_flight[group]
-        self.failures = 0
-        self.slow_failures = 0
-        self.redirects = 0
-        self.needs_new_map = False
-        self.is_half_open = False
+        self.breaker.note_success()
         self._history = None
         if not group.requests:  # It opened a session.
             self.session = Session(reply.session)
@@ -231,10 +228,7 @@ class ShardQueue:
         """
         del self.in_flight[group]
         group.error = error
-        is_leaderless = self.failures > 0 and error.code in (Code.NOT_LEADER, Code.UNREACHABLE)
-        # Such a leader gets everything. Otherwise, one request that keeps failing would hold up all the others.
-        has_prompt_leader = bool(leader_hint) and not self.slow_failures
-        self.is_half_open = (is_leaderless and not has_prompt_leader) or self.is_congested
+        self.breaker.note_failure(error.code, leader_hint)
         if self._history is None:
             self._history = FailureHistory(self._clock.monotonic())
         self._history.add(error, leader_hint)
@@ -253,9 +247,9 @@ class ShardQueue:
             return True
 
         self._schedule_retry(group, error)
-        if self.redirected is None:  # Change the target only once per call.
-            self.redirected = self._choose_next_node(error.code, node, leader_hint)
-        return self.redirected
+        if self._redirected is None:  # Change the target only once per call.
+            self._redirected = self._choose_next_node(error.code, node, leader_hint)
+        return self._redirected
 
     def _schedule_retry(self, group: RequestGroup, error: TenfoldError) -> None:
         """Queue a failed command to be resent unchanged, or the requests of a failed query to be regrouped."""
@@ -306,7 +300,7 @@ class ShardQueue:
 
     def _choose_next_node(self, code: Code, node: str, leader_hint: str) -> bool:
         """Update the target after `node` failed with `code`. Return True if a leader hint can be followed at once."""
-        self.needs_new_map = TABLE[code].refresh is Refresh.MAP
+        self.breaker.note_retry_cause(code)
         try_another_node = self._router.note_error(code, node)
         if not try_another_node:
             return False
@@ -314,10 +308,7 @@ class ShardQueue:
             self.stale_node = self._router.any_replica(self.shard, excluding=node)
             return False
         hint_is_usable = self._router.note_not_leader(self.shard, node, leader_hint)
-        if hint_is_usable and self.redirects < REDIRECTS_MAX and not self.is_congested:
-            self.redirects += 1
-            return True
-        return False
+        return hint_is_usable and not self.breaker.is_congested and self.breaker.take_redirect()
 
     # -- Deadlines and shutdown ----------------------------------------------------------------------------------------
 
@@ -381,8 +372,8 @@ class HedgeQueue(ShardQueue):
     node as the leader, the fault may be in the connection, and this queue calls it through a relay.
     """
 
-    def __init__(self, usual: ShardQueue) -> None:
-        super().__init__(usual.shard, usual._router, usual._finish, usual._clock, stale=False)
+    def __init__(self, usual: ShardQueue, breaker: Breaker) -> None:
+        super().__init__(usual.shard, usual._router, breaker, usual._finish, usual._clock, stale=False)
         self._usual = usual
         self._rejections = 0
         self._named_leader = ""  # by the last rejection
@@ -401,7 +392,4 @@ class HedgeQueue(ShardQueue):
         self._named_leader = leader_hint
         if leader_hint and leader_hint == self._usual.called_node:
             self._router.relays.suspect(leader_hint)
-        if leader_hint == self.target and self.redirects < REDIRECTS_MAX:
-            self.redirects += 1
-            return True
-        return False
+        return leader_hint == self.target and self.breaker.take_redirect()

@@ -130,7 +130,7 @@ async def test_a_moved_shard_costs_one_map_fetch_and_no_long_backoff(cluster, cl
         assert calls <= 3 and milliseconds < 5
         assert client._router.epoch == newer.epoch
         cluster.catch_up("n1", "n2", "n3", "n4")
-    assert client._batcher._queues[1, False, False].failures == 0
+    assert client._batcher._queues[1, False, False].breaker._failures == 0
 
 
 async def test_a_node_with_an_outdated_map_is_skipped(cluster, client):
