@@ -29,9 +29,11 @@ class Application(Protocol):
     Invariant: its methods touch nothing but their database, so a transaction that failed can be run again. Only the
     leader runs operations and nothing is replayed, so they may use time and randomness.
 
-    The leader sets the four attributes before each transaction, and operations add to the last three.
+    The leader sets the five attributes before each transaction, and operations add to the last three.
     """
 
+    batch_number: int
+    """Identifies the current batch. Unlike `commit`, it also grows after a batch that wrote nothing."""
     commit: int
     """The number of the commit that is being built."""
     changed_keys: set[tuple[str, bytes]]

@@ -97,6 +97,8 @@ class Database:
         self.sql: Execute = connection.execute
         self.commit = 0
         """The number of the current commit. Rows written now have this version."""
+        self.batch_number = 0
+        """Identifies the current batch. Unlike `commit`, it also grows after a batch that wrote nothing."""
         self.must_apply = False
         """Whether the operation was prepared here or committed in another shard. The store must not reject it then."""
         self.is_dry_run = False

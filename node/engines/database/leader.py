@@ -64,6 +64,7 @@ class LeaderDatabase:
         self._now = now
         self.pages = pages
         self.connection: Connection | None = None
+        self._batch_number = 0
         # The side effects of the last batch: its puts as (service, key, body), the (service, key) pairs whose long
         # polls may have something to receive now, and the pairs from which a caller has taken what was available.
         self.puts: list[tuple[str, bytes, bytes]] = []
@@ -77,6 +78,7 @@ class LeaderDatabase:
 
         If even the last strategy fails, nothing is written and every command of the batch gets the error INTERNAL.
         """
+        self._batch_number += 1
         self.changed_keys = set()
         last_error: BaseException | None = None
         for strategy in (self._run_in_one_transaction, self._run_with_savepoints, self._run_in_separate_transactions):
@@ -112,6 +114,7 @@ class LeaderDatabase:
             self.connection = self._connect(self.pages)
         application = self.connection.application
         application.commit = self.pages.last_commit + 1
+        application.batch_number = self._batch_number
         application.puts = self.puts
         application.changed_keys = self.changed_keys
         application.consumed_keys = self.consumed_keys

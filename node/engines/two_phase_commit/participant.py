@@ -75,12 +75,8 @@ WITHOUT ROWID;
         self._contended_ids: set[bytes] = set()
         """The prepared transactions that have blocked another one."""
         self._reserved_locks: dict[bytes, Intent] = {}
-        """The locks that contended transactions released in the batch `_reserved_in_batch`."""
-        self._reserved_in_batch: object = None
-        """Identifies a batch by its `changed_keys` set, which is a new object for each batch.
-
-        The commit number cannot identify it, because that repeats if a batch writes nothing.
-        """
+        """The locks that contended transactions released in the batch with the number `_reserved_in_batch`."""
+        self._reserved_in_batch = 0
 
     def run(self, txn: Txn, now_ms: int) -> TxnResult:
         """Run one step of a transaction."""
@@ -240,21 +236,26 @@ WITHOUT ROWID;
 
         Otherwise its client's next transaction, which arrives in the same batch, would starve the waiting ones.
         """
-        if self._reserved_in_batch is not self.changed_keys:
-            self._reserved_locks = {}
-            self._reserved_in_batch = self.changed_keys
+        reserved = self._current_reservations()
         for lock, _ in self._locks_of(ops):
-            self._reserved_locks[lock] = holder
+            reserved[lock] = holder
+
+    def _current_reservations(self) -> dict[bytes, Intent]:
+        """Return the last holder of each lock that is reserved in this batch. Those of earlier batches have lapsed."""
+        if self._reserved_in_batch != self.batch_number:
+            self._reserved_in_batch = self.batch_number
+            self._reserved_locks.clear()
+        return self._reserved_locks
 
     def _find_blocker(self, ops: Sequence[TxnOp]) -> Intent | None:
         """Return a transaction that holds or reserves a lock that conflicts with the operations, if there is one.
 
         A holder is remembered as contended, so that its locks are reserved when it is resolved.
         """
-        if self._reserved_locks and self._reserved_in_batch is self.changed_keys:
+        if reserved := self._current_reservations():
             for lock, _ in self._locks_of(ops):
-                if lock in self._reserved_locks:
-                    return self._reserved_locks[lock]
+                if lock in reserved:
+                    return reserved[lock]
         if self.sql("SELECT 1 FROM lock LIMIT 1").fetchone() is None:  # the usual case
             return None
         for lock, shared in self._locks_of(ops):
