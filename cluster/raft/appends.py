@@ -16,52 +16,52 @@ from collections.abc import Iterable
 from tenfold.cluster.raft import heartbeat, thrift
 from tenfold.cluster.raft.messages import Message
 from tenfold.cluster.raft.progress import PROBE, REPLICATE, Progress
-from tenfold.cluster.raft.state import APPEND, SNAPSHOT, State, send_as_leader
+from tenfold.cluster.raft.state import APPEND, SNAPSHOT, LeaderState, State, send_as_leader
 
 
-def replicate(state: State) -> None:
+def replicate(state: State, leadership: LeaderState) -> None:
     """Send each follower what its window allows, unless that is deferred to the next tick (see `thrift.py`)."""
-    state.replicate_due = False
+    leadership.replicate_due = False
     last_index = state.log.last_index
-    is_race = thrift.maybe_begin_fair_race(state)
+    is_race = thrift.maybe_begin_fair_race(state, leadership)
     for peer in state.peers:
-        progress = state.progress[peer]
+        progress = leadership.progress[peer]
         if progress.state is REPLICATE:
-            if is_race or not thrift.is_deferred(state, peer, progress):
-                _send_missing(state, peer, progress)
+            if is_race or not thrift.is_deferred(state, leadership, peer, progress):
+                _send_missing(state, leadership, peer, progress)
         elif progress.state is PROBE and not progress.paused and progress.match < last_index:
             progress.paused = True
-            _send_append(state, peer, progress)
+            _send_append(state, leadership, peer, progress)
 
 
-def send_deferred(state: State) -> None:
+def send_deferred(state: State, leadership: LeaderState) -> None:
     """Send the appends that were deferred for followers outside the front, on a tick or for an overdue commit."""
-    if not state.front:
+    if not leadership.front:
         return
     last_index = state.log.last_index
     for peer in state.peers:
-        progress = state.progress[peer]
-        if progress.state is REPLICATE and peer not in state.front and progress.next <= last_index:
-            thrift.begin_unfair_race(state)
-            _send_missing(state, peer, progress)
+        progress = leadership.progress[peer]
+        if progress.state is REPLICATE and peer not in leadership.front and progress.next <= last_index:
+            thrift.begin_unfair_race(state, leadership)
+            _send_missing(state, leadership, peer, progress)
 
 
-def _send_missing(state: State, peer: int, progress: Progress) -> None:
+def _send_missing(state: State, leadership: LeaderState, peer: int, progress: Progress) -> None:
     """Send appends until the follower has been sent everything or its window is full."""
     last_index = state.log.last_index
     while progress.next <= last_index and _is_window_open(state, progress):
-        if not _send_append(state, peer, progress):
+        if not _send_append(state, leadership, peer, progress):
             break
 
 
-def send_final_append(state: State, followers: Iterable[tuple[int, Progress]]) -> None:
+def send_final_append(state: State, leadership: LeaderState, followers: Iterable[tuple[int, Progress]]) -> None:
     """Send one last append, with the commit index, to followers that this leader will not contact again.
 
     Followers that need a probe or a snapshot are skipped.
     """
     for peer, progress in followers:
         if progress.state is REPLICATE and progress.next > state.log.base_index:
-            _send_append(state, peer, progress)
+            _send_append(state, leadership, peer, progress)
 
 
 def _is_window_open(state: State, progress: Progress) -> bool:
@@ -73,7 +73,7 @@ def _is_window_open(state: State, progress: Progress) -> bool:
     )
 
 
-def _send_append(state: State, peer: int, progress: Progress) -> bool:
+def _send_append(state: State, leadership: LeaderState, peer: int, progress: Progress) -> bool:
     """Send one append, or leave the follower to `_send_snapshot` if the entries have been compacted.
 
     Return whether an append was sent.
@@ -97,7 +97,7 @@ def _send_append(state: State, peer: int, progress: Progress) -> bool:
         previous_term,
         state.commit_index,
         entries,
-        hint_index=heartbeat.catch_up_index(state),
+        hint_index=heartbeat.catch_up_index(state, leadership),
         context=state.stamp,
     )
     send_as_leader(state, message)

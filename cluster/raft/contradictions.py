@@ -8,7 +8,7 @@ and if it helps to elect a leader, the shard gets a second history. The replica 
 from __future__ import annotations
 
 from tenfold.cluster.raft.messages import NOBODY, Message
-from tenfold.cluster.raft.state import State
+from tenfold.cluster.raft.state import HEARTBEAT, State
 
 _SECOND_HISTORY = "an older copy of a node's folder may have taken part in an election"
 
@@ -26,9 +26,22 @@ def second_leader(state: State) -> Contradiction:
     return Contradiction(f"term {state.term} has two leaders; {_SECOND_HISTORY}")
 
 
+def divergence_notice(state: State, follower: int) -> Message:
+    """Return the message that tells a follower that it has acknowledged entries beyond this leader's log.
+
+    The follower has committed another history. On the wire, the notice is a HEARTBEAT with `reject`.
+    """
+    return Message(HEARTBEAT, state.replica, follower, state.term, reject=True)
+
+
+def is_divergence_notice(message: Message) -> bool:
+    """Return whether `message` was built by `divergence_notice`."""
+    return message.reject and message.kind == HEARTBEAT
+
+
 def check_heartbeat(state: State, heartbeat: Message) -> None:
     """Check that the log still has the last entry that it acknowledged to this leader."""
-    if heartbeat.reject:
+    if is_divergence_notice(heartbeat):
         raise _leader_lacks_committed(state)
     acknowledged = max(heartbeat.index, heartbeat.commit)  # Releases up to 0.7.0 send only `commit`.
     is_replaced = heartbeat.log_term and _differs(state, heartbeat.index, heartbeat.log_term)

@@ -8,13 +8,16 @@ docs/internals/raft.md lists the driver's obligations.
 shared `State`, each in its own module. "Paper" in this package means "In Search of an Understandable Consensus
 Algorithm" (Ongaro and Ousterhout, 2014).
 
+A leader also has a `LeaderState`, in `leadership`. It owns the progress of each follower, the pending reads and any
+transfer. Winning an election creates it, and stepping down discards it.
+
 A follower "promises" its leader to support no candidate for the minimum election timeout (see `election.py`). An idle
 shard is "quiescent": it sends no heartbeats, and its timers stand still (see `quiescence.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from tenfold.cluster.raft import (
     appends,
@@ -32,7 +35,7 @@ from tenfold.cluster.raft import (
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.configurations import CONFIG
 from tenfold.cluster.raft.messages import NOBODY, ConfigurationRefused, Entry, Message, NotLeader, Ready, SnapshotPoint
-from tenfold.cluster.raft.progress import ProgressState
+from tenfold.cluster.raft.progress import Progress, ProgressState
 from tenfold.cluster.raft.settings import RaftSettings
 from tenfold.cluster.raft.state import (
     APPEND,
@@ -50,6 +53,7 @@ from tenfold.cluster.raft.state import (
     TIMEOUT_NOW,
     VOTE,
     VOTE_REPLY,
+    LeaderState,
     State,
     become_follower,
     send,
@@ -76,6 +80,33 @@ class RaftCore(State):
 
     __slots__ = ()
 
+    # What the driver may ask about the leader's state in any role.
+
+    @property
+    def progress(self) -> Mapping[int, Progress]:
+        """How far each member's log matches this leader's. It is empty on any other replica."""
+        return self.leadership.progress if self.leadership else {}
+
+    @property
+    def term_start(self) -> int:
+        """The index of this leader's first entry, or NEVER on any other replica."""
+        return self.leadership.term_start if self.leadership else NEVER
+
+    @property
+    def front(self) -> tuple[int, ...]:
+        """The followers to which this leader sends at once, if it defers the others (see `thrift.py`)."""
+        return self.leadership.front if self.leadership else ()
+
+    @property
+    def transferring(self) -> int:
+        """The replica to which this leader is handing over, or NOBODY."""
+        return self.leadership.transferring if self.leadership else NOBODY
+
+    @property
+    def transfer_sent(self) -> bool:
+        """Whether this leader has told a successor to campaign, and so has no lease for the rest of its term."""
+        return self.leadership is not None and self.leadership.transfer_sent
+
     # Inputs. The functions that are assigned as methods are documented in their own modules.
 
     may_wait = replication.may_wait
@@ -95,18 +126,19 @@ class RaftCore(State):
             return
         assert ticks > 0
         self.clock += ticks
-        if self.role is not LEADER:
+        leadership = self.leadership
+        if leadership is None:
             election.tick_election(self, ticks)
             return
         self.stamp = max(self.stamp, self.clock << STAMP_SHIFT)
-        if not heartbeat.check_quorum(self, ticks):
+        if not heartbeat.check_quorum(self, leadership, ticks):
             return
-        transfer.tick(self, ticks)
-        appends.send_deferred(self)
-        thrift.choose_front(self)
-        quiescence.tick(self, ticks)
+        transfer.tick(self, leadership, ticks)
+        appends.send_deferred(self, leadership)
+        thrift.choose_front(self, leadership)
+        quiescence.tick(self, leadership, ticks)
         if not self.quiescent:
-            heartbeat.send_due_heartbeats(self)
+            heartbeat.send_due_heartbeats(self, leadership)
 
     def step(self, message: Message) -> None:
         """Handle one message from a peer.
@@ -172,7 +204,8 @@ class RaftCore(State):
 
         Raises NotLeader, without any effect, if this replica is not the leader or is transferring leadership.
         """
-        if self.role is not LEADER or self.transferring:
+        leadership = self.leadership
+        if leadership is None or leadership.transferring:
             raise NotLeader(self.transferring or self.leader)
         assert entries
         quiescence.wake(self)
@@ -183,8 +216,8 @@ class RaftCore(State):
             entry.term = self.term
             index += 1
         self.log.append(entries)
-        self.idle_elapsed = 0
-        self.replicate_due = bool(self.peers)
+        leadership.idle_elapsed = 0
+        leadership.replicate_due = bool(self.peers)
         return first
 
     def propose_configuration(self, configuration: Configuration) -> int:
@@ -193,10 +226,15 @@ class RaftCore(State):
         The leader leaves a joint configuration automatically once it is committed. Raises NotLeader or
         ConfigurationRefused without any effect.
         """
-        if self.role is not LEADER:
+        leadership = self._wake_as_leader()
+        return reconfigure.propose(self, leadership, configuration)
+
+    def _wake_as_leader(self) -> LeaderState:
+        """Leave quiescence and return the leader's state. Raises NotLeader, without any effect."""
+        if self.leadership is None:
             raise NotLeader(self.leader)
         quiescence.wake(self)
-        return reconfigure.propose(self, configuration)
+        return self.leadership
 
     def caught_up(self, replica: int) -> bool:
         """Return whether a follower takes pipelined appends and is at most one append behind this leader.
@@ -220,10 +258,8 @@ class RaftCore(State):
 
         Raises NotLeader.
         """
-        if self.role is not LEADER:
-            raise NotLeader(self.leader)
-        quiescence.wake(self)
-        self.round_due = True
+        leadership = self._wake_as_leader()
+        leadership.round_due = True
         return self.stamp
 
     def answered_since(self, replica: int, stamp: int) -> bool:
@@ -233,10 +269,8 @@ class RaftCore(State):
 
     def read_index(self, context: int) -> None:
         """Start a linearizable read. A later Ready contains a ReadState with this `context`. Raises NotLeader."""
-        if self.role is not LEADER:
-            raise NotLeader(self.leader)
-        quiescence.wake(self)
-        read_index.queue(self, context)
+        leadership = self._wake_as_leader()
+        read_index.queue(self, leadership, context)
 
     def lease_read_index(self) -> int | None:
         """Return the commit index if the leader lease is valid, otherwise None.
@@ -262,10 +296,8 @@ class RaftCore(State):
         The caller must check that `target` is in `configuration.voters`, or an assertion fails. `propose` is refused
         during the transfer.
         """
-        if self.role is not LEADER:
-            raise NotLeader(self.leader)
-        quiescence.wake(self)
-        transfer.begin(self, target)
+        leadership = self._wake_as_leader()
+        transfer.begin(self, leadership, target)
 
     def step_down(self) -> None:
         """Stop leading, without naming a successor. Unlike a transfer, this needs no write and no message."""
@@ -278,17 +310,18 @@ class RaftCore(State):
         A follower that lost its leader campaigns as soon as a lease allows. A leader moves the follower to the end
         of its send order.
         """
-        if self.role is LEADER:
-            thrift.move_to_back(self, replica)
+        if leadership := self.leadership:
+            thrift.move_to_back(self, leadership, replica)
         elif replica == self.leader:
             quiescence.wake(self)
             election.on_leader_unreachable(self)
 
     def peer_reconnected(self, replica: int) -> None:
         """Handle the hint that `replica` is reachable again. A leader probes it, since appends may have been lost."""
-        if self.role is LEADER and replica in self.progress and replica != self.replica:
+        leadership = self.leadership
+        if leadership is not None and replica in leadership.progress and replica != self.replica:
             quiescence.wake(self)
-            replication.probe_after_reconnect(self, replica)
+            replication.probe_after_reconnect(self, leadership, replica)
 
     def peer_committed(self, index: int, term: int) -> None:
         """Handle the hint that a peer has committed this entry. This replica will not become leader without it."""
@@ -299,12 +332,15 @@ class RaftCore(State):
 
         If a follower holds it up, the leader stops deferring appends to the others (see `thrift.py`).
         """
-        thrift.suspect_front(self, index)
-        if self.suspects:
-            appends.send_deferred(self)
+        leadership = self.leadership
+        if leadership is None:
+            return
+        thrift.suspect_front(leadership, index)
+        if leadership.suspects:
+            appends.send_deferred(self, leadership)
 
     def note_congestion(self, ticks: int) -> None:
-        """Handle the hint that large frames delay heartbeats. It lasts for `ticks` and one more election timeout.
+        """Handle the hint that heartbeats may be late. It lasts for `ticks` and one more election timeout.
 
         Meanwhile a follower waits longer before it campaigns, and a leader before it steps down. Leases and promises
         do not change.
@@ -341,8 +377,8 @@ class RaftCore(State):
 
     def snapshot_finished(self, replica: int, index: int, ok: bool) -> None:
         """Report that the transfer of the snapshot at `index` has ended. `ok` is whether the follower accepted it."""
-        if self.role is LEADER:
-            replication.snapshot_finished(self, replica, index, ok)
+        if leadership := self.leadership:
+            replication.snapshot_finished(self, leadership, replica, index, ok)
 
     def stop_retaining(self, replica: int) -> None:
         """Let compaction pass a follower that has stopped catching up. It will then need a snapshot.
@@ -368,24 +404,20 @@ class RaftCore(State):
         assert log.last_term <= self.term and self.durable_term <= self.handed_term <= self.term
         assert (self.leader == self.replica) == (self.role is LEADER)
         assert self.kept_bytes == log.size_of(log.base_index + 1, self.applied_index + 1)
-        assert bool(self.progress) == (self.role is LEADER)
-        assert self.progress or not (self.reads or self.early_reads or self.transferring)
+        assert (self.leadership is not None) == (self.role is LEADER)
         unapplied = map(log.entry_at, range(self.applied_index + 1, log.last_index + 1))
         self.configurations.check_invariants(unapplied, self.applied_index)
         assert (self.configuration_index, self.configuration) == self.configurations.last
         assert self.peers == tuple(member for member in self.configuration.members if member != self.replica)
-        if self.role is LEADER:
-            self._check_progress()
-        else:
-            assert not (self.voter_progress or self.outgoing_progress or self.departed), "only a leader tracks progress"
-            assert self.settle_index == NEVER and not self.replicate_due and not self.round_due
+        if self.leadership is not None:
+            self._check_progress(self.leadership)
 
-    def _check_progress(self) -> None:
+    def _check_progress(self, leadership: LeaderState) -> None:
         """Assert the invariants of the leader's progress table."""
         log = self.log
         assert tuple(self.progress) == self.configuration.members
         awaits_transfer = self.configuration.joint and self.transferring
-        assert self.commit_index < self.settle_index or awaits_transfer, (
+        assert self.commit_index < leadership.settle_index or awaits_transfer, (
             "a committed configuration change has been advanced"
         )
         for member, progress in self.progress.items():

@@ -72,8 +72,8 @@ class Message:
       and `hint_term` suggest where to continue.
     - VOTE: `index` and `log_term` identify the candidate's last entry. `flag` marks a leadership transfer.
     - HEARTBEAT: `index` and `log_term` identify the last entry that the receiver has acknowledged, and `commit` never
-      exceeds it. The term is 0 if that entry is compacted. `flag` means that the leader quiesces, and `reject` that
-      the receiver has acknowledged entries beyond the leader's log.
+      exceeds it. The term is 0 if that entry is compacted. `flag` means that the leader quiesces. With `reject`, it is
+      a `contradictions.divergence_notice` instead.
     - SNAPSHOT: `index`, `log_term` and `configuration` describe the snapshot.
 
     In APPEND and HEARTBEAT, `hint_index` is the leader's `catch_up_index`, and `context` is its stamp at the time of

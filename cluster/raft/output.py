@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import appends, heartbeat, replication
 from tenfold.cluster.raft.messages import HardState, Ready
-from tenfold.cluster.raft.state import LEADER, State
+from tenfold.cluster.raft.state import State
 
 UNLIMITED = 1 << 62  # as a limit on the bytes or the number of entries
 APPENDS_PER_APPLY_BATCH = 2
@@ -17,17 +17,17 @@ APPENDS_PER_APPLY_BATCH = 2
 def has_ready(state: State) -> bool:
     """Return whether `ready` has any work for the driver."""
     log = state.log
+    leadership = state.leadership
     return (
         bool(state.messages_after)
         or bool(state.messages_now)
         or log.handed_index < log.last_index
         or (state.applying_index < state.commit_index and state.applying_index < log.persisted_index)
-        or state.replicate_due
+        or (leadership is not None and (leadership.replicate_due or leadership.round_due))
         or state.handed_term != state.term
         or state.handed_vote != state.vote
         or bool(state.read_states)
         or state.snapshot is not None
-        or state.round_due
     )
 
 
@@ -36,11 +36,11 @@ def ready(state: State) -> Ready:
 
     A leader first builds the appends and heartbeats that are due.
     """
-    if state.role is LEADER:
-        if state.replicate_due:
-            appends.replicate(state)
-        if state.round_due:
-            heartbeat.send_round(state)
+    if leadership := state.leadership:
+        if leadership.replicate_due:
+            appends.replicate(state, leadership)
+        if leadership.round_due:
+            heartbeat.send_round(state, leadership)
     log = state.log
     entries = []
     if log.handed_index < log.last_index:
@@ -109,10 +109,10 @@ def persisted(state: State, index: int, term: int) -> None:
     if index <= log.persisted_index:
         return
     log.persisted_index = index
-    if state.role is LEADER:
-        own_progress = state.progress.get(state.replica)
+    if leadership := state.leadership:
+        own_progress = leadership.progress.get(state.replica)
         if own_progress is not None and own_progress.record_match(index):
-            replication.maybe_commit(state)
+            replication.maybe_commit(state, leadership)
 
 
 def applied(state: State, index: int) -> None:
@@ -165,9 +165,10 @@ def compaction_point(state: State) -> int:
 def _retention_limit(state: State) -> int:
     """Return the highest index that may be compacted without hurting a follower that is catching up."""
     index = state.applied_index
-    if state.role is not LEADER or state.kept_bytes > state.settings.log_bytes_retained_max:
+    leadership = state.leadership
+    if leadership is None or state.kept_bytes > state.settings.log_bytes_retained_max:
         return index
-    for progress in state.progress.values():
+    for progress in leadership.progress.values():
         if progress.retain_after and state.log.base_index <= progress.retain_after < index:
             index = progress.retain_after
     return index

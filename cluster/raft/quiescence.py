@@ -12,35 +12,36 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import heartbeat
 from tenfold.cluster.raft.messages import Message
-from tenfold.cluster.raft.state import HEARTBEAT_REPLY, STAMP_SHIFT, State, reset_election_timer, send
+from tenfold.cluster.raft.state import HEARTBEAT_REPLY, STAMP_SHIFT, LeaderState, State, reset_election_timer, send
 from tenfold.cluster.types import Role
 
 
-def is_idle(state: State) -> bool:
+def is_idle(state: State, leadership: LeaderState) -> bool:
     """Return whether the leader has no pending work, and all members are up to date and responsive."""
     last_index = state.log.last_index
     if (
         not state.commit_index == state.applied_index == last_index
-        or state.transferring
-        or state.reads
-        or state.early_reads
+        or leadership.transferring
+        or leadership.reads
+        or leadership.early_reads
     ):
         return False
     oldest_recent_stamp = max(0, state.clock - 2 * state.settings.heartbeat_ticks) << STAMP_SHIFT
     return all(
-        progress.match == last_index and progress.acked >= oldest_recent_stamp for progress in state.progress.values()
+        progress.match == last_index and progress.acked >= oldest_recent_stamp
+        for progress in leadership.progress.values()
     )
 
 
-def tick(state: State, ticks: int) -> None:
+def tick(state: State, leadership: LeaderState, ticks: int) -> None:
     """Count a leader's idle ticks, and quiesce with a final round of heartbeats after `idle_ticks`."""
-    if not is_idle(state):
-        state.idle_elapsed = 0
+    if not is_idle(state, leadership):
+        leadership.idle_elapsed = 0
         return
-    state.idle_elapsed += ticks
-    if state.idle_elapsed >= state.settings.idle_ticks:
+    leadership.idle_elapsed += ticks
+    if leadership.idle_elapsed >= state.settings.idle_ticks:
         for peer in state.peers:
-            heartbeat.send_heartbeat(state, peer, quiesce=True)
+            heartbeat.send_heartbeat(state, leadership, peer, quiesce=True)
         state.quiescent = True
 
 
@@ -60,12 +61,12 @@ def wake(state: State) -> None:
     if not state.quiescent:
         return
     state.quiescent = False
-    state.idle_elapsed = 0
-    if state.role is Role.LEADER:
+    if leadership := state.leadership:
+        leadership.idle_elapsed = 0
         # The leader's clock was stopped, so replies to earlier messages must not extend the lease.
         state.stamp += 1
-        state.lease_floor = state.stamp
-        state.quorum_floor = state.confirmed_at = state.clock
-        state.round_due = True
+        leadership.lease_floor = state.stamp
+        leadership.quorum_floor = leadership.confirmed_at = state.clock
+        leadership.round_due = True
     else:
         reset_election_timer(state)

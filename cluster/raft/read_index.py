@@ -4,47 +4,46 @@ A read records the commit index on arrival, and is confirmed when a quorum answe
 that arrive before the next Ready share one round of messages. No read is answered before the term's first commit.
 
 The lease rests on the "promise" of each follower to support no candidate for the minimum election timeout (see
-`election.py`). Only replies to messages with a stamp of at least `State.lease_floor` support it.
+`election.py`). Only replies to messages with a stamp of at least `LeaderState.lease_floor` support it.
 """
 
 from __future__ import annotations
 
 from tenfold.cluster.raft import heartbeat
 from tenfold.cluster.raft.messages import ReadState
-from tenfold.cluster.raft.state import STAMP_SHIFT, State
-from tenfold.cluster.types import Role
+from tenfold.cluster.raft.state import STAMP_SHIFT, LeaderState, State
 
 
-def queue(state: State, context: int) -> None:
+def queue(state: State, leadership: LeaderState, context: int) -> None:
     """Start a read, or defer it until the term's first commit. `context` is the driver's id for the read."""
-    if state.commit_index < state.term_start:
-        state.early_reads.append(context)
+    if state.commit_index < leadership.term_start:
+        leadership.early_reads.append(context)
     else:
-        _start(state, context)
+        _start(state, leadership, context)
 
 
-def _start(state: State, context: int) -> None:
+def _start(state: State, leadership: LeaderState, context: int) -> None:
     """Start a read at the commit index. It waits for a round of messages, unless this is the only voter."""
     read = ReadState(context, state.commit_index)
     if not state.alone:
         # No message with this stamp has been sent yet, because the stamp advances whenever messages are sent.
-        state.reads.append((state.stamp, read))
-        state.round_due = True
+        leadership.reads.append((state.stamp, read))
+        leadership.round_due = True
     else:
         state.read_states.append(read)
 
 
-def term_committed(state: State) -> None:
+def term_committed(state: State, leadership: LeaderState) -> None:
     """Start the reads that waited for the term's first commit."""
-    for context in state.early_reads:
-        _start(state, context)
-    state.early_reads.clear()
+    for context in leadership.early_reads:
+        _start(state, leadership, context)
+    leadership.early_reads.clear()
 
 
-def confirm(state: State) -> None:
+def confirm(state: State, leadership: LeaderState) -> None:
     """Release the reads whose stamp a quorum has answered."""
-    stamp = heartbeat.quorum_stamp(state)
-    reads = state.reads
+    stamp = heartbeat.quorum_stamp(state, leadership)
+    reads = leadership.reads
     # Each element is (stamp that a quorum must answer, read), oldest first.
     while reads and reads[0][0] <= stamp:
         state.read_states.append(reads.popleft()[1])
@@ -56,11 +55,12 @@ def want_lease(state: State) -> None:
     A leader holds a lease only while reads ask for it, because its followers can replace it much sooner without one
     (see `election.on_leader_unreachable`). Earlier messages were marked `leaseless`, so their replies do not count.
     """
-    if state.role is not Role.LEADER:
+    leadership = state.leadership
+    if leadership is None:
         return
     if state.clock >= state.lease_wanted_until:
         state.stamp += 1
-        state.lease_floor = state.stamp
+        leadership.lease_floor = state.stamp
     state.lease_wanted_until = state.clock + state.settings.lease_ticks
 
 
@@ -70,17 +70,18 @@ def lease_read_index(state: State) -> int | None:
     After TIMEOUT_NOW is sent, the lease is invalid for the rest of the term. That election may still take place, and
     its voters ignore their promises.
     """
-    if state.role is not Role.LEADER or state.commit_index < state.term_start:
+    leadership = state.leadership
+    if leadership is None or state.commit_index < leadership.term_start:
         return None
-    if state.quiescent or state.transferring or state.transfer_sent:
+    if state.quiescent or leadership.transferring or leadership.transfer_sent:
         return None
     if not state.alone:
-        stamp = heartbeat.quorum_stamp(state)
+        stamp = heartbeat.quorum_stamp(state, leadership)
         # The current tick has begun, so it counts in full.
         age_ticks = state.clock - (stamp >> STAMP_SHIFT) + 1
         if (
             state.clock >= state.lease_wanted_until
-            or stamp < state.lease_floor
+            or stamp < leadership.lease_floor
             or age_ticks > state.settings.lease_ticks
         ):
             return None

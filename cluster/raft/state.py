@@ -1,6 +1,7 @@
 """The state shared by all parts of the Raft core, with the functions that send messages and change roles.
 
-The other modules are functions over this state, one module per concern. `core.py` dispatches to them.
+The other modules are functions over this state, one module per concern. `core.py` dispatches to them. A function that
+only a leader may call also takes the `LeaderState`, as `leadership`.
 
 The driver takes the pending work as a `Ready`. State is "handed" to the driver once it has been in a Ready, and
 "durable" once the driver has synced it.
@@ -49,13 +50,49 @@ LEADER = Role.LEADER
 FOLLOWER = Role.FOLLOWER
 
 STAMP_SHIFT = 20  # a stamp is the leader's tick, shifted left, plus a counter that grows whenever messages are sent
-CONGESTED_TIMEOUTS = 5  # how many election timeouts a replica waits while large frames delay heartbeats
+CONGESTED_TIMEOUTS = 5  # how many election timeouts a replica waits while congestion delays heartbeats
 NEVER = 1 << 62  # stands for infinity: higher than any index, tick count or stamp
 
 
 @dataclass(slots=True, kw_only=True, eq=False, repr=False)
+class LeaderState:
+    """What only a leader has. `become_leader` creates it, and stepping down discards it whole."""
+
+    # Replication.
+    term_start: int  # index of the entry that this leader opened its term with
+    progress: dict[int, Progress] = field(default_factory=dict)  # of every member, including the leader
+    voter_progress: list[Progress] = field(default_factory=list)  # of the voters
+    outgoing_progress: list[Progress] = field(default_factory=list)  # of the old voters of a joint configuration
+    replicate_due: bool = False  # the next Ready must build appends
+    round_due: bool = False  # every follower gets something in the next Ready, a heartbeat if nothing else
+    idle_elapsed: int = 0  # ticks without work, which lead to quiescence
+    # Check-quorum (see `heartbeat.py`).
+    quorum_floor: int  # the tick from which check-quorum counts
+    confirmed_at: int  # like `quorum_floor`, but not moved forward by stalls of this process
+    quorum_advanced_at: int  # the tick at which a quorum was last seen to have answered a newer message
+    quorum_acked: int = 0  # the stamp of that message
+    # Reads (see `read_index.py`).
+    lease_floor: int  # the lowest stamp that can support the lease
+    early_reads: list[int] = field(default_factory=list)  # contexts of reads awaiting the term's first commit
+    reads: deque[tuple[int, ReadState]] = field(default_factory=deque)  # (stamp that a quorum must answer, read)
+    # Thrifty sending (see `thrift.py`).
+    front: tuple[int, ...] = ()  # the followers that get appends at once; all of them if this is empty
+    suspects: tuple[int, ...] = ()  # the members of the front that held up a commit and have won no race since
+    race_index: int = 0  # the entry that decides the current race, or 0 if there is none
+    race_fair: bool = False  # all followers were sent the entry at the same time
+    # A membership change (see `reconfigure.py`).
+    settle_index: int = NEVER  # once this index is committed, the leader advances the configuration change
+    departed: list[tuple[int, Progress]] = field(default_factory=list)
+    """Removed members, which are notified once their removal is committed."""
+    # A leadership transfer (see `transfer.py`).
+    transferring: int = NOBODY  # the target of a leadership transfer
+    transfer_elapsed: int = 0
+    transfer_sent: bool = False  # TIMEOUT_NOW was sent in this term, which invalidates the lease
+
+
+@dataclass(slots=True, kw_only=True, eq=False, repr=False)
 class State:
-    """Everything that one replica keeps in memory."""
+    """What every replica keeps in memory, whatever its role."""
 
     replica: int
     settings: RaftSettings
@@ -80,6 +117,7 @@ class State:
     committed_elsewhere: tuple[int, int] = (0, 0)  # term and index of the last entry that a peer reported as committed
     quiescent: bool = False  # the shard is idle and ignores ticks (see `quiescence.py`)
     # Ticks.
+    clock: int = 0  # the ticks counted so far
     election_elapsed: int = 0
     heard_elapsed: int = NEVER  # since the last message from a leader
     lease_elapsed: int = NEVER  # since the last such message that may support a lease; also counts during quiescence
@@ -87,38 +125,14 @@ class State:
     is_timeout_shortened: bool = False  # the leader is presumed dead, so congestion does not extend this timeout
     congested_until: int = 0  # until this tick, heartbeats may be late, so timeouts are CONGESTED_TIMEOUTS times longer
     fast_retries: int = 0  # rejections still to be followed by a shortened timeout, as the leader is presumed dead
-    # Leader.
-    progress: dict[int, Progress] = field(default_factory=dict)  # of every member, including the leader
-    voter_progress: list[Progress] = field(default_factory=list)  # of the voters
-    outgoing_progress: list[Progress] = field(default_factory=list)  # of the old voters of a joint configuration
-    departed: list[tuple[int, Progress]] = field(default_factory=list)
-    """Removed members, which are notified once their removal is committed."""
-    settle_index: int = NEVER  # once this index is committed, the leader advances the configuration change
-    clock: int = 0  # the ticks counted so far
+    # Leading. The fields after `leadership` carry over from one of this replica's leaderships to the next.
+    leadership: LeaderState | None = None  # None unless the role is LEADER
     stamp: int = 0  # carried by outgoing messages and echoed by replies (see STAMP_SHIFT)
     stamp_used: bool = False  # a message with the current stamp waits for the next Ready
-    term_start: int = NEVER  # index of the entry that this leader opened its term with
-    idle_elapsed: int = 0  # ticks without work, which lead to quiescence
-    lease_floor: int = 0  # the lowest stamp that can support the lease
     lease_wanted_until: int = 0  # from this tick on, the leader holds no lease and says so in its messages
-    quorum_floor: int = 0  # the tick from which check-quorum counts
-    confirmed_at: int = 0  # like `quorum_floor`, but not moved forward by stalls of this process
-    quorum_advanced_at: int = 0  # the tick at which a quorum was last seen to have answered a newer message
-    quorum_acked: int = 0  # the stamp of that message
-    replicate_due: bool = False  # the next Ready must build appends
-    round_due: bool = False  # every follower gets something in the next Ready, a heartbeat if nothing else
     order: tuple[int, ...] = ()  # followers in order of preference (see `thrift.py`)
-    front: tuple[int, ...] = ()  # the followers that get appends at once; all of them if this is empty
-    suspects: tuple[int, ...] = ()  # the members of the front that held up a commit and have won no race since
     demoted: tuple[int, ...] = ()  # the followers moved to the end of `order` since the driver last cleared this
     appends_since_race: int = 0  # appends since the last fair race
-    race_index: int = 0  # the entry that decides the current race, or 0 if there is none
-    race_fair: bool = False  # all followers were sent the entry at the same time
-    transferring: int = NOBODY  # the target of a leadership transfer
-    transfer_elapsed: int = 0
-    transfer_sent: bool = False  # TIMEOUT_NOW was sent in this term, which invalidates the lease
-    early_reads: list[int] = field(default_factory=list)  # contexts of reads awaiting the term's first commit
-    reads: deque[tuple[int, ReadState]] = field(default_factory=deque)  # (stamp that a quorum must answer, read)
     # Output.
     messages_now: list[Message] = field(default_factory=list)  # may be sent before the sync has finished
     messages_after: list[Message] = field(default_factory=list)  # must wait for the sync
@@ -161,29 +175,29 @@ def activate_configuration(state: State) -> None:
     state.peers = tuple(member for member in configuration.members if member != replica)
     # If this replica is the only voter, it needs no acknowledgements.
     state.alone = configuration.voters == (replica,) and configuration.outgoing in ((), (replica,))
-    if state.role is Role.LEADER:
-        rebuild_progress(state)
+    if leadership := state.leadership:
+        rebuild_progress(state, leadership)
 
 
-def rebuild_progress(state: State) -> None:
+def rebuild_progress(state: State, leadership: LeaderState) -> None:
     """Rebuild the leader's progress table. Remaining members keep their progress, and new ones are probed.
 
     Removed members are added to `departed`. `settle_index` is set if the change has a further step (see
     `reconfigure.advance`).
     """
     configuration = state.configuration
-    previous = state.progress
-    state.front = ()
+    previous = leadership.progress
+    leadership.front = ()
     next_index = state.log.last_index + 1
-    state.progress = {member: previous.get(member) or Progress(next_index) for member in configuration.members}
-    state.voter_progress = [state.progress[voter] for voter in configuration.voters]
-    state.outgoing_progress = [state.progress[voter] for voter in configuration.outgoing]
+    leadership.progress = {member: previous.get(member) or Progress(next_index) for member in configuration.members}
+    leadership.voter_progress = [leadership.progress[voter] for voter in configuration.voters]
+    leadership.outgoing_progress = [leadership.progress[voter] for voter in configuration.outgoing]
     remaining = (*configuration.members, state.replica)
-    state.departed += [(member, progress) for member, progress in previous.items() if member not in remaining]
-    if configuration.joint or state.departed or not configuration.votes(state.replica):
-        state.settle_index = max(state.configuration_index, state.term_start)
+    leadership.departed += [(member, progress) for member, progress in previous.items() if member not in remaining]
+    if configuration.joint or leadership.departed or not configuration.votes(state.replica):
+        leadership.settle_index = max(state.configuration_index, leadership.term_start)
     else:
-        state.settle_index = NEVER
+        leadership.settle_index = NEVER
 
 
 def reset_election_timer(state: State) -> None:
@@ -221,8 +235,8 @@ def become_follower(state: State, term: int, leader: int) -> None:
         state.term = term
         state.vote = NOBODY
         drop_messages(state)
-    if state.role is Role.LEADER:
-        leave_leadership(state)
+    if leadership := state.leadership:
+        leave_leadership(state, leadership)
     state.role = Role.FOLLOWER
     state.leader = leader
     state.votes.clear()
@@ -263,42 +277,31 @@ def become_leader(state: State) -> None:
     state.role = Role.LEADER
     state.leader = state.replica
     state.votes.clear()
-    state.term_start = log.last_index + 1
-    rebuild_progress(state)
-    if own_progress := state.progress.get(state.replica):
+    state.stamp = max(state.stamp + 1, state.clock << STAMP_SHIFT)
+    state.leadership = leadership = LeaderState(
+        term_start=log.last_index + 1,
+        lease_floor=state.stamp,
+        quorum_floor=state.clock,
+        confirmed_at=state.clock,
+        quorum_advanced_at=state.clock,
+    )
+    rebuild_progress(state, leadership)
+    if own_progress := leadership.progress.get(state.replica):
         own_progress.match = log.persisted_index
         own_progress.acked = NEVER  # the leader counts as having answered all its own messages
-    state.lease_floor = state.stamp = max(state.stamp + 1, state.clock << STAMP_SHIFT)
-    state.quorum_floor = state.confirmed_at = state.quorum_advanced_at = state.clock
-    state.idle_elapsed = 0
-    assert not state.reads and not state.early_reads and not state.transferring
-    log.append([Entry(state.term_start, state.term, EntryKind.EMPTY, b"")])
-    state.replicate_due = True
+    log.append([Entry(leadership.term_start, state.term, EntryKind.EMPTY, b"")])
+    leadership.replicate_due = True
 
 
-def leave_leadership(state: State) -> None:
-    """Clear the leader's state and fail all pending reads."""
-    state.progress = {}
-    state.voter_progress = []
-    state.outgoing_progress = []
-    state.departed = []
-    state.settle_index = NEVER
-    state.term_start = NEVER
-    state.replicate_due = False
-    state.round_due = False
-    state.front = ()
-    state.suspects = ()
-    state.race_index = 0
-    state.transferring = NOBODY
-    state.transfer_sent = False
+def leave_leadership(state: State, leadership: LeaderState) -> None:
+    """Discard the leader's state and fail all pending reads."""
+    state.leadership = None
     # A former leader is bound by no promise, and its lease ends here.
     state.heard_elapsed = NEVER
-    state.read_states += [ReadState(context, LEADERSHIP_LOST) for context in state.early_reads]
-    for _, read in state.reads:
+    state.read_states += [ReadState(context, LEADERSHIP_LOST) for context in leadership.early_reads]
+    for _, read in leadership.reads:
         read.index = LEADERSHIP_LOST
         state.read_states.append(read)
-    state.early_reads.clear()
-    state.reads.clear()
 
 
 def drop_messages(state: State) -> None:

@@ -20,28 +20,28 @@ from __future__ import annotations
 
 from tenfold.cluster.raft import heartbeat, quorum
 from tenfold.cluster.raft.progress import REPLICATE, Progress
-from tenfold.cluster.raft.state import NEVER, State
+from tenfold.cluster.raft.state import NEVER, LeaderState, State
 
 RACE_EVERY = 32  # appends from one fair race to the next
 LOST_MAX = 4  # lost races after which a follower leaves the front
 
 
-def choose_front(state: State) -> None:
+def choose_front(state: State, leadership: LeaderState) -> None:
     """Choose the followers that get appends at once during this tick (the front).
 
     Nothing is deferred during a membership change or a leadership transfer.
     """
-    state.front = ()
+    leadership.front = ()
     configuration = state.configuration
-    is_reconfiguring = state.settle_index != NEVER
-    if is_reconfiguring or state.transferring or not configuration.votes(state.replica):
+    is_reconfiguring = leadership.settle_index != NEVER
+    if is_reconfiguring or leadership.transferring or not configuration.votes(state.replica):
         return
     healthy = [
-        peer for peer in state.order if peer in configuration.voters and _is_healthy(state, state.progress[peer])
+        peer for peer in state.order if peer in configuration.voters and _is_healthy(state, leadership.progress[peer])
     ]
     followers_needed = quorum.majority(len(configuration.voters)) - 1  # The leader is part of the quorum.
-    state.front = tuple(healthy[:followers_needed])
-    state.suspects = tuple(peer for peer in state.suspects if peer in state.front)
+    leadership.front = tuple(healthy[:followers_needed])
+    leadership.suspects = tuple(peer for peer in leadership.suspects if peer in leadership.front)
 
 
 def _is_healthy(state: State, progress: Progress) -> bool:
@@ -49,23 +49,23 @@ def _is_healthy(state: State, progress: Progress) -> bool:
     return progress.state is REPLICATE and heartbeat.answered_lately(state, progress)
 
 
-def stop_deferring(state: State) -> None:
+def stop_deferring(leadership: LeaderState) -> None:
     """Send appends to all followers at once until the next tick."""
-    state.front = ()
-    state.replicate_due = True
+    leadership.front = ()
+    leadership.replicate_due = True
 
 
-def suspect_front(state: State, index: int) -> None:
+def suspect_front(leadership: LeaderState, index: int) -> None:
     """Suspect the members of the front that have not acknowledged the overdue entry at `index`."""
-    state.suspects = tuple(peer for peer in state.front if state.progress[peer].match < index)
+    leadership.suspects = tuple(peer for peer in leadership.front if leadership.progress[peer].match < index)
 
 
-def is_deferred(state: State, peer: int, progress: Progress) -> bool:
+def is_deferred(state: State, leadership: LeaderState, peer: int, progress: Progress) -> bool:
     """Return whether this follower's missing entries wait for the next tick.
 
     They wait only if they fit in one append and are well within what the log retains.
     """
-    if not state.front or peer in state.front or state.suspects:
+    if not leadership.front or peer in leadership.front or leadership.suspects:
         return False
     log = state.log
     settings = state.settings
@@ -80,72 +80,79 @@ def is_deferred(state: State, peer: int, progress: Progress) -> bool:
     )
 
 
-def maybe_begin_fair_race(state: State) -> bool:
+def maybe_begin_fair_race(state: State, leadership: LeaderState) -> bool:
     """Count the append about to be sent, and make every RACE_EVERY-th one a fair race, or each if there is a suspect.
 
     Return whether a race began, in which case the caller must send to all followers. Appends are not counted while a
     race is running.
     """
-    if not state.front or state.race_index:
+    if not leadership.front or leadership.race_index:
         return False
     last_index = state.log.last_index
-    if state.progress[state.front[0]].next > last_index:
+    if leadership.progress[leadership.front[0]].next > last_index:
         return False  # There is nothing new to send.
     state.appends_since_race += 1
-    if state.appends_since_race < RACE_EVERY and not state.suspects:
+    if state.appends_since_race < RACE_EVERY and not leadership.suspects:
         return False
     state.appends_since_race = 0
-    state.race_index = last_index
-    state.race_fair = True
+    leadership.race_index = last_index
+    leadership.race_fair = True
     return True
+
+
+def _can_race(leadership: LeaderState | None) -> bool:
+    """Return whether this replica leads, has a front, and has no race running."""
+    return leadership is not None and bool(leadership.front) and not leadership.race_index
 
 
 def is_race_next(state: State) -> bool:
     """Return whether the next append begins a fair race."""
-    return state.appends_since_race == RACE_EVERY - 1 and bool(state.front) and not state.race_index
+    return state.appends_since_race == RACE_EVERY - 1 and _can_race(state.leadership)
 
 
 def race_next(state: State) -> None:
     """Make the next append a fair race, unless a race is running."""
-    if state.front and not state.race_index:
+    if _can_race(state.leadership):
         state.appends_since_race = RACE_EVERY - 1
 
 
-def begin_unfair_race(state: State) -> None:
+def begin_unfair_race(state: State, leadership: LeaderState) -> None:
     """Start a race in which the front has a head start, unless a race is running. Only losses count in it."""
-    if not state.race_index:
-        state.race_index = state.log.last_index
-        state.race_fair = False
+    if not leadership.race_index:
+        leadership.race_index = state.log.last_index
+        leadership.race_fair = False
 
 
-def score_race(state: State) -> None:
+def score_race(state: State, leadership: LeaderState) -> None:
     """Record the wins and losses of the current race if it is over.
 
     A race is over once its entry has reached as many followers as there are in the front.
     """
-    race_index = state.race_index
-    if not race_index or not state.front:
+    race_index = leadership.race_index
+    if not race_index or not leadership.front:
         return
-    followers = (state.progress[peer] for peer in state.configuration.voters if peer != state.replica)
+    followers = (leadership.progress[peer] for peer in state.configuration.voters if peer != state.replica)
     finishers = sum(follower.match >= race_index for follower in followers)
-    if finishers < len(state.front):
+    if finishers < len(leadership.front):
         return
-    state.race_index = 0
-    for peer in state.front:
-        progress = state.progress[peer]
+    leadership.race_index = 0
+    for peer in leadership.front:
+        progress = leadership.progress[peer]
         if progress.match < race_index:
             progress.races_lost += 1
-            was_overtaken = peer in state.suspects and not state.race_fair
+            was_overtaken = peer in leadership.suspects and not leadership.race_fair
             if was_overtaken or progress.races_lost >= LOST_MAX:
-                move_to_back(state, peer)
-        elif state.race_fair:
+                move_to_back(state, leadership, peer)
+        elif leadership.race_fair:
             progress.races_lost = 0
-            state.suspects = tuple(suspect for suspect in state.suspects if suspect != peer)
-    if state.suspects and not state.front:
-        choose_front(state)  # On a busy host, suspects are too frequent to send to everyone until the next tick.
+            leadership.suspects = tuple(suspect for suspect in leadership.suspects if suspect != peer)
+    if leadership.suspects and not leadership.front:
+        choose_front(
+            state, leadership
+        )  # On a busy host, suspects are too frequent to send to everyone until the next tick.
 
 
-def move_to_back(state: State, peer: int) -> None:
+def move_to_back(state: State, leadership: LeaderState, peer: int) -> None:
     """Demote a follower: rank it last, and report that to the driver in `State.demoted`.
 
     If it is in the front, all followers get appends at once until the next tick chooses a new front.
@@ -153,8 +160,8 @@ def move_to_back(state: State, peer: int) -> None:
     rank_last(state, peer)
     if peer not in state.demoted:
         state.demoted += (peer,)
-    if peer in state.front:
-        stop_deferring(state)
+    if peer in leadership.front:
+        stop_deferring(leadership)
 
 
 def rank_last(state: State, peer: int) -> None:
@@ -162,5 +169,5 @@ def rank_last(state: State, peer: int) -> None:
     if peer not in state.order:
         return
     state.order = (*(other for other in state.order if other != peer), peer)
-    if progress := state.progress.get(peer):
+    if state.leadership and (progress := state.leadership.progress.get(peer)):
         progress.races_lost = 0

@@ -24,7 +24,8 @@ class Observer(ReplicaHook):
         self._now = now
         self._observations: list[Observation] = []
         self._commit_index = core.commit_index
-        self._read_context = core.reads[-1][1].context if core.reads else 0
+        reads = core.leadership.reads if core.leadership else None
+        self._read_context = reads[-1][1].context if reads else 0
 
     def take(self) -> list[Observation]:
         """Return and forget the observations so far."""
@@ -45,8 +46,8 @@ class Observer(ReplicaHook):
         if ready is not None and ready.entries:
             appended = self._note(Observation.APPENDED, ready.entries[-1].index, core.front)
             appended.first_index = ready.entries[0].index
-        if core.reads:
-            stamp, read = core.reads[-1]
+        if core.leadership and core.leadership.reads:
+            stamp, read = core.leadership.reads[-1]
             if read.context != self._read_context:
                 self._read_context = read.context
                 self._note(Observation.READ_INDEX, read.index).stamp = stamp

@@ -1,7 +1,7 @@
 """Planted bugs in Raft log replication: appending, acknowledging and committing.
 
 `Ready` is the batch of work that the Raft core hands to its node: entries to write, messages to send and entries to
-apply. `state.term_start` is the index of the first entry of the leader's term.
+apply. `leadership.term_start` is the index of the first entry of the leader's term.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.raft import core, follower, output, read_index, reconfigure, replication
 from tenfold.cluster.raft.messages import Message, Ready
-from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, State, send
+from tenfold.cluster.raft.state import APPEND_REPLY, HEARTBEAT_REPLY, LeaderState, State, send
 
 ORIGINAL_READY = output.ready
 ORIGINAL_ON_APPEND = follower.on_append
@@ -28,41 +28,41 @@ def said_before_synced(state: State) -> Ready:
     return ready
 
 
-def _commit_up_to(state: State, index: int) -> None:
+def _commit_up_to(state: State, leadership: LeaderState, index: int) -> None:
     """Advance the commit index as `replication.maybe_commit` does after its checks."""
-    is_first_of_term = state.commit_index < state.term_start <= index
+    is_first_of_term = state.commit_index < leadership.term_start <= index
     state.commit_index = index
     if is_first_of_term:
-        read_index.term_committed(state)
-    if index >= max(state.term_start, state.settle_index):
-        reconfigure.advance(state)
+        read_index.term_committed(state, leadership)
+    if index >= max(leadership.term_start, leadership.settle_index):
+        reconfigure.advance(state, leadership)
 
 
 @plant(replication, "maybe_commit", profile="fresh leaders")
-def commits_an_earlier_term(state: State) -> None:
+def commits_an_earlier_term(state: State, leadership: LeaderState) -> None:
     """Counts replicas for entries of earlier terms (paper, figure 8).
 
     A leader may count replicas only for entries of its own term. An older entry can still be overwritten.
     """
-    index = replication.quorum_match(state)
+    index = replication.quorum_match(leadership)
     if index > state.commit_index:
-        _commit_up_to(state, index)
+        _commit_up_to(state, leadership, index)
 
 
 @plant(replication, "maybe_commit")
-def commits_without_majority(state: State) -> None:
+def commits_without_majority(state: State, leadership: LeaderState) -> None:
     """A quorum is one too small.
 
     The leader commits the index that one voter fewer than a majority has reached. With an even number of voters it may
     be two fewer, but at least one voter is always needed.
     """
-    matches = sorted((voter.match for voter in state.voter_progress), reverse=True)
+    matches = sorted((voter.match for voter in leadership.voter_progress), reverse=True)
     voters_needed = (len(matches) + 1) // 2  # a majority if the number of voters is odd
     if voters_needed > 1:
         voters_needed -= 1
     index = matches[voters_needed - 1]
-    if index > state.commit_index and index >= state.term_start:
-        _commit_up_to(state, index)
+    if index > state.commit_index and index >= leadership.term_start:
+        _commit_up_to(state, leadership, index)
 
 
 @plant(follower, "_merge", profile="bad lines")  # the profile of an unreliable network
@@ -147,9 +147,9 @@ def applies_before_synced(state: State, result: Ready) -> None:
 
 
 @plant(replication, "quorum_match")
-def commits_alone(state: State) -> int:
+def commits_alone(leadership: LeaderState) -> int:
     """A leader commits an entry that no follower has."""
-    return max(voter.match for voter in state.voter_progress)
+    return max(voter.match for voter in leadership.voter_progress)
 
 
 BUGS = collect_bugs(vars())

@@ -17,7 +17,7 @@ from tenfold.cluster.raft import state as raft_state
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, Message, SnapshotPoint
-from tenfold.cluster.raft.state import State
+from tenfold.cluster.raft.state import LeaderState, State
 from tenfold.cluster.ring import placement
 from tenfold.cluster.ring.shard_map import LEAVING, staying_replicas
 from tenfold.cluster.types import Role
@@ -35,19 +35,20 @@ MEMBERSHIP_FAULTS = "usual,members"
 
 
 @plant(replication, "quorum_match", faults="members")
-def joint_commit_new_only(state: State) -> int:
+def joint_commit_new_only(leadership: LeaderState) -> int:
     """While voters change, a commit needs a majority of the new ones alone."""
-    return quorum.quorum_value([progress.match for progress in state.voter_progress])
+    return quorum.quorum_value([progress.match for progress in leadership.voter_progress])
 
 
 @plant(replication, "quorum_match", faults="members")
-def learner_counts(state: State) -> int:
+def learner_counts(leadership: LeaderState) -> int:
     """A learner counts for a majority of the voters."""
-    followers = [*state.voter_progress, *(state.progress[learner] for learner in state.configuration.learners)]
+    only_outgoing = [voter for voter in leadership.outgoing_progress if voter not in leadership.voter_progress]
+    followers = [member for member in leadership.progress.values() if member not in only_outgoing]
     matches = sorted((progress.match for progress in followers), reverse=True)
-    index = matches[len(state.voter_progress) // 2]  # the size of a majority still comes from the voters alone
-    if state.outgoing_progress:
-        return min(index, quorum.quorum_value([progress.match for progress in state.outgoing_progress]))
+    index = matches[len(leadership.voter_progress) // 2]  # the size of a majority still comes from the voters alone
+    if leadership.outgoing_progress:
+        return min(index, quorum.quorum_value([progress.match for progress in leadership.outgoing_progress]))
     return index
 
 

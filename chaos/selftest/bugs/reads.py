@@ -13,8 +13,7 @@ from tenfold.cluster.raft import election, heartbeat, read_index, replication
 from tenfold.cluster.raft.messages import ReadState
 from tenfold.cluster.raft.progress import Progress
 from tenfold.cluster.raft.settings import RaftSettings
-from tenfold.cluster.raft.state import NEVER, State
-from tenfold.cluster.types import Role
+from tenfold.cluster.raft.state import NEVER, LeaderState, State
 from tenfold.node.replication.freshness import Freshness
 from tenfold.node.replication.read_queue import ReadQueue
 from tenfold.node.replication.replica import Replica
@@ -30,7 +29,7 @@ ORIGINAL_WATCH = NodeService.watch
 
 
 @plant(read_index, "queue")
-def reads_without_asking(state: State, context: int) -> None:
+def reads_without_asking(state: State, leadership: LeaderState, context: int) -> None:
     """A leader answers reads from its own commit index.
 
     It does not ask a quorum whether it is still the leader, so a deposed leader returns old data.
@@ -39,18 +38,18 @@ def reads_without_asking(state: State, context: int) -> None:
 
 
 @plant(read_index, "_start", profile="old leaders")
-def reads_confirmed_before(state: State, context: int) -> None:
+def reads_confirmed_before(state: State, leadership: LeaderState, context: int) -> None:
     """A read is confirmed by replies to messages sent before the read arrived.
 
     Any reply that arrives after the read counts, even if its request was sent earlier.
     """
-    ORIGINAL_START_READ(state, context)
-    if state.reads:
+    ORIGINAL_START_READ(state, leadership, context)
+    if leadership.reads:
         # A read is confirmed once a quorum has acknowledged its required stamp. Lower the requirement to just above the
         # stamp that a quorum has acknowledged so far, so that replies to older messages can meet it.
-        required_stamp, read = state.reads.pop()
-        next_stamp = heartbeat.quorum_stamp(state) + 1
-        state.reads.append((min(required_stamp, next_stamp), read))
+        required_stamp, read = leadership.reads.pop()
+        next_stamp = heartbeat.quorum_stamp(state, leadership) + 1
+        leadership.reads.append((min(required_stamp, next_stamp), read))
 
 
 @plant(ReadQueue, "on_read_states", profile="left behind")
@@ -64,20 +63,19 @@ def reads_before_applied(reads: ReadQueue, read_states: list[ReadState]) -> None
 @plant(read_index, "lease_read_index")
 def lease_for_ever(state: State) -> int | None:
     """The leader's lease never expires."""
-    has_committed_in_term = state.commit_index >= state.term_start
-    if state.role is Role.LEADER and has_committed_in_term:
+    if state.leadership is not None and state.commit_index >= state.leadership.term_start:
         return state.commit_index
     return None
 
 
 @plant(replication, "record_ack", profile="old leaders")
-def lease_from_the_answer(state: State, progress: Progress, stamp: int) -> None:
+def lease_from_the_answer(state: State, leadership: LeaderState, progress: Progress, stamp: int) -> None:
     """The lease starts when the reply arrives, not when the request was sent.
 
     A delayed reply then extends the lease beyond the time for which the follower promised not to vote. The
     bug records the leader's current stamp instead of the one that the reply echoes.
     """
-    ORIGINAL_RECORD_ACK(state, progress, state.stamp)
+    ORIGINAL_RECORD_ACK(state, leadership, progress, state.stamp)
 
 
 @plant(NodeService, "_start_read", profile="old leaders")
@@ -117,12 +115,12 @@ async def watch_skips(
 
 
 @plant(read_index, "queue", profile="fresh leaders")
-def reads_before_the_first_commit(state: State, context: int) -> None:
+def reads_before_the_first_commit(state: State, leadership: LeaderState, context: int) -> None:
     """A new leader reads before anything of its term is committed.
 
     The read starts at once instead of being queued, although the leader's commit index may still be out of date.
     """
-    ORIGINAL_START_READ(state, context)
+    ORIGINAL_START_READ(state, leadership, context)
 
 
 @plant(RaftSettings, "lease_ticks", profile="old leaders")

@@ -12,7 +12,7 @@ from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.cluster.raft import core, election, heartbeat, output, read_index
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, Message, ReadState, Ready
-from tenfold.cluster.raft.state import NEVER, VOTE_REPLY, State, reset_election_timer, send
+from tenfold.cluster.raft.state import NEVER, VOTE_REPLY, LeaderState, State, reset_election_timer, send
 from tenfold.cluster.types import Role
 
 ORIGINAL_HAND_HARD_STATE = output._hand_hard_state
@@ -62,7 +62,7 @@ def breaks_its_promise(*_: object) -> bool:
     return False
 
 
-def _read_at_once(state: State, context: int) -> None:
+def _read_at_once(state: State, leadership: LeaderState, context: int) -> None:
     """Answer the read that `context` identifies without confirming leadership. It is part of `never_steps_down`."""
     state.read_states.append(ReadState(context, state.commit_index))
 

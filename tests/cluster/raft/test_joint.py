@@ -28,7 +28,7 @@ def test_new_leader_leaves_an_inherited_joint_configuration():
     """It first commits an entry of its own term, which also commits the joint configuration (paper, 5.4.2)."""
     solo = Solo(1, configuration=OLD, log=[*entries(1), config(2, 1, JOINT)])
     solo.become_leader()
-    assert solo.core.configuration == JOINT and solo.core.settle_index == 3
+    assert solo.core.configuration == JOINT and solo.core.leadership.settle_index == 3
     solo.acknowledge(4, 2, index=2)
     assert (solo.core.commit_index, solo.core.configuration) == (0, JOINT)
     solo.acknowledge(4, 2, index=3)

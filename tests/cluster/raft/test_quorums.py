@@ -88,6 +88,6 @@ def test_read_and_check_quorum_use_the_same_quorum(configuration, answering, eno
     core.read_index(9)
     solo.sync()
     solo.answer(*answering)
-    assert bool(core.reads) is not enough and (solo.lease() is not None) is enough
+    assert bool(core.leadership.reads) is not enough and (solo.lease() is not None) is enough
     solo.run(core.settings.election_ticks_min + 1, *answering)
     assert (core.role is Role.LEADER) is enough

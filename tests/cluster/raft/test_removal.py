@@ -36,7 +36,7 @@ def test_a_leader_that_leaves_does_not_count_itself():
     core.read_index(3)
     solo.sync()
     solo.answer(2)
-    assert len(core.reads) == 1
+    assert len(core.leadership.reads) == 1
 
 
 def test_removed_leader_steps_down_once_its_removal_commits():
@@ -75,7 +75,7 @@ def test_leader_that_stepped_down_sends_nothing_more():
 def test_deposed_leader_forgets_departed_members():
     solo = leading(configuration=Configuration((1, 2, 3), (4,), (), 1))
     solo.core.propose_configuration(Configuration((1, 2, 3), (), (), 2))
-    assert [member for member, _ in solo.core.departed] == [4]
+    assert [member for member, _ in solo.core.leadership.departed] == [4]
     solo.step(MessageKind.HEARTBEAT, 2, term=9)
     solo.core.check_invariants()
 

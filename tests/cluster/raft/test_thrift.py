@@ -64,12 +64,12 @@ def test_races_go_to_all_followers():
     """A race ends before the next starts, or a slow follower would never lose one."""
     solo = led(3, 2)
     assert [immediate_receivers(solo) for _ in range(RACE_EVERY)] == [*(RACE_EVERY - 1) * [[3]], [2, 3]]
-    race = solo.core.race_index
+    race = solo.core.leadership.race_index
     assert [immediate_receivers(solo) for _ in range(RACE_EVERY - 1)] == (RACE_EVERY - 1) * [
         [3]
-    ] and solo.core.race_index == race
+    ] and solo.core.leadership.race_index == race
     solo.acknowledge(2, index=race)
-    assert solo.core.race_index == 0 and solo.core.progress[3].races_lost == 1
+    assert solo.core.leadership.race_index == 0 and solo.core.progress[3].races_lost == 1
 
 
 def test_slow_follower_moves_to_the_end():

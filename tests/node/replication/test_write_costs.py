@@ -41,7 +41,7 @@ async def test_puts_to_twelve_shards_share_frames_and_fsyncs(callers, bounds):
         await write(client, 64, 2)
         for node in world.nodes.values():  # One shard of each node has seen its first follower lose some races.
             core = node.shards.led_replicas()[-1].core
-            thrift.move_to_back(core, core.order[0])
+            thrift.move_to_back(core, core.leadership, core.order[0])
         await world.advance_time(0.2)
         before = read_counts(world)
         await write(client, callers, 100)

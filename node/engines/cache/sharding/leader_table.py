@@ -32,7 +32,6 @@ from tenfold.cluster.limits import MIB
 from tenfold.cluster.raft.heartbeat import quorum_stamp
 from tenfold.cluster.raft.state import STAMP_SHIFT
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.cluster.types import Role
 from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
@@ -255,9 +254,9 @@ class LeaderTable:
             core = state.core
             if (
                 time.monotonic() < state.lease_until_s
-                and core.role is Role.LEADER
+                and (leadership := core.leadership) is not None
                 and core.term == state.term
-                and not (core.transferring or core.transfer_sent)
+                and not (leadership.transferring or leadership.transfer_sent)
             ):
                 return state
         return self._renew_lease(shard)
@@ -295,13 +294,14 @@ class LeaderTable:
     def _extend_lease(self, state: ShardState, replica: Replica, now_s: float) -> None:
         """Set `state.lease_until_s` for a leader that holds its Raft lease at the monotonic time `now_s`."""
         core = replica.core
+        assert core.leadership is not None
         tick_s = self.limits.tick_ms / 1000
         # A quiescent leader has no lease. So reset its idle timer, and come back before that timer can fire.
-        core.idle_elapsed = 0
+        core.leadership.idle_elapsed = 0
         state.lease_until_s = now_s + core.settings.idle_ticks * tick_s / 2
         if not core.alone:
             # The lease starts at the tick of the latest heartbeat that a quorum has acknowledged.
-            acknowledged_tick = quorum_stamp(core) >> STAMP_SHIFT
+            acknowledged_tick = quorum_stamp(core, core.leadership) >> STAMP_SHIFT
             lease_ticks_left = acknowledged_tick + core.settings.lease_ticks - core.clock - 1  # This tick has begun.
             state.lease_until_s = min(state.lease_until_s, now_s + lease_ticks_left * tick_s)
 

@@ -235,11 +235,11 @@ def test_a_follower_that_receives_no_entries_never_converges(monkeypatch):
         healed.append(1)
         return heal(nemesis)
 
-    def replicated(state):
+    def replicated(state, leadership):
         peers = state.peers
         if healed and len(peers) > 1:
             state.peers = tuple(peer for peer in peers if peer != max(peers))
-        replicate(state)
+        replicate(state, leadership)
         state.peers = peers
 
     monkeypatch.setattr(Nemesis, "heal", healing)
