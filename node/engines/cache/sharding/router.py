@@ -163,7 +163,7 @@ class Router(LocalExecutor):
             for batch in batches.values():
                 self._submit_batch(batch)
 
-    # Nearly every command passes through this loop, so it is one function and inlines `shard_of`, GET and SET.
+    # Nearly every command passes through this loop, so it inlines `shard_of`, and calls one method for a command.
     def _serve_requests(
         self,
         context: Context,
@@ -192,69 +192,91 @@ class Router(LocalExecutor):
                 name = key_prefix + key
             except (IndexError, TypeError):  # It has no key, or is not an array of strings.
                 return args
-            arg_count = len(args)
-            if command is None or not command.min_args <= arg_count <= command.max_args:  # Not a single-key command.
-                if args[0] == b"MSET" and (pending := self._serve_mset(context, args, batches, forwarded)) is not None:
-                    served.append("MSET")
-                    replies.append(pending)
-                    continue
-                return args
+            if command is None or not command.min_args <= len(args) <= command.max_args:  # Not a single-key command.
+                if (pending := self._serve_mset(context, args, batches, forwarded)) is None:
+                    return args
+                served.append("MSET")
+                replies.append(pending)
+                continue
             served.append(command.name)
             # Without a hash tag, the 64-bit hash is scaled to the shard numbers from 1 on, as `shard_of` would do.
             shard = shard_of(name, shard_count) if BRACE in name else 1 + (xxh3_64_intdigest(name) * shard_count >> 64)
-            if batches and (batch := batches.get(shard)) is not None:  # Join the open batch, or submit it first.
+            if shard in batches:
+                batch = batches[shard]
                 if key not in batch.busy_keys and self._is_batchable_set(db, command, args):
                     batch.pairs[key] = args[2]
                     replies.append(batch)
                     continue
                 self._submit_batch(batches.pop(shard))
+
             route = routes.get(shard)
             if route is None:  # It is not cached in this turn, and may have changed.
                 route = self._look_up_route(shard)
-                is_rerouted = route is not self._last_routes.get(shard)
-                if is_rerouted and self._delay_if_rerouted(shard, route, context, args, replies):
+                if self._delay_if_rerouted(shard, route, context, args, replies):
                     return None
-            reply: Reply | None = None
-            if isinstance(route, ShardState):  # This node serves the shard.
-                space = route.spaces.get(db) or route.space(db)
-                if space.replies_immediately:  # The database is only in memory, so GET and SET have shortcuts.
-                    if command is GET and type(space.data.get(key)) is bytes:
-                        value = space.find(key, bytes)
-                        reply = NULL_REPLY[context.proto] if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
-                    elif command is SET and arg_count == 3 and not space.busy_keys and space.overwrite(key, args[2]):
-                        reply = OK_REPLY
-                elif not space.suspended and key not in space.busy_keys and self._is_batchable_set(db, command, args):
-                    reply = batches[shard] = SetBatch(self, shard, context, route, args, space.busy_keys)
-                if reply is None and set(map(type, args)) == ONLY_BYTES:
-                    reply = self._run_on_key(command, space, context, args)
-            elif route is not None and set(map(type, args)) == ONLY_BYTES:  # Another node serves it.
-                reply = NOT_LEADER if forwarded else self._forward(route, shard, context, command, args, batches)
-                replies.append(reply)
-                if len(replies) >= read_ahead and not command.write and not forwarded:
-                    return None
-                continue
+            if isinstance(route, ShardState):
+                reply = self._serve_here(route, db, key, context, command, args, batches)
+                if isinstance(reply, bytes):
+                    unsent_bytes += len(reply)
+                    must_pause = unsent_bytes > UNSENT_BYTES_MAX
+                else:
+                    must_pause = reply is not None and reply.blocks_connection
+            else:
+                reply = self._forward(route, shard, context, command, args, batches, forwarded)
+                must_pause = len(replies) + 1 >= read_ahead and not command.write and not forwarded
             if reply is None:  # It needs the slow path.
                 served.pop()
                 return args
             replies.append(reply)
-            if isinstance(reply, bytes):
-                unsent_bytes += len(reply)
-                if unsent_bytes > UNSENT_BYTES_MAX:
-                    return None
-            elif reply.blocks_connection:
+            if must_pause:
                 return None
         return False
 
+    def _serve_here(
+        self,
+        state: ShardState,
+        db: int,
+        key: bytes,
+        context: Context,
+        command: Command,
+        args: ParsedRequest,
+        batches: dict[int, SetBatch],
+    ) -> Reply | None:
+        """Run a single-key command in a shard that this node serves. Returns None if it needs the slow path.
+
+        A plain SET in a persisted database starts a batch in `batches` instead.
+        """
+        space = state.spaces.get(db) or state.space(db)
+        if space.replies_immediately:  # The database is only in memory, so GET and SET have shortcuts.
+            if command is GET and type(space.data.get(key)) is bytes:
+                value = space.find(key, bytes)
+                return NULL_REPLY[context.proto] if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
+            if command is SET and len(args) == 3 and not space.busy_keys and space.overwrite(key, args[2]):
+                return OK_REPLY
+        elif not space.suspended and key not in space.busy_keys and self._is_batchable_set(db, command, args):
+            shard = state.replica.shard
+            batches[shard] = SetBatch(self, shard, context, state, args, space.busy_keys)
+            return batches[shard]
+        return self._run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
+
     def _forward(
         self,
-        link: PeerLink,
+        link: PeerLink | None,
         shard: int,
         context: Context,
         command: Command,
-        args: list[bytes],
+        args: ParsedRequest,
         batches: dict[int, SetBatch],
-    ) -> Reply:
-        """Send a command to the node that serves its shard. A plain SET starts a batch in `batches` instead."""
+        forwarded: bool,
+    ) -> Reply | None:
+        """Send a command to the node that serves its shard. Returns None if it needs the slow path.
+
+        A plain SET starts a batch in `batches` instead.
+        """
+        if link is None or set(map(type, args)) != ONLY_BYTES:
+            return None
+        if forwarded:
+            return NOT_LEADER
         if self._is_batchable_set(context.db, command, args):
             batches[shard] = SetBatch(self, shard, context, link, args)
             return batches[shard]
@@ -291,6 +313,8 @@ class Router(LocalExecutor):
         client has a command for this shard at the former leader.
         """
         last_route = self._last_routes.get(shard)
+        if route is last_route:
+            return False
         unanswered = last_route.unanswered() if isinstance(last_route, PeerLink) else []
         in_flight = {pending for pending in unanswered if isinstance(pending, RoutedCommand) and pending.shard == shard}
         if not in_flight:
@@ -337,13 +361,13 @@ class Router(LocalExecutor):
     def _serve_mset(
         self, context: Context, args: ParsedRequest, batches: dict[int, SetBatch], forwarded: bool
     ) -> PendingReply | None:
-        """Run an MSET from a client, or a batch from another node.
+        """Run an MSET from a client, or a batch from another node. Returns None for any other command.
 
         Returns None, with nothing stored, unless each pair could join a batch, all keys are in one shard that this
         node serves, and none of them has to wait. The client's open batch for that shard in `batches` is stored first.
         """
         has_whole_pairs = len(args) % 2 == 1  # The words are MSET, and then keys that alternate with their values.
-        if not has_whole_pairs or set(map(type, args)) != ONLY_BYTES:
+        if args[0] != b"MSET" or not has_whole_pairs or set(map(type, args)) != ONLY_BYTES:
             return None
         keys = args[1::2]
         values = args[2::2]
