@@ -10,7 +10,11 @@ coroutine. After a simulated crash, the ports that the node held before it have 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
-from typing import Any, Protocol, TypeVar, runtime_checkable
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
+
+if TYPE_CHECKING:
+    import asyncio
+    import ssl
 
 T = TypeVar("T")
 
@@ -198,6 +202,13 @@ class Clock(Protocol):
         """Return milliseconds since the Unix epoch. This can jump, so use it only for dates that users see."""
 
 
+class PreciseClock(Clock, Protocol):
+    """The clock of a node."""
+
+    def wall_ns(self) -> int:
+        """Return the time of `wall_ms` in nanoseconds."""
+
+
 class Random(Protocol):
     """The subset of `random.Random` that deterministic code may use."""
 
@@ -254,6 +265,14 @@ class Channel(Protocol):
         """Open a bidirectional stream."""
 
     async def close(self) -> None: ...
+
+
+class Connect(Protocol):
+    """Opens a TCP connection for a protocol other than gRPC, and attaches `protocol` to it. Raises OSError."""
+
+    async def __call__(
+        self, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
+    ) -> asyncio.Transport: ...
 
 
 Dial = Callable[[str], Channel]

@@ -10,7 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from tenfold.cluster.ports import Clock, Dial, Disk, Handlers, Random, Spawn, State
+from tenfold.cluster.ports import Connect, Dial, Disk, Handlers, PreciseClock, Random, Spawn, State
+from tenfold.cluster.tcp import connect_tcp
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters
@@ -46,12 +47,13 @@ class Ports:
     """Opens an RPC channel to an address."""
     serve: Callable[[Handlers, str], RpcServer]
     """Creates a server for these RPC handlers at an address, without starting it."""
-    clock: Clock
+    clock: PreciseClock
     random: Random
     spawn: Spawn
     """Starts a background task."""
     boot_id: str
     """Identifies the current boot of the host. Writes that were not synced are lost only if it has changed."""
+    connect: Connect = connect_tcp
     stopwatch: Callable[[], float] | None = None
     """Returns monotonic seconds that no injected clock fault distorts. With None, the node uses `clock`."""
     busy_s: Callable[[], float | None] = lambda: None

@@ -139,8 +139,11 @@ class ConnectionPool:
         (url,) = self._context.environment(endpoint="redis", protocol="redis", names=["REDIS_URL"])
         address = urlsplit(url)
         tls = self._context.tls_for(url)
-        host, port = node_address or (address.hostname, address.port or DEFAULT_PORT)
-        connection = Connection(*await asyncio.open_connection(host, port, ssl=tls))
+        host, port = node_address or (address.hostname or "localhost", address.port or DEFAULT_PORT)
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        transport = await self._context.connect(protocol, host, port, tls)
+        connection = Connection(reader, asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop()))
         self._context.tasks.close_hooks[self._close_idle] = None  # The dict is used as an ordered set.
         commands: list[RedisCommand] = []
         if address.password:

@@ -13,7 +13,6 @@ lock of its successor.
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -215,7 +214,8 @@ class ReadThrough:
         caller holds the lock, or if the connection failed before the loader started. Raises the loader's error.
         """
         db, key = request.db_and_key
-        lock = _LoadLock(LOCK_PREFIX + key, secrets.token_bytes(LOCK_TOKEN_BYTES))
+        token = self._context.identity.randrange(0, 256**LOCK_TOKEN_BYTES).to_bytes(LOCK_TOKEN_BYTES)
+        lock = _LoadLock(LOCK_PREFIX + key, token)
         (acquired,) = await self._pool.execute(db, lock.acquire_command(), deadline_s=request.deadline_s)
         if not acquired:
             return None

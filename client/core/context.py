@@ -23,7 +23,8 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.layout import Layout
-from tenfold.cluster.ports import Random
+from tenfold.cluster.ports import Connect, Random
+from tenfold.cluster.tcp import connect_tcp
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 
@@ -47,6 +48,8 @@ class ClientContext:
     remote_variables: Callable[[], Mapping[str, str]] | None = None
     """Returns what `tenfold env` prints, if a tool has created the client for a remote cluster."""
     observer: ClientObserver | None = None
+    connect: Connect = connect_tcp
+    """Opens the connections of the cache."""
 
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.

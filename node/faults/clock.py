@@ -37,6 +37,9 @@ class NodeClock:
     def wall_ms(self) -> int:
         return time.time_ns() // 1_000_000 + self.wall_offset_ms()
 
+    def wall_ns(self) -> int:
+        return time.time_ns() + self.wall_offset_ms() * 1_000_000
+
     def wall_offset_ms(self) -> int:
         """Return how far the wall clock is ahead of the system's. It is negative if the clock is behind."""
         return round((self._skew_s + self._drift_s(time.monotonic())) * 1000) if self._applied_ids else 0

@@ -35,7 +35,7 @@ from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.local.cluster_file import zone_for
-from tenfold.cluster.ports import Clock, DiskFull, Handlers, Spawn, StorageFailed
+from tenfold.cluster.ports import Clock, DiskFull, Handlers, PreciseClock, Spawn, StorageFailed
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.cluster.types import Role
 from tenfold.node.app import Node
@@ -289,7 +289,7 @@ class SimCluster:
         def now() -> float:
             return self.loop.now
 
-        clock: Clock = host.clock
+        clock: PreciseClock = host.clock
         if host.clock_read_cost_s:
             clock = BusyClock(host.clock, self.loop.spend, host.clock_read_cost_s)
         return Ports(

@@ -19,8 +19,7 @@ Without followers, nothing is recorded. Callers test `followers` first, which is
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -96,14 +95,14 @@ class Follower:
             async with asyncio.timeout(HEARTBEAT_S):
                 await self.has_news.wait()
 
-    def take_changes(self) -> Changes:
+    def take_changes(self, now_s: float) -> Changes:
         """Return what is unsent, which counts as sent from now on."""
         changes, self.unsent = self.unsent, Changes()
         self.unsent_bytes = 0
         self.has_news.clear()
         self.waiting_for_sent += self.waiting_for_unsent
         self.waiting_for_unsent = []
-        self.sent_at = time.monotonic()
+        self.sent_at = now_s
         return changes
 
     def acknowledge(self) -> None:
@@ -117,7 +116,8 @@ class Follower:
 class ChangeFeed:
     """The followers of this node. `tokens` yields numbers that stay unique across restarts."""
 
-    def __init__(self, tokens: Iterator[int]) -> None:
+    def __init__(self, tokens: Iterator[int], monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self.followers: dict[bytes, Follower] = {}
         """By the name of their node."""
         self._tokens = tokens
@@ -157,12 +157,12 @@ class ChangeFeed:
     def drop(self, node: bytes) -> None:
         """Stop recording for a node, and release the writes that wait for it."""
         if (follower := self.followers.pop(node, None)) is not None:
-            follower.take_changes()
+            follower.take_changes(self._monotonic())
             follower.acknowledge()
 
     def drop_silent_followers(self) -> None:
         for node, follower in list(self.followers.items()):
-            if follower.sent_at is not None and time.monotonic() - follower.sent_at > ACKNOWLEDGE_WITHIN_S:
+            if follower.sent_at is not None and self._monotonic() - follower.sent_at > ACKNOWLEDGE_WITHIN_S:
                 self.drop(node)
 
 

@@ -15,7 +15,6 @@ link and a partition. For example:
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import NamedTuple
@@ -62,8 +61,8 @@ class ChangeFollower:
         try:
             if self._supervisor is None or self._supervisor.done():
                 self._supervisor = self._table.spawn(self._supervise())
-            deadline_s = time.monotonic() + CLAIM_LIFETIME_S
-            while not self._has_all_claims() and time.monotonic() < deadline_s:
+            deadline_s = self._table.monotonic() + CLAIM_LIFETIME_S
+            while not self._has_all_claims() and self._table.monotonic() < deadline_s:
                 await asyncio.sleep(RETRY_PAUSE_S)
         finally:
             self._starting_count -= 1
@@ -72,7 +71,7 @@ class ChangeFollower:
         return self._starting_count > 0 or self._is_needed()
 
     def _has_all_claims(self) -> bool:
-        oldest_s = time.monotonic() - CLAIM_LIFETIME_S
+        oldest_s = self._table.monotonic() - CLAIM_LIFETIME_S
         return sum(claim.received_at > oldest_s for claim in self._claims.values()) == self._table.shard_count
 
     async def _supervise(self) -> None:
@@ -84,8 +83,8 @@ class ChangeFollower:
                     self._polls[node] = self._table.spawn(self._follow(node))
             if self._has_all_claims():
                 next_warning_s = 0.0
-            elif time.monotonic() >= next_warning_s:
-                next_warning_s = time.monotonic() + CLAIM_LIFETIME_S
+            elif self._table.monotonic() >= next_warning_s:
+                next_warning_s = self._table.monotonic() + CLAIM_LIFETIME_S
                 await self._deliver(Changes(is_everything=True))
             await asyncio.sleep(MAINTENANCE_INTERVAL_S)
 
@@ -117,7 +116,7 @@ class ChangeFollower:
             known = self._claims.get(shard)
             if known is None or known.term <= term:  # Otherwise, the report was delayed.
                 has_new_claim |= known is None or (known.term, known.token) != (term, report.token)
-                self._claims[shard] = Claim(term, report.token, node, time.monotonic())
+                self._claims[shard] = Claim(term, report.token, node, self._table.monotonic())
         return has_new_claim
 
     def _end_claims(self, node: str) -> None:

@@ -13,7 +13,6 @@ names start with an underscore, such as `_WAIT`, pass only between nodes.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterable
 
 from tenfold.node.engines.cache.commands.spec import Blocking, Command
@@ -102,8 +101,8 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
     Unlike in a Redis command, a `timeout_s` of 0 tries once. Infinity waits for ever.
     """
     assert command.blocking is not None
-    deadline_s = time.monotonic() + timeout_s
-    waiting_since = b"%d" % time.time_ns()  # The leaders first wake the client that has waited longest.
+    deadline_s = connection.engine.monotonic() + timeout_s
+    waiting_since = b"%d" % connection.engine.unique_time_ns()  # The longest wait is served first.
     is_first_try = True
     while True:
         wait_args = args
@@ -113,13 +112,13 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
             reply = await _read_streams(connection, args)
         else:
             reply = await _pop_any(connection, command, args, skip_other_types=not is_first_try)
-        if reply is not None or time.monotonic() >= deadline_s:
+        if reply is not None or connection.engine.monotonic() >= deadline_s:
             return reply
         is_first_try = False
-        started_at = time.monotonic()
+        started_at = connection.engine.monotonic()
         woken = await _wait_at_leaders(connection, command.blocking, wait_args, waiting_since, deadline_s)
         if not woken:
-            await asyncio.sleep(max(0.0, min(started_at + RETRY_S, deadline_s) - time.monotonic()))
+            await asyncio.sleep(max(0.0, min(started_at + RETRY_S, deadline_s) - connection.engine.monotonic()))
 
 
 async def _pop_any(
@@ -244,7 +243,7 @@ async def _wait_at_leaders(
     for node, keys in keys_by_node.items():
         request = _wait_for_entries_request(args, keys) if blocking.kind is Stream else [b"_WAIT", *keys]
         waits[node] = asyncio.ensure_future(engine.call_node(node, context, request))
-    timeout_s = min(deadline_s - time.monotonic(), 2 * WAIT_S)  # A healthy leader answers within WAIT_S.
+    timeout_s = min(deadline_s - connection.engine.monotonic(), 2 * WAIT_S)  # A healthy leader answers within WAIT_S.
     await asyncio.wait(waits.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     for node, waiting in waits.items():
         was_waiting = waiting.cancel()

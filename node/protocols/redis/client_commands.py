@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import heapq
 import re
-import time
 from collections.abc import Coroutine, Sequence
 
 from tenfold.node.engines.cache.commands.arguments import Options, at_least, integer, keyword
@@ -88,8 +87,8 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"laddr": connection.address("sockname"),
         b"fd": b"%d" % (sock.fileno() if sock else -1),
         b"name": connection.name,
-        b"age": b"%d" % (time.monotonic() - connection.connected_at),
-        b"idle": b"%d" % (time.monotonic() - connection.last_input_at),
+        b"age": b"%d" % (connection.engine.monotonic() - connection.connected_at),
+        b"idle": b"%d" % (connection.engine.monotonic() - connection.last_input_at),
         b"flags": _flags(connection),
         b"db": b"%d" % connection.context.db,
         b"sub": b"%d" % kinds.count(CHANNEL),

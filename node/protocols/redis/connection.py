@@ -8,8 +8,6 @@ everything, or with a named credential, which has limited rights.
 from __future__ import annotations
 
 import asyncio
-import secrets
-import time
 from collections import Counter
 from collections.abc import Mapping
 from typing import ClassVar
@@ -53,8 +51,8 @@ class Clients:
         self.connections: dict[int, Connection] = {}  # by id
         self.trackers: dict[Connection, Tracker] = {}
         self._last_serial = 0
-        self.started_at = time.monotonic()
-        self.run_id = secrets.token_hex(20)
+        self.started_at = engine.monotonic()
+        self.run_id = engine.random.randbytes(20).hex()
         self.monitors = Monitors()
         self.closed_totals: Counter[str] = Counter()
         """The sums of `Connection.totals` over the connections that have ended."""
@@ -66,7 +64,7 @@ class Clients:
 
         The id combines a serial number with the node's position among the cluster's members.
         """
-        self._last_serial = max(self._last_serial + 1, time.time_ns() // SERIAL_STEP_NS)
+        self._last_serial = max(self._last_serial + 1, self._engine.node_clock.wall_ns() // SERIAL_STEP_NS)
         members = [member.node for member in self._engine.map.current.members]
         member_index = members.index(self._engine.node_id) if self._engine.node_id in members else 0
         return self._last_serial * DEFAULT.nodes_max + member_index
@@ -95,7 +93,7 @@ class Connection(RespStream):
         self.name = b""
         self.library: dict[bytes, bytes] = {}
         """The attributes from CLIENT SETINFO."""
-        self.connected_at = time.monotonic()
+        self.connected_at = engine.monotonic()
         self.queued: list[list[bytes]] | None = None
         """The commands since MULTI. None outside a transaction."""
         self.queue_failed = False

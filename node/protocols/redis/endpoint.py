@@ -12,6 +12,7 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
+from tenfold.client.client import Client
 from tenfold.node.engines.cache import change_feed
 from tenfold.node.engines.cache.durable.messages import DELIVERY, DELIVERY_QUERY
 from tenfold.node.engines.cache.engine import CacheEngine
@@ -23,6 +24,7 @@ from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, TERM
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
 from tenfold.node.engines.cache.transactions import cross_shard, isolation, locks, multi_exec
+from tenfold.node.engines.host import EngineHost
 from tenfold.node.protocols.endpoints.listeners import listen
 from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
@@ -87,41 +89,59 @@ def internal_commands(
     }
 
 
-async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
-    """Load the databases' settings, serve Redis clients on `sockets`, and return a function that stops the endpoint.
+class RedisServer:
+    """The engine of one node and what its connections share. It has no socket, so the simulator runs it too."""
 
-    `endpoints` is the node's registry of protocols. The engine is registered there for Memcached, which shares it, for
-    resets of the cluster's data, and for connections from other nodes.
-    """
-    engine = CacheEngine(endpoints)
-    clients = Clients(engine, endpoints.hook("redis"))
-    channels = Channels()
-    client = await endpoints.client()
-    config = SharedConfig(engine, client)
-    scripts = ScriptCache(engine, config)
-    invalidations = Invalidations(engine, clients)
-    engine.internal_commands |= internal_commands(engine, clients, channels, scripts, invalidations)
-    settings_watch = SettingsWatch(engine, client, config)
-    await settings_watch.load()
-    maintenance = engine.spawn(engine.run_maintenance())  # A takeover must know each database's persistence.
-    endpoints.parts.add(engine)
-    endpoints.parts.add(invalidations)
-    endpoints.reset_hooks["redis"] = RedisReset(engine, scripts, settings_watch)
+    def __init__(self, host: EngineHost, client: Client) -> None:
+        engine = self.engine = CacheEngine(host)
+        self.clients = Clients(engine, host.node.request_hook("redis"))
+        self.channels = Channels()
+        config = SharedConfig(engine, client)
+        self._scripts = ScriptCache(engine, config)
+        self._invalidations = Invalidations(engine, self.clients)
+        self._settings_watch = SettingsWatch(engine, client, config)
+        self._maintenance: asyncio.Task[None] | None = None
+        engine.internal_commands |= internal_commands(
+            engine, self.clients, self.channels, self._scripts, self._invalidations
+        )
+
+    async def start(self) -> None:
+        """Load the databases' settings, and offer the engine to Memcached and to resets of the cluster's data."""
+        engine = self.engine
+        await self._settings_watch.load()  # A takeover must know each database's persistence.
+        self._maintenance = engine.spawn(engine.run_maintenance())
+        engine.host.parts.add(engine)
+        engine.host.parts.add(self._invalidations)
+        engine.host.reset_hooks["redis"] = RedisReset(engine, self._scripts, self._settings_watch)
+
+    def accept(self) -> DispatchingConnection:
+        """Create the protocol of a new connection."""
+        return DispatchingConnection(self.engine, self.clients, self.channels, self._scripts)
+
+    def close(self) -> None:
+        """Stop the engine at once."""
+        if self._maintenance is not None:
+            self._maintenance.cancel()
+        self._settings_watch.cancel()
+        self.engine.durable.close()
+        self.engine.scripts.close()
+
+
+async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
+    """Serve Redis clients on `sockets`, and the other nodes. Return a function that stops the endpoint."""
+    server = RedisServer(endpoints, await endpoints.client())
+    await server.start()
+    engine = server.engine
     endpoints.serve_peers("redis", lambda: PeerConnection(engine))
-    servers = [
-        await listen(sock, lambda: DispatchingConnection(engine, clients, channels, scripts)) for sock in sockets
-    ]
+    listeners = [await listen(sock, server.accept) for sock in sockets]
 
     async def stop() -> None:
         """Stop accepting clients, let their commands finish, hand over the keys in memory, and stop the engine."""
-        for server in servers:
-            server.close()
-        await _drain_clients(clients)
+        for listener in listeners:
+            listener.close()
+        await _drain_clients(server.clients)
         await _wait_for_handover(engine)
-        maintenance.cancel()
-        settings_watch.cancel()
-        engine.durable.close()
-        engine.scripts.close()
+        server.close()
 
     return stop
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import struct
 import sys
-import time
 from collections.abc import Mapping
 
 import psutil
@@ -50,7 +49,7 @@ def node_sections(connection: Connection) -> dict[str, Section]:
         "Memory": _memory(connection),
         "Persistence": {
             **_zeros("loading async_loading rdb_changes_since_last_save rdb_bgsave_in_progress rdb_saves"),
-            "rdb_last_save_time": int(time.time() - _uptime_s(connection)),  # As in a Redis that has never saved.
+            "rdb_last_save_time": int(connection.engine.clock() / 1000 - _uptime_s(connection)),  # As if never saved.
             "aof_enabled": int(acknowledges_on_disk(connection)),
             **_zeros("aof_rewrite_in_progress aof_rewrite_scheduled aof_rewrites"),
             "rdb_last_bgsave_status": "ok",
@@ -80,7 +79,7 @@ def _zeros(names: str) -> dict[str, int]:
 
 
 def _uptime_s(connection: Connection) -> float:
-    return time.monotonic() - connection.clients.started_at
+    return connection.engine.monotonic() - connection.clients.started_at
 
 
 def _server(connection: Connection) -> Section:
@@ -142,7 +141,7 @@ def _statistics(connection: Connection) -> Section:
     totals = clients.closed_totals.copy()
     for client in clients.connections.values():
         totals.update(client.totals())
-    now, commands = time.monotonic(), totals["total_commands_processed"]
+    now, commands = connection.engine.monotonic(), totals["total_commands_processed"]
     sampled_at, commands_before = clients.rate_sample
     if now - sampled_at >= RATE_PERIOD_S:
         clients.rate_sample = (now, commands)

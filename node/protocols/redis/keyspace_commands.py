@@ -10,7 +10,6 @@ reached through `connection.session`. Commands that start with `_`, such as `_AL
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -114,7 +113,7 @@ async def RANDOMKEY(connection: Connection) -> bytes:
     if not any(sizes):
         return NULL_REPLY[connection.context.proto]
     # Weighting the shards by their sizes makes every key equally likely.
-    (shard,) = random.choices(range(1, len(sizes) + 1), sizes)
+    (shard,) = connection.engine.random.choices(range(1, len(sizes) + 1), sizes)
     return encode(decode(await _run_on_shard(connection, shard, b"ANY")), connection.context.proto)
 
 

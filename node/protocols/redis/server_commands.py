@@ -131,7 +131,7 @@ def ROLE(connection: Connection) -> bytes:
 
 def TIME(connection: Connection) -> bytes:
     """Return the node's Unix time as seconds and microseconds. Syntax: `TIME`."""
-    return encode(server_time(connection.engine.wall_offset_ms()), RESP2)
+    return encode(server_time(connection.engine.node_clock), RESP2)
 
 
 async def WAIT(connection: Connection, replicas: bytes, timeout: bytes) -> bytes:

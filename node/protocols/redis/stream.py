@@ -21,7 +21,6 @@ import asyncio
 import re
 from collections import deque
 from collections.abc import Sequence
-from time import monotonic, perf_counter
 from typing import cast
 
 import structlog
@@ -126,7 +125,7 @@ class RespStream(asyncio.Protocol):
         self.command_count = 0
         self.last_command: Sequence[bytes] = ()
         """The name of the latest command, and its subcommand if it has one."""
-        self.last_input_at = monotonic()
+        self.last_input_at = self.engine.monotonic()
         self.received_bytes = 0
         self.sent_bytes = 0
         self.reader = Reader()
@@ -195,7 +194,7 @@ class RespStream(asyncio.Protocol):
         """
         if self.ended:
             return
-        self.last_input_at = monotonic()
+        self.last_input_at = self.engine.monotonic()
         self.received_bytes += len(data)
         if self._paused_for is not None or self.write_paused or self._unparsed:
             # Keep reading, because many clients send a whole pipeline before they read any reply.
@@ -486,13 +485,13 @@ class RespStream(asyncio.Protocol):
         """Begin a timed batch, unless one is in progress. `flush` ends it once all its commands are answered."""
         self.tally.begin_sample()
         if not self._sample_started_at:
-            self._sample_started_at = perf_counter()
+            self._sample_started_at = self.engine.monotonic()
             self.uncounted = []
 
     def end_sample(self) -> None:
         """End the timed batch, if one is in progress, and report its commands and its duration to the tally."""
         if self._sample_started_at:
-            self.tally.end_sample(self.uncounted, perf_counter() - self._sample_started_at)
+            self.tally.end_sample(self.uncounted, self.engine.monotonic() - self._sample_started_at)
             self._sample_started_at = 0.0
             self.uncounted = self.tally.untimed
 

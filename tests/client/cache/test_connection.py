@@ -2,7 +2,7 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,14 +13,18 @@ from tenfold.cluster.errors import TenfoldError
 @pytest.mark.parametrize(
     ("reply", "failure"), [(b"-WRONGPASS invalid password\r\n", TenfoldError), (b"", TimeoutError)]
 )
-async def test_a_connection_is_closed_if_its_handshake_fails(reply, failure, monkeypatch):
-    reader = asyncio.StreamReader()
-    reader.feed_data(reply)
-    writer = Mock(asyncio.StreamWriter)
-    monkeypatch.setattr(asyncio, "open_connection", AsyncMock(return_value=(reader, writer)))
+async def test_a_connection_is_closed_if_its_handshake_fails(reply, failure):
+    transport = Mock(asyncio.Transport)
+
+    async def connect(protocol, host, port, tls):
+        protocol.data_received(reply)
+        return transport
+
     environment = Mock(return_value=["redis://127.0.0.1"])
-    context = SimpleNamespace(environment=environment, tasks=Mock(close_hooks={}), tls_for=Mock(return_value=None))
+    context = SimpleNamespace(
+        environment=environment, tasks=Mock(close_hooks={}), tls_for=Mock(return_value=None), connect=connect
+    )
     with pytest.raises(failure):
         async with ConnectionPool(context).borrow(0):
             pytest.fail("the handshake succeeded")
-    writer.close.assert_called_once()
+    transport.close.assert_called_once()

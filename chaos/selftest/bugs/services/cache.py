@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from functools import partial
 
 import msgspec
@@ -52,7 +51,7 @@ async def cache_runs_half_a_transaction(database: Database, request: Request, pr
 @plant_in_cache(DurableKeyspace, "put")
 def cache_expires_early(keyspace: DurableKeyspace, key: bytes, value: Value, expiry_ms: int | None = None) -> None:
     """A key of a durable database expires after a tenth of its TTL."""
-    now_ms = int(time.time() * 1000)
+    now_ms = keyspace.clock()
     ORIGINAL_PUT(keyspace, key, value, expiry_ms and now_ms + (expiry_ms - now_ms) // 10)
 
 

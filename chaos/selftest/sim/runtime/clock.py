@@ -42,6 +42,9 @@ class HostClock:
     def wall_ms(self) -> int:
         return WALL_START_MS + int(self.monotonic() * 1000) + self.wall_offset_ms
 
+    def wall_ns(self) -> int:
+        return self.wall_ms() * 1_000_000 + int(self.monotonic() * 1000 % 1 * 1_000_000)
+
     def true_time_at(self, local_s: float) -> float:
         """Return the true time at which this clock will show `local_s`, at its current rate."""
         return self._anchor_true_s + (local_s - self._anchor_local_s) / self.rate
@@ -80,3 +83,6 @@ class BusyClock:
 
     def wall_ms(self) -> int:
         return self._clock.wall_ms()
+
+    def wall_ns(self) -> int:
+        return self._clock.wall_ns()

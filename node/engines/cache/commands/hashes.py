@@ -151,10 +151,10 @@ def hlen(space: Keyspace, key: bytes) -> int:
 def hrandfield(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[bytes] | Pairs | None:
     """Return random fields; a negative count allows repeats. Syntax: `HRANDFIELD key [count [WITHVALUES]]`."""
     if not words:
-        return random_member(_hash_or_empty(space, key))
+        return random_member(space.memory.random, _hash_or_empty(space, key))
     count, with_values = parse_sample(words, b"WITHVALUES")
     fields = _hash_or_empty(space, key)
-    chosen = sample(fields, count)
+    chosen = sample(space.memory.random, fields, count)
     return Pairs((field, fields[field]) for field in chosen) if with_values else chosen
 
 

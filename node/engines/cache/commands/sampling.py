@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Collection, Sequence
 from itertools import islice
+from random import Random
 
 from tenfold.node.engines.cache.commands.arguments import integer
 from tenfold.node.engines.cache.errors import error, syntax_error
@@ -28,12 +28,12 @@ def parse_sample(words: Sequence[bytes], flag: bytes | None = None) -> tuple[int
     return count, has_flag
 
 
-def random_member(members: Collection[bytes]) -> bytes | None:
+def random_member(random: Random, members: Collection[bytes]) -> bytes | None:
     """Return one member at random, or None if there is none."""
     return next(islice(members, random.randrange(len(members)), None)) if members else None
 
 
-def sample(members: Collection[bytes], count: int) -> list[bytes]:
+def sample(random: Random, members: Collection[bytes], count: int) -> list[bytes]:
     """Return up to `count` distinct members, or exactly `-count` with possible repeats if `count` is negative.
 
     The result is always empty if there are no members.

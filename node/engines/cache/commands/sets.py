@@ -79,7 +79,7 @@ def spop(space: Keyspace, key: bytes, *words: bytes) -> bytes | set[bytes] | Non
     count = non_negative(words[0]) if words else 1
     members = _members(space, key)
     if len(members) <= SLICE_ELEMENTS:
-        removed = set(sample(members, count))
+        removed = set(sample(space.memory.random, members, count))
     else:
         # `sample` would copy a large set on every call. `pop` takes members in hash order, which is random enough.
         removed = {members.pop() for _ in range(min(count, len(members)))}
@@ -95,9 +95,9 @@ def srandmember(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[byte
     if len(words) > 1:
         raise syntax_error()
     if not words:
-        return random_member(_members(space, key))
+        return random_member(space.memory.random, _members(space, key))
     count, _ = parse_sample(words)
-    return sample(_members(space, key), count)
+    return sample(space.memory.random, _members(space, key), count)
 
 
 @command("SMOVE", keys=TWO_KEYS, write=True)

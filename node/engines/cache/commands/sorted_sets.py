@@ -459,10 +459,10 @@ def bzmpop(space: Keyspace, timeout: bytes, numkeys: bytes, first: bytes, second
 def zrandmember(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[bytes] | Pairs | None:
     """Return random members; a negative count allows repeats. Syntax: `ZRANDMEMBER key [count [WITHSCORES]]`."""
     if not words:
-        return random_member(_sorted_set(space, key))
+        return random_member(space.memory.random, _sorted_set(space, key))
     count, with_scores = parse_sample(words, b"WITHSCORES")
     members = _sorted_set(space, key)
-    chosen = sample(members, count)
+    chosen = sample(space.memory.random, members, count)
     return Pairs((member, members[member]) for member in chosen) if with_scores else chosen
 
 

@@ -16,7 +16,6 @@ blocking request that is queued until one of its keys has something to take.
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
@@ -86,19 +85,20 @@ class Database:
         self._executor = Executor(
             lambda on_change: DurableKeyspace(db, journal.view, log_index, table.memory, on_change),
             count_subscribers,
-            table.wall_offset_ms,
+            table.node_clock,
+            table.tokens,
             table.require_upgraded_nodes,
             table.changes,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters
-        self.receipts = Receipts(journal.view, self.space.names)
+        self.receipts = Receipts(journal.view, self.space.names, self._table.monotonic)
         self.closed = False
         self._exclusive = asyncio.Lock()
         """Held while a request runs or a batch is encoded."""
         self._commit_wanted = asyncio.Event()
         """Wakes the commit task."""
-        self._group_commit = GroupCommit()
+        self._group_commit = GroupCommit(table.monotonic)
         self._has_garbage = True
         """Whether the shard's state may hold records that nothing refers to."""
         self._garbage_due = False
@@ -326,7 +326,7 @@ class Database:
             raise LeadershipLost
         self.space.open_batch.end(RolledBack)
         self.space.roll_back()
-        self.receipts = Receipts(self._journal.view, self.space.names)
+        self.receipts = Receipts(self._journal.view, self.space.names, self._table.monotonic)
         self._executor.next_expiry_ms = 0  # Keys that were deleted as expired are back, so check all expiry times.
         self.waiters.dismiss_all()  # An element that was popped may be back.
 
@@ -434,13 +434,13 @@ class Database:
             self.receipts.move_changes_to(encoder.atomic)
             expiries = [ms for ms in (executor.next_expiry_ms, encoder.earliest_expiry_ms) if ms is not None]
             executor.next_expiry_ms = min(expiries, default=None)
-        started_s = time.monotonic()
+        started_s = self._table.monotonic()
         deliveries = self._table.changes.pending_deliveries()
         # `atomic` holds the writes that take effect together. `unreferenced` holds new rows that only those refer to.
         if encoder.atomic:
             await self._journal.commit(encoder.unreferenced, encoder.atomic)
         self._has_garbage |= encoder.made_garbage
-        self._group_commit.record_commit(batch, space.open_batch, time.monotonic() - started_s)
+        self._group_commit.record_commit(batch, space.open_batch, self._table.monotonic() - started_s)
         if deliveries:
             await wait_for_deliveries(deliveries)
         space.committing = None

@@ -12,9 +12,9 @@ of its reply.
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 
+from tenfold.cluster.ports import PreciseClock
 from tenfold.node.engines.cache.change_feed import UNKNOWN_AUTHOR, ChangeFeed
 from tenfold.node.engines.cache.commands.arguments import keyword
 from tenfold.node.engines.cache.commands.generic import delete
@@ -44,7 +44,7 @@ class Executor:
 
     - `make_space` creates the database's keyspace, given the listener that it must call after every change.
     - `count_subscribers` returns the number of subscribers of a channel.
-    - `wall_offset_ms` returns how far an injected clock fault has moved this node's wall clock.
+    - `tokens` yields watch tokens that no other leader has used.
     - `require_upgraded_nodes` takes a command's name and a feature flag, and raises RedisError if a node lacks it.
     - `changes` gets the changed keys, for the clients that cache them.
     """
@@ -53,7 +53,8 @@ class Executor:
         self,
         make_space: Callable[[ChangeListener], DurableKeyspace],
         count_subscribers: Callable[[bytes], Awaitable[int]],
-        wall_offset_ms: Callable[[], int],
+        node_clock: PreciseClock,
+        tokens: Iterator[int],
         require_upgraded_nodes: Callable[[str, str], None],
         changes: ChangeFeed,
     ) -> None:
@@ -63,7 +64,7 @@ class Executor:
         self._author = UNKNOWN_AUTHOR
         """`session` within a write command. A key that expires meanwhile is not that session's change."""
         self._require_upgraded_nodes = require_upgraded_nodes
-        self.wall_offset_ms = wall_offset_ms
+        self.node_clock = node_clock
         self.space = make_space(self._key_written)
         self._count_subscribers = count_subscribers
         self.waiters = Waiters()
@@ -73,8 +74,7 @@ class Executor:
         """A lower bound on the expiry times of the keys on disk: 0 at first, and None if none of those keys expires."""
         self._watched: dict[bytes, int] = {}
         """The token of each watched key, least recently watched first. A change of the key removes it."""
-        self._last_token = time.time_ns()
-        """Starts at the current time, so that the tokens of an earlier leader do not match new ones."""
+        self._tokens = tokens
         self._yield_deadline = 0.0
 
     def begin_request(self, session: bytes = UNKNOWN_AUTHOR) -> None:
@@ -83,11 +83,11 @@ class Executor:
         self.session = session
         self.space.dependency = None
         self.publications = []
-        self._yield_deadline = time.monotonic() + YIELD_INTERVAL_S
+        self._yield_deadline = self.node_clock.monotonic() + YIELD_INTERVAL_S
 
     def update_clock(self) -> None:
         """Set the time that commands see to the wall clock. It stays fixed until the next call."""
-        self.space.now_ms = time.time_ns() // 1_000_000 + self.wall_offset_ms()
+        self.space.now_ms = self.node_clock.wall_ms()
 
     def _key_written(self, db: int, key: bytes) -> None:
         """Break the watch on a changed key, and report it to the clients that block on it or cache it.
@@ -105,8 +105,7 @@ class Executor:
         The token is valid until the key changes, another node leads, or the watch is dropped because of WATCHED_MAX.
         """
         self._expire_if_due(key)
-        self._last_token += 1
-        token = self._watched.pop(key, self._last_token)  # All clients that watch a key share its token.
+        token = self._watched.pop(key, next(self._tokens))  # All clients that watch a key share its token.
         self._watched[key] = token
         if len(self._watched) > WATCHED_MAX:
             oldest_key = next(iter(self._watched))
@@ -140,9 +139,9 @@ class Executor:
 
         This first yields to the event loop if the request has run for YIELD_INTERVAL_S without doing so.
         """
-        if time.monotonic() > self._yield_deadline:
+        if self.node_clock.monotonic() > self._yield_deadline:
             await asyncio.sleep(0)
-            self._yield_deadline = time.monotonic() + YIELD_INTERVAL_S
+            self._yield_deadline = self.node_clock.monotonic() + YIELD_INTERVAL_S
         command = TABLE.get(args[0].upper())
         try:
             if command is None:

@@ -15,8 +15,6 @@ receipt until this node reports their delivery, and puts them back into their ke
 from __future__ import annotations
 
 import asyncio
-import os
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
@@ -80,7 +78,8 @@ class Forwarder:
     def __init__(self, table: LeaderTable, local_service: DurableService) -> None:
         self.table = table
         self.local_service = local_service
-        self._attempts: set[Attempt] = set()
+        self._attempts: dict[Attempt, None] = {}
+        """An ordered set."""
 
     def tick(self) -> None:
         """Give up on attempts whose node no longer leads, or has not replied within ATTEMPT_S_MAX.
@@ -89,12 +88,12 @@ class Forwarder:
         node, the other nodes are asked who leads it.
         """
         table = self.table
-        now_s = time.monotonic()
+        now_s = self.table.monotonic()
         for attempt in list(self._attempts):
             leader = table.leader(attempt.shard)  # Empty if no leader is known.
             has_other_leader = leader != "" and leader != attempt.node
             if has_other_leader or now_s - attempt.sent_at > ATTEMPT_S_MAX:
-                self._attempts.remove(attempt)
+                del self._attempts[attempt]
                 attempt.is_given_up = True
                 attempt.interrupt()
             elif not leader and attempt.shard not in table.shards.replicas:
@@ -111,9 +110,9 @@ class Forwarder:
         """
         table = self.table
         shard = table.shard_of_key(context.db, b"")  # All keys of the database are in this shard.
-        deadline = time.monotonic() + DEADLINE_S
+        deadline = self.table.monotonic() + DEADLINE_S
         may_have_run = False
-        while (sent_at := time.monotonic()) < deadline and table.is_durable(context.db):
+        while (sent_at := self.table.monotonic()) < deadline and table.is_durable(context.db):
             node = table.leader(shard)
             if node == table.node_id:
                 reply = await self._attempt_here(shard, context, request)
@@ -143,14 +142,14 @@ class Forwarder:
         """Send a request to a peer. Returns the encoded response, an error reply, NOT_LEADER or OUTCOME_UNKNOWN."""
         pending = PendingReply()
         self.table.link(node).send(context, [REQUEST, msgpack.encode(request)], pending)
-        attempt = Attempt(shard, node, time.monotonic(), partial(pending.set_reply, OUTCOME_UNKNOWN))
-        self._attempts.add(attempt)
+        attempt = Attempt(shard, node, self.table.monotonic(), partial(pending.set_reply, OUTCOME_UNKNOWN))
+        self._attempts[attempt] = None
         try:
             return await wait_for_reply(pending)
         except ConnectionError:
             return OUTCOME_UNKNOWN
         finally:
-            self._attempts.discard(attempt)
+            self._attempts.pop(attempt, None)
 
     async def _attempt_here(self, shard: int, context: Context, request: Request) -> bytes:
         """Execute a request on this node, in the caller's task. Returns what `_attempt_on` would.
@@ -159,8 +158,8 @@ class Forwarder:
         """
         task = asyncio.current_task()
         assert task is not None
-        attempt = Attempt(shard, self.table.node_id, time.monotonic(), task.cancel)
-        self._attempts.add(attempt)
+        attempt = Attempt(shard, self.table.node_id, self.table.monotonic(), task.cancel)
+        self._attempts[attempt] = None
         try:
             return await self.local_service.handle(context, msgpack.encode(request), lambda: attempt.is_given_up)
         except asyncio.CancelledError:
@@ -171,7 +170,7 @@ class Forwarder:
         except Exception as error:
             return reply_of_error(error)
         finally:
-            self._attempts.discard(attempt)
+            self._attempts.pop(attempt, None)
 
 
 class Session:
@@ -180,7 +179,7 @@ class Session:
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
         self._table = forwarder.table
-        self.id = os.urandom(SESSION_ID_BYTES)
+        self.id = self._table.random.randbytes(SESSION_ID_BYTES)
         self._sequence = 0
         self._blocking_context: Context | None = None
         """The context of the blocking command that is in progress, if there is one."""
@@ -238,17 +237,17 @@ class Session:
         have to be put back.
         """
         request = self._new_request(Kind.BLOCKING, [args])
-        timeout_at = time.monotonic() + timeout_s
-        request.waiting_since_ns = time.time_ns()
+        timeout_at = self._table.monotonic() + timeout_s
+        request.waiting_since_ns = self._table.unique_time_ns()
         self._blocking_context = context
         response = Response(None)  # The error handler reads this, even if no response has arrived.
         try:
             while not self._disconnected:
-                wait_s = min(POLL_S, timeout_at - time.monotonic())
+                wait_s = min(POLL_S, timeout_at - self._table.monotonic())
                 request.wait_ms = round(1000 * max(WAIT_S_MIN, wait_s))
                 response, sent_at = await self._forwarder.send(context, request)
                 if response.replies is None:  # There was nothing to take within this poll.
-                    if time.monotonic() + WAIT_S_MIN >= timeout_at:
+                    if self._table.monotonic() + WAIT_S_MIN >= timeout_at:
                         return False
                     continue
                 if response.needs_confirmation and not self._may_deliver_popped(sent_at):
@@ -278,7 +277,7 @@ class Session:
         """
         if self._table.host.node.stopping:
             raise ConnectionError
-        return time.monotonic() - sent_at <= FRESH_S
+        return self._table.monotonic() - sent_at <= FRESH_S
 
     def disconnected(self) -> None:
         """Record that the client has disconnected, so that no element is popped for it any more.

@@ -12,7 +12,7 @@ commit, but for no longer than that commit took. A single client never waits, an
 from __future__ import annotations
 
 import asyncio
-import time
+from collections.abc import Callable
 
 from tenfold.node.engines.cache.durable.keyspace import Batch
 
@@ -25,7 +25,8 @@ FULL_BATCH_KEYS = 400
 class GroupCommit:
     """Delays each commit of one database until the expected writers have joined its batch, or a deadline passes."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self._expected_writers = 0
         self._deadline = 0.0
         """The monotonic time after which the open batch waits no longer."""
@@ -39,7 +40,7 @@ class GroupCommit:
 
     async def wait_for_writers(self, open_batch: Batch) -> None:
         """Wait until the open batch is complete or the deadline has passed."""
-        delay_s = self._deadline - time.monotonic()
+        delay_s = self._deadline - self._monotonic()
         if delay_s <= 0 or self._is_complete(open_batch):
             return
         self._wait_over.clear()
@@ -53,7 +54,7 @@ class GroupCommit:
         It waits for at most `duration_s`, the time that this commit took, and never longer than DELAY_S_MAX.
         """
         self._expected_writers = committed.writers + open_batch.writers
-        self._deadline = time.monotonic() + min(duration_s, DELAY_S_MAX)
+        self._deadline = self._monotonic() + min(duration_s, DELAY_S_MAX)
 
     def _is_complete(self, batch: Batch) -> bool:
         """Return whether a batch should stop waiting, because all expected writers have arrived or it is full."""

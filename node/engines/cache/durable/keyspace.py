@@ -13,7 +13,6 @@ FLUSHDB deletes them at once by starting a new generation. `layout.py` describes
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
@@ -348,7 +347,9 @@ class DurableKeyspace(Keyspace):
             if isinstance(value, deque):  # The rows of a list are named by their positions.
                 first_name, _ = rows[0]
                 first_position = int.from_bytes(first_name)
-            self.stored[key] = StoredContainer(head.rows_id, ElementChanges(value, first_position), time.monotonic())
+            self.stored[key] = StoredContainer(
+                head.rows_id, ElementChanges(value, first_position), self.memory.monotonic()
+            )
         if head.expires_ms is not None:
             self.expiries[key] = head.expires_ms
         if head.tags:
@@ -362,7 +363,7 @@ class DurableKeyspace(Keyspace):
     def note_use(self, key: bytes) -> None:
         """Record that a container was just used, which delays the eviction of a large one."""
         if isinstance(stored := self.stored.get(key), StoredContainer):
-            stored.last_used_s = time.monotonic()
+            stored.last_used_s = self.memory.monotonic()
 
     def evict(self, key: bytes) -> bool:
         """Remove a key from memory only. Returns False if it is uncommitted, or large and recently used."""
@@ -370,7 +371,7 @@ class DurableKeyspace(Keyspace):
             return False
         stored = self.stored.get(key)
         if isinstance(stored, StoredContainer) and len(stored.changes.value) > LARGE_ELEMENTS:
-            idle_s = time.monotonic() - stored.last_used_s
+            idle_s = self.memory.monotonic() - stored.last_used_s
             if idle_s < LARGE_RETENTION_S:
                 return False
         self.stored.pop(key, None)

@@ -11,7 +11,6 @@ cursor is the first bytes of a digest. A cursor therefore survives a failover.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Container
 from itertools import islice
 from typing import NamedTuple
@@ -125,11 +124,11 @@ async def random_key(space: DurableKeyspace) -> bytes | None:
 
     If there is no key after that cursor, the search starts again from the beginning.
     """
-    for cursor in (random.randrange(CURSOR_END), 0):
+    for cursor in (space.memory.random.randrange(CURSOR_END), 0):
         while cursor < CURSOR_END:
             listed, cursor = await list_keys(space, cursor, RANDOM_KEY_CANDIDATES)
             if listed:
-                return random.choice(listed).key
+                return space.memory.random.choice(listed).key
             await asyncio.sleep(0)
     return None
 

@@ -10,8 +10,8 @@ unconfirmed until the client's node reports that it has delivered the reply to t
 
 from __future__ import annotations
 
-import time
 from collections import OrderedDict
+from collections.abc import Callable
 
 import msgspec
 from msgspec import msgpack
@@ -40,9 +40,10 @@ class Receipt(msgspec.Struct, array_like=True):
 class Receipts:
     """The receipts of one database, by session."""
 
-    def __init__(self, view: ReadView, names: RecordNames) -> None:
+    def __init__(self, view: ReadView, names: RecordNames, monotonic: Callable[[], float]) -> None:
         """Load the stored receipts from the shard's state, which `view` reads. Their timers start now."""
         self._view = view
+        self._monotonic = monotonic
         self._prefix = names.receipts
         self._receipts: dict[bytes, Receipt] = {}
         self._answered_at: OrderedDict[bytes, float] = OrderedDict()
@@ -82,14 +83,14 @@ class Receipts:
 
     def unconfirmed_sessions(self) -> list[bytes]:
         """Return the sessions with popped elements whose delivery is not confirmed."""
-        return list(self._unconfirmed)
+        return sorted(self._unconfirmed)
 
     def is_overdue(self, session: bytes) -> bool:
         """Return whether the elements that were popped for a session can no longer reach its client.
 
         That is the case REDELIVERY_S after the last answer, because a node does not deliver a reply that is so old.
         """
-        return time.monotonic() - self._answered_at[session] > REDELIVERY_S
+        return self._monotonic() - self._answered_at[session] > REDELIVERY_S
 
     def confirm(self, session: bytes) -> None:
         """Record that the client has received the reply, and drop the stored response and its undo command."""
@@ -104,7 +105,7 @@ class Receipts:
 
     def remove_expired(self) -> None:
         """Delete up to EXPIRED_PER_ROUND receipts older than RECEIPT_LIFETIME_S, except unconfirmed ones."""
-        cutoff = time.monotonic() - RECEIPT_LIFETIME_S
+        cutoff = self._monotonic() - RECEIPT_LIFETIME_S
         expired: list[bytes] = []
         for session, answered_at in self._answered_at.items():
             if answered_at > cutoff or len(expired) == EXPIRED_PER_ROUND:
@@ -116,7 +117,7 @@ class Receipts:
 
     def move_changes_to(self, writes: Writes) -> None:
         """Add the changed receipts to the writes of a batch, and mark them as unchanged."""
-        for session in self.changed_sessions:
+        for session in sorted(self.changed_sessions):
             name = self._prefix + session
             receipt = self._receipts.get(session)
             put_record(writes, name, None if receipt is None else msgpack.encode(receipt), self._view.get(name))
@@ -134,5 +135,5 @@ class Receipts:
 
     def _touch(self, session: bytes) -> None:
         """Restart a session's timers for expiry and redelivery."""
-        self._answered_at[session] = time.monotonic()
+        self._answered_at[session] = self._monotonic()
         self._answered_at.move_to_end(session)

@@ -12,7 +12,6 @@ job queue loses no job. The report goes to every node, because the leader may di
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
@@ -170,7 +169,7 @@ class DurableService:
 
     def _forget_old_reports(self) -> None:
         """Drop the delivery reports that are older than RECEIPT_LIFETIME_S."""
-        cutoff = time.monotonic() - RECEIPT_LIFETIME_S
+        cutoff = self._executor.monotonic() - RECEIPT_LIFETIME_S
         while self._deliveries and next(iter(self._deliveries.values())).reported_at < cutoff:
             self._deliveries.popitem(last=False)
 
@@ -180,7 +179,7 @@ class DurableService:
         `delivered` is `1` if the reply was written to the client, and `0` if the client has disconnected.
         """
         was_delivered = delivered == b"1"
-        self._deliveries[session] = Delivery(int(sequence), was_delivered, time.monotonic())
+        self._deliveries[session] = Delivery(int(sequence), was_delivered, self._executor.monotonic())
         self._deliveries.move_to_end(session)
         if (database := self.databases.get(context.db)) is not None:
             if not was_delivered:

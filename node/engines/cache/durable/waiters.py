@@ -44,9 +44,9 @@ class Waiter:
         return self.request.commands[0]
 
     @property
-    def keys(self) -> set[bytes]:
+    def keys(self) -> list[bytes]:
         """The keys that the command waits for."""
-        return set(self.blocking.keys(self.args))
+        return list(dict.fromkeys(self.blocking.keys(self.args)))
 
 
 class Waiters:

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Protocol
 
+from xxhash import xxh3_64_intdigest
+
 LFU_OVERHEAD_BYTES = 60
 """What a key takes in the additional tables of the LFU policy."""
 LFU_COUNT_MAX = 255
@@ -139,7 +141,7 @@ class S3Fifo:
     def __init__(self) -> None:
         self._small: OrderedDict[bytes, int] = OrderedDict()
         self._main: OrderedDict[bytes, int] = OrderedDict()
-        self._ghosts = array("q", [0])
+        self._ghosts = array("Q", [0])
         """The hashes of evicted keys, each in the slot that it selects. 0 marks an empty slot."""
 
     def set_size(self, key: bytes, size: int) -> int:
@@ -148,7 +150,7 @@ class S3Fifo:
         if entry is not None:
             queue[key] = (size << FREQUENCY_BITS) | (entry & FREQUENCY_MASK)
             return size - (entry >> FREQUENCY_BITS)
-        key_hash = hash(key)
+        key_hash = xxh3_64_intdigest(key)
         slot = key_hash % len(self._ghosts)
         if self._ghosts[slot] == key_hash:  # The new key is a ghost, so it skips the small queue.
             self._ghosts[slot] = 0
@@ -182,8 +184,8 @@ class S3Fifo:
             self._main[key] = entry & ~FREQUENCY_MASK
             return None
         if len(self._ghosts) < key_count:  # Grow the table. This forgets the ghosts that it holds.
-            self._ghosts = array("q", [0]) * (GHOST_SLOTS_PER_KEY * key_count)
-        key_hash = hash(key)
+            self._ghosts = array("Q", [0]) * (GHOST_SLOTS_PER_KEY * key_count)
+        key_hash = xxh3_64_intdigest(key)
         self._ghosts[key_hash % len(self._ghosts)] = key_hash
         self._small.move_to_end(key)
         return key

@@ -10,10 +10,9 @@ Invariants:
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable
-from random import random
+from random import Random, SystemRandom
 from typing import Protocol
 
 from tenfold.client.cache import REMOVAL_CAUSES, Settings
@@ -54,7 +53,9 @@ class Evictable(Protocol):
 class DatabasePool:
     """The keyspaces of one database on this node, with their memory limit and statistics."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, monotonic: Callable[[], float], random: Random) -> None:
+        self._monotonic = monotonic
+        self._random = random
         self.spaces: dict[Evictable, None] = {}
         """An ordered set."""
         self.used_bytes = 0
@@ -87,7 +88,7 @@ class DatabasePool:
 
     def draw_default_ttl_ms(self) -> int:
         """Return the TTL for a key that was written without one, shortened by a random jitter."""
-        return int(self.ttl_ms * (1 - self.settings.jitter * random()))
+        return int(self.ttl_ms * (1 - self.settings.jitter * self._random.random()))
 
     def sample_hit(self, key: bytes) -> None:
         """Count a sampled hit with Space-Saving (Metwally et al., 2005): a new key inherits the lowest count."""
@@ -100,7 +101,7 @@ class DatabasePool:
 
     def _rotate_hot_keys(self) -> None:
         """Start a new period if the current one is over. After a whole period without samples, no key is hot."""
-        now_s = time.monotonic()
+        now_s = self._monotonic()
         elapsed_s = now_s - self._period_started_at
         if elapsed_s >= HOT_PERIOD_S:
             self._previous_hot_keys = self._hot_keys if elapsed_s < 2 * HOT_PERIOD_S else Counter()
@@ -129,9 +130,16 @@ class DatabasePool:
 
 
 class NodeMemory:
-    """The memory of all databases on a node. While `over_limit` is true, call `evict` between commands."""
+    """The memory of all databases on a node. While `over_limit` is true, call `evict` between commands.
 
-    def __init__(self, limit_bytes: int) -> None:
+    Its keyspaces take the node's monotonic time and random numbers from here. A scratch keyspace needs neither.
+    """
+
+    def __init__(
+        self, limit_bytes: int, monotonic: Callable[[], float] = lambda: 0.0, random: Random | None = None
+    ) -> None:
+        self.monotonic = monotonic
+        self.random = random or SystemRandom()
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
         self.peak_bytes = 0
@@ -147,7 +155,7 @@ class NodeMemory:
     def pool(self, db: int, settings: Settings | None = None) -> DatabasePool:
         """Return the pool of a database, and create it if necessary. If `settings` are given, the pool adopts them."""
         if db not in self.pools:
-            self.pools[db] = DatabasePool(settings or Settings())
+            self.pools[db] = DatabasePool(settings or Settings(), self.monotonic, self.random)
         elif settings is not None:
             pool = self.pools[db]
             pool.apply_settings(settings)

@@ -9,7 +9,7 @@ then holds only a head, which names that id. `rows.py` describes both.
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
@@ -45,11 +45,18 @@ class WriteEncoder:
     """Encodes the keys of `space`, and records in `rows` which of its containers are stored in rows.
 
     In the key-value store, the names of the keys start with `store_prefix`, and the names of rows with `rows_prefix`.
+    `new_id` returns the id under which a large container is written.
     """
 
     def __init__(
-        self, space: Keyspace, rows: dict[bytes, ContainerRows], store_prefix: bytes, rows_prefix: bytes
+        self,
+        space: Keyspace,
+        rows: dict[bytes, ContainerRows],
+        store_prefix: bytes,
+        rows_prefix: bytes,
+        new_id: Callable[[], int],
     ) -> None:
+        self._new_id = new_id
         self._space = space
         self._rows = rows
         self._store_prefix = store_prefix
@@ -112,6 +119,6 @@ class WriteEncoder:
             return None, KvOp(key=name, value=pack(value), ttl_ms=ttl_ms)
         if len(value) <= PROPOSAL_OPS_MAX and len(packed := pack(value)) <= INLINE_CONTAINER_BYTES_MAX:
             return None, KvOp(key=name, value=packed, ttl_ms=ttl_ms)
-        new_rows = ContainerRows.create(self._rows_prefix, value)  # A large container is written under a new id.
+        new_rows = ContainerRows.create(self._rows_prefix, value, self._new_id())
         self._rows[key] = new_rows
         return new_rows.all_rows(name), KvOp(key=name, value=new_rows.head, ttl_ms=ttl_ms)

@@ -20,7 +20,6 @@ Limitation: deleting a key that is not in the store changes nothing there, so it
 from __future__ import annotations
 
 import asyncio
-import time
 from itertools import chain, islice
 
 from tenfold.cluster.limits import MIB
@@ -75,13 +74,13 @@ class InheritedWrites:
         # Any write in a log entry after this index is newer than the inherited writes.
         source_index = raft_log.last_at_or_below(raft_log.last_index, source_term)
         checked_index = source_index
-        in_flight_deadline = time.monotonic() + IN_FLIGHT_WAIT_S
+        in_flight_deadline = self._space.memory.monotonic() + IN_FLIGHT_WAIT_S
         while self._keys and replica.leading and not replica.closed:
             if checked_index < replica.applier.feed.floor:  # The feed has dropped changes that were not checked.
                 self._discard_possibly_deleted_keys()
                 checked_index = replica.applier.feed.floor
             checked_index = self._discard_keys_written_after(checked_index)
-            in_flight = self._keys_in_flight() if time.monotonic() < in_flight_deadline else set()
+            in_flight = self._keys_in_flight() if self._space.memory.monotonic() < in_flight_deadline else set()
             ready_keys = list(islice((key for key in self._keys if key not in in_flight), KEYS_PER_TURN))
             for key in ready_keys:
                 self._adopt_key(key, source_index)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import random
 from typing import cast
 
 from tenfold.node.engines.cache.memory.keyspace import RANDOM_KEY_ATTEMPTS
@@ -77,13 +76,13 @@ class PersistedListing:
         attempts = RANDOM_KEY_ATTEMPTS if stored_count else 0  # Without stored keys, listing all keys is cheap.
         for _ in range(attempts):
             # `key_at` returns None for a rank beyond the stored keys. Such a rank stands for an uncommitted key.
-            rank = random.randrange(stored_count + len(uncommitted))
+            rank = self._space.memory.random.randrange(stored_count + len(uncommitted))
             name = self._store.range_counts.key_at(self._view, self._start, self._end, rank)
-            key = random.choice(list(uncommitted)) if name is None else name[len(self._start) :]
+            key = self._space.memory.random.choice(sorted(uncommitted)) if name is None else name[len(self._start) :]
             if self._exists(key, uncommitted):
                 return key
         keys = self._space.keys()  # No attempt has found a key that exists, so list them all.
-        return random.choice(keys) if keys else None
+        return self._space.memory.random.choice(keys) if keys else None
 
     def page(self, first_key: bytes, limit: int) -> tuple[list[bytes], bytes | None]:
         """Visit `limit` stored keys from `first_key` on, and return the keys that exist in that range.

@@ -14,8 +14,7 @@ rows are then orphans, which `OrphanSweeper` finds later so that they can be del
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from itertools import count, islice
 from typing import NamedTuple
@@ -84,9 +83,9 @@ class ContainerRows(ElementChanges):
         self.prefix = prefix
 
     @classmethod
-    def create(cls, shard_prefix: bytes, value: Container) -> ContainerRows:
+    def create(cls, shard_prefix: bytes, value: Container, now_ns: int) -> ContainerRows:
         """Give a container a new id. Nothing is written yet."""
-        return cls(shard_prefix + time.time_ns().to_bytes(ID_BYTES), value)
+        return cls(shard_prefix + now_ns.to_bytes(ID_BYTES), value)
 
     @classmethod
     def load(cls, view: ReadView, shard_prefix: bytes, type_name: str, container_id: bytes) -> ContainerRows:
@@ -134,9 +133,17 @@ class ContainerRows(ElementChanges):
 
 
 class OrphanSweeper:
-    """Walks over the containers of a shard, a few at a time, to find rows whose id no head names."""
+    """Walks over the containers of a shard, a few at a time, to find rows whose id no head names.
 
-    def __init__(self, view: ReadView, shard_prefix: bytes) -> None:
+    `is_in_use` says whether the leader may still write the head for the rows with a prefix. It protects them if the
+    wall clock, `clock`, jumps past their grace period.
+    """
+
+    def __init__(
+        self, view: ReadView, shard_prefix: bytes, clock: Callable[[], int], is_in_use: Callable[[bytes], bool]
+    ) -> None:
+        self._clock = clock
+        self._is_in_use = is_in_use
         self._view = view
         self._shard_prefix = shard_prefix
         self._position = shard_prefix
@@ -159,7 +166,7 @@ class OrphanSweeper:
             prefix = name[: len(self._shard_prefix) + ID_BYTES]
             is_owner_row = name == prefix
             head_name = decode_record(record).value if is_owner_row else None
-            if self._is_orphaned(prefix[-ID_BYTES:], head_name):
+            if self._is_orphaned(prefix[-ID_BYTES:], head_name) and not self._is_in_use(prefix):
                 records = self._view.scan(DATA + prefix, DATA + prefix_end(prefix))
                 return [record_name.removeprefix(DATA) for record_name, _ in islice(records, rows_max)]
             self._position = prefix_end(prefix)
@@ -170,8 +177,8 @@ class OrphanSweeper:
 
         `head_name` is the value of the container's owner row, or None if that row is already gone.
         """
-        age_ns = time.time_ns() - int.from_bytes(container_id)
-        if age_ns < ORPHAN_GRACE_S * 1_000_000_000:
+        age_ms = self._clock() - int.from_bytes(container_id) // 1_000_000
+        if age_ms < ORPHAN_GRACE_S * 1000:
             return False
         head = None if head_name is None else self._view.get(DATA + head_name)
         # The id is the last field of an encoded head (see `ContainerRows.head`).

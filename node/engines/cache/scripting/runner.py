@@ -238,7 +238,8 @@ class Interpreter:
 class ScriptRunner:
     """Runs scripts on a pool of threads, each of which has its own Lua interpreter."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="scripts")
         self._local = threading.local()
 
@@ -253,7 +254,7 @@ class ScriptRunner:
             with self._interpreter() as interpreter:
                 interpreter.compile(source)
 
-        await asyncio.wrap_future(self._threads.submit(compile_script))
+        await asyncio.get_running_loop().run_in_executor(self._threads, compile_script)
 
     async def run(
         self,
@@ -270,18 +271,18 @@ class ScriptRunner:
         """
         invocation = Invocation(source, keys, argv, proto)
         self._threads.submit(self._run_on_thread, invocation)
-        started_at = time.monotonic()
+        started_at = self._monotonic()
         yielded_at = started_at
         commands = 0
         try:
             while isinstance(result := await _next_step(invocation), Call):
                 commands += 1
-                if commands > MANY_COMMANDS and time.monotonic() - started_at > RUN_S_MAX:
+                if commands > MANY_COMMANDS and self._monotonic() - started_at > RUN_S_MAX:
                     raise _too_long()
                 reply = await call(result)
-                if time.monotonic() - yielded_at > INLINE_S:
+                if self._monotonic() - yielded_at > INLINE_S:
                     await asyncio.sleep(0)
-                    yielded_at = time.monotonic()
+                    yielded_at = self._monotonic()
                 invocation.replies.put(reply)
             return result
         finally:

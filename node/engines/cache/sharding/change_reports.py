@@ -37,7 +37,9 @@ class ChangeReports:
             if (state := table.leased_state(shard)) is not None:
                 state.listen_to_store()
                 terms[shard] = state.term
-        return encode(msgpack.encode(ChangeReport(follower.token, follower.take_changes(), terms)), RESP2)
+        return encode(
+            msgpack.encode(ChangeReport(follower.token, follower.take_changes(self._table.monotonic()), terms)), RESP2
+        )
 
     async def on_unfollow(self, context: Context, node: bytes) -> bytes:
         self._table.changes.drop(node)

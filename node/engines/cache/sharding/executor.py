@@ -88,7 +88,7 @@ class LocalExecutor(LeaderTable):
 
         What is cached for one client, such as the routes to shards, is valid only while this stays the same.
         """
-        self.scripts = ScriptRunner()
+        self.scripts = ScriptRunner(self.monotonic)
         self.shard_scan_lock = asyncio.Lock()
         """Admits one operation on a whole shard per iteration of the event loop."""
         self.abandoned_tokens: set[bytes] = set()
@@ -254,5 +254,5 @@ class LocalExecutor(LeaderTable):
         for state in self.shard_states:
             if state is None:
                 continue
-            for token in tokens.intersection(state.locks.values()):
+            for token in sorted(tokens.intersection(state.locks.values())):
                 state.unlock([db_key for db_key, holder in state.locks.items() if holder == token], token)

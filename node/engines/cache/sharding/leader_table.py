@@ -15,11 +15,11 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from itertools import count
+from random import Random
 from typing import NamedTuple, TypeVar
 
 import structlog
@@ -57,7 +57,7 @@ from tenfold.node.replication.tickets import Latch, Read
 MEMORY_BYTES_MAX = 128 * MIB
 """The node's memory limit for the keys of all databases."""
 DEADLINE_S = 10.0
-"""How long a command waits for a leader or a lock, and how long a former leader keeps its keys for the next."""
+"""How long a command waits for a leader or a lock."""
 RETRY_PAUSE_S = 0.01  # The pause between two attempts to find or reach a leader.
 LEADER_QUERY_TIMEOUT_S = 1.0
 LEASE_READ_TIMEOUT_S = 1.0
@@ -69,6 +69,9 @@ SILENT_S = 0.75
 """A node whose heartbeats have stopped for this long is sent no new commands, since it may be paused."""
 DEFAULT_KEY_PREFIX = b"redis/"
 """The keys of a database that is only in memory are hashed with this prefix to find their shards."""
+SEED_BITS = 128
+TOKEN_BITS = 62  # A token must stay a signed 64-bit integer.
+CLOCK_TICK_NS_MAX = 1_000_000
 TERM_BEFORE = b"_TERM_BEFORE"
 
 T = TypeVar("T")
@@ -111,20 +114,29 @@ class LeaderTable:
         self.peer_streams = host.peer_streams
         self.detours = host.detours
         self.detours.offer(SERVICE, partial(connect_directly, self))
-        self.wall_offset_ms = node.faults.clock.wall_offset_ms
+        self.connect = node.ports.connect
+        self.node_clock = node.ports.clock
+        self.monotonic = self.node_clock.monotonic
+        self.clock = self.node_clock.wall_ms
+        """Returns the wall-clock time in milliseconds, by which keys expire."""
+        self.random = Random(node.ports.random.randrange(0, 1 << SEED_BITS))
         self.limits = node.limits
-        self.memory = NodeMemory(MEMORY_BYTES_MAX)
+        self.memory = NodeMemory(MEMORY_BYTES_MAX, self.monotonic, self.random)
         self.settings = [default_settings(db) for db in range(DATABASES)]
         self.key_prefixes = [DEFAULT_KEY_PREFIX] * (MEMCACHED_DATABASE + 1)  # Memcached is the last database.
         self.memcached = MemcachedState()
-        self.tokens = count(time.time_ns())
-        """Unique numbers for locks, watches and cursors. Starting at the time keeps them unique across restarts."""
-        self.changes = ChangeFeed(self.tokens)
+        self.tokens = count(self.random.randrange(1, 1 << TOKEN_BITS))
+        """Unique numbers for locks, watches and cursors. A random start separates them from other processes'."""
+        self.changes = ChangeFeed(self.tokens, self.monotonic)
         self.internal_commands: dict[bytes, InternalCommand] = {}
         self.shard_states: list[ShardState | None] = [None] * (self.shard_count + 1)
         """By shard number, or None where this node does not serve. Use `leased_state` before serving from one."""
         self.links: dict[str, PeerLink] = {}
-        self.tasks: set[asyncio.Task[object]] = set()
+        self.tasks: dict[asyncio.Task[object], None] = {}
+        """An ordered set."""
+        self.keeps_retired_s = DEADLINE_S
+        """How long a former leader keeps its keys for the next. Safety must not depend on it."""
+        self._last_time_ns = 0
         self._ready_loop = node.ready_loop
         self._loop = asyncio.get_running_loop()
         self._routes: dict[int, Route] = {}
@@ -144,9 +156,12 @@ class LeaderTable:
         """The cluster's current secret, which may be rotated while the node runs."""
         return self.host.settings.secret.encode()
 
-    def clock(self) -> int:
-        """Return the node's wall-clock time in milliseconds."""
-        return time.time_ns() // 1_000_000 + self.wall_offset_ms()
+    def unique_time_ns(self) -> int:
+        """Return the wall-clock time as an identifier: calls within one tick of the clock get different ones."""
+        now_ns = self.node_clock.wall_ns()
+        is_taken = 0 <= self._last_time_ns - now_ns < CLOCK_TICK_NS_MAX
+        self._last_time_ns = self._last_time_ns + 1 if is_taken else now_ns
+        return self._last_time_ns
 
     def is_durable(self, db: int) -> bool:
         """Return whether a database commits every command to the Raft log of a single shard."""
@@ -173,8 +188,8 @@ class LeaderTable:
     def spawn(self, work: Coroutine[object, None, T]) -> asyncio.Task[T]:
         """Start a task, and keep a reference to it until it ends."""
         task = self._loop.create_task(work)
-        self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
+        self.tasks[task] = None
+        task.add_done_callback(self.tasks.pop)
         return task
 
     def spawn_reply(self, work: Coroutine[object, None, bytes]) -> PendingReply:
@@ -182,11 +197,11 @@ class LeaderTable:
         pending = PendingReply(blocks_connection=True)
 
         def finish(task: asyncio.Task[bytes]) -> None:
-            self.tasks.discard(task)
+            del self.tasks[task]
             pending.set_reply(reply_of_task(task))
 
         task = self._loop.create_task(work)  # `spawn` would add a second callback to each request.
-        self.tasks.add(task)
+        self.tasks[task] = None
         task.add_done_callback(finish)
         return pending
 
@@ -195,8 +210,8 @@ class LeaderTable:
         pending = TaskReply(blocks_connection=True)
         task = start_task(_compute_reply(work, pending), self._loop)
         if pending.reply is None:
-            self.tasks.add(task)
-            task.add_done_callback(self.tasks.discard)
+            self.tasks[task] = None
+            task.add_done_callback(self.tasks.pop)
         return pending
 
     async def run_maintenance(self) -> None:
@@ -217,7 +232,7 @@ class LeaderTable:
                 self.link(node)
         for link in list(self.links.values()):
             link.follow_route(close_after_s=DEADLINE_S)
-            link.check_liveness(time.monotonic())
+            link.check_liveness(self.monotonic())
         if self.detours.nodes():
             self.refresh_leaders()
 
@@ -253,7 +268,7 @@ class LeaderTable:
         if state is not None:
             core = state.core
             if (
-                time.monotonic() < state.lease_until_s
+                self.monotonic() < state.lease_until_s
                 and (leadership := core.leadership) is not None
                 and core.term == state.term
                 and not (leadership.transferring or leadership.transfer_sent)
@@ -279,7 +294,7 @@ class LeaderTable:
             return None  # A newer leader has asked for the keys, although this replica has not heard of it yet.
         self._ready_loop.advance_ticks()
         core = replica.core
-        now_s = time.monotonic()
+        now_s = self.monotonic()
         read_index = core.lease_read_index()
         if state is None:
             # The takeover does not wait for the lease, because the last leader may be about to stop.
@@ -345,7 +360,7 @@ class LeaderTable:
     # Handing keys to the next leader
 
     def _retire(self, shard: int, state: ShardState) -> None:
-        """Stop serving a shard, and keep its keys for DEADLINE_S so that the next leader can fetch them."""
+        """Stop serving a shard, and keep its keys for a while so that the next leader can fetch them."""
         self._routes.pop(shard, None)
         self.shard_states[shard] = None
         if older := self._retired_states.pop(shard, None):
@@ -358,7 +373,7 @@ class LeaderTable:
                 del self._retired_states[shard]
                 state.close()
 
-        asyncio.get_running_loop().call_later(DEADLINE_S, discard)
+        asyncio.get_running_loop().call_later(self.keeps_retired_s, discard)
 
     async def _take_over(self, shard: int, replica: Replica) -> None:
         """Fetch the keys of the last leader that served the shard, and then start to serve it.
@@ -487,7 +502,7 @@ class LeaderTable:
 
     def _silent_s(self, node: str) -> float:
         """Return how long ago a node was last heard. One behind a relay counts as just heard."""
-        silent_s = self.host.node.ports.clock.monotonic() - self.peers.last_contact_at(node)
+        silent_s = self.monotonic() - self.peers.last_contact_at(node)
         return 0.0 if silent_s >= SILENT_S and self.detours.relay_to(node) else silent_s
 
     def redis_address(self, node: str) -> tuple[str, int]:

@@ -18,7 +18,6 @@ which carries all traffic between nodes. If the two nodes cannot reach each othe
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from itertools import count
 from typing import Protocol, cast
@@ -27,6 +26,7 @@ import structlog
 from hiredis import Reader
 
 from tenfold.client.cache import pack
+from tenfold.cluster.ports import Connect
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
@@ -57,10 +57,14 @@ class LinkOwner(Protocol):
     peer_streams: PeerStreams | None
     """Opens connections to peer ports. It is None in a cluster on one host."""
     detours: Detours
+    connect: Connect
 
     @property
     def secret(self) -> bytes:
         """The cluster's current secret."""
+
+    def monotonic(self) -> float:
+        """Return the node's monotonic time in seconds."""
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint."""
@@ -80,7 +84,7 @@ async def connect_directly(owner: LinkOwner, node: str, protocol: asyncio.Protoc
         await owner.peer_streams.connect(node, SERVICE, with_network_faults(route, protocol))
     else:
         host, port = owner.redis_address(node)
-        await asyncio.get_running_loop().create_connection(lambda: with_network_faults(route, protocol), host, port)
+        await owner.connect(with_network_faults(route, protocol), host, port)
 
 
 class PeerLink(asyncio.Protocol):
@@ -99,7 +103,7 @@ class PeerLink(asyncio.Protocol):
         self._deferred: dict[int, PendingReply] = {}
         self._deferred_numbers = count()
         self._flush_scheduled = True  # `connection_made` flushes.
-        self._last_heard_at = time.monotonic()
+        self._last_heard_at = self._owner.monotonic()
 
     async def connect(self) -> None:
         """Open the connection. If that fails, the buffered commands get NOT_LEADER, which means "not executed"."""
@@ -139,7 +143,7 @@ class PeerLink(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Match the replies that have arrived with their commands."""
-        self._last_heard_at = time.monotonic()
+        self._last_heard_at = self._owner.monotonic()
         self._reader.feed(data)
         next_message = self._reader.gets
         awaiting_reply = self._awaiting_reply

@@ -18,7 +18,6 @@ Invariant: the commands of one client on one key take effect in the order in whi
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Container, Iterable, MutableSequence
 from itertools import chain
 
@@ -473,7 +472,7 @@ class Router(LocalExecutor):
         Meanwhile it blocks its client's connection. It fails DEADLINE_S after it was first parked.
         """
         if not routed.deadline_s:
-            routed.deadline_s = time.monotonic() + DEADLINE_S
+            routed.deadline_s = self.monotonic() + DEADLINE_S
         routed.blocks_connection = True
         self._routes.pop(shard, None)
         if shard not in self._parked:
@@ -487,7 +486,7 @@ class Router(LocalExecutor):
         await self._prompt_leader(shard)
         self.turn += 1
         for routed in self._parked.pop(shard):
-            if time.monotonic() > routed.deadline_s:
+            if self.monotonic() > routed.deadline_s:
                 routed.set_reply(b"-CLUSTERDOWN nobody leads the key's shard\r\n")
             else:
                 routed.adopt_reply(self.serve(routed.context, routed.args, forwarded=routed.forwarded, retry_of=routed))

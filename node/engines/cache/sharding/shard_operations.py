@@ -8,8 +8,6 @@ key-value store ("the store").
 from __future__ import annotations
 
 import asyncio
-import random
-import time
 from typing import NamedTuple
 
 from tenfold.client.cache import PERSISTED_MODES
@@ -104,11 +102,11 @@ def _random_key(state: ShardState, space: Keyspace) -> bytes | None:
     if not space.data:
         return None
     for _ in range(RANDOM_KEY_ATTEMPTS):
-        key = random.choice(space.indexed_keys())
+        key = space.memory.random.choice(space.indexed_keys())
         if space.is_live_in_memory(key):
             return key
     keys = space.keys()  # No attempt has found a key that is still valid, so list them all.
-    return random.choice(keys) if keys else None
+    return space.memory.random.choice(keys) if keys else None
 
 
 def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
@@ -118,7 +116,7 @@ def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
     expired keys or come from an earlier call.
     """
     space = state.space(db)
-    started_at = time.monotonic()
+    started_at = state.host.monotonic()
     if not isinstance(space, PersistedKeyspace) and len(space.data) > EXACT_COUNT_KEYS:
         return len(space.data), len(space.expiries)  # As in Redis, this includes expired keys that are not deleted yet.
     cached = state.key_counts.get(db)
@@ -127,7 +125,7 @@ def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
     keys = space.keys()
     expiring = space.count_expiring(keys)
     if len(keys) > EXACT_COUNT_KEYS:
-        valid_until_s = started_at + COUNT_REUSE_FACTOR * (time.monotonic() - started_at)
+        valid_until_s = started_at + COUNT_REUSE_FACTOR * (state.host.monotonic() - started_at)
         state.key_counts[db] = KeyCount(len(keys), expiring, valid_until_s)
     return len(keys), expiring
 

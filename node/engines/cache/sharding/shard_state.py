@@ -11,7 +11,6 @@ acknowledged before it is committed to the store, so the next leader inherits th
 from __future__ import annotations
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Coroutine, Iterator
 from itertools import islice
@@ -73,6 +72,12 @@ class ShardHost(Protocol):
 
     def clock(self) -> int:
         """Return the wall-clock time in milliseconds."""
+
+    def monotonic(self) -> float:
+        """Return the node's monotonic time in seconds."""
+
+    def unique_time_ns(self) -> int:
+        """Return the wall-clock time as an identifier."""
 
     def spawn(self, work: Coroutine[object, None, None]) -> asyncio.Task[None]:
         """Start a background task."""
@@ -138,7 +143,7 @@ class ShardState:
         self.rows_prefix = shard_rows_prefix(replica.shard, host.shard_count)
         self.next_sweep_s = 0.0
         """When to search for orphaned rows again, on the monotonic clock."""
-        self._sweeper = OrphanSweeper(replica.state.view("kv"), self.rows_prefix)
+        self._sweeper = OrphanSweeper(replica.state.view("kv"), self.rows_prefix, host.clock, self._has_rows_in_memory)
         self._cas_tokens = cas_tokens(self.term, replica.shard, host.shard_count)
         self._lock_waiters: list[asyncio.Future[None]] = []
         self._wake_timers: dict[DatabaseKey, asyncio.TimerHandle] = {}
@@ -180,7 +185,7 @@ class ShardState:
             space.flush()
         if space is not None:
             space.close()
-        for key_db, key in {*self.watched, *self.blocked_clients}:
+        for key_db, key in dict.fromkeys((*self.watched, *self.blocked_clients)):
             if key_db == db:
                 self.key_changed(db, key)
         if self.host.changes.followers and db != MEMCACHED_DATABASE:
@@ -204,7 +209,7 @@ class ShardState:
 
     def _sweep_orphaned_rows(self) -> None:
         """Propose to delete some orphaned rows, if a database is persisted and the pause since the last try is over."""
-        now_s = time.monotonic()
+        now_s = self.host.monotonic()
         if now_s < self.next_sweep_s or not any(isinstance(space, PersistedKeyspace) for space in self.spaces.values()):
             return
         orphans = self._sweeper.find_orphans(PROPOSAL_OPS_MAX)
@@ -214,6 +219,11 @@ class ShardState:
             self.next_sweep_s = now_s + SWEEP_STEP_PAUSE_S
         else:
             self.replica.propose(build_proposal(Latch(), dict.fromkeys(orphans)))  # A value of None deletes a row.
+
+    def _has_rows_in_memory(self, prefix: bytes) -> bool:
+        """Return whether the rows under `prefix` belong to a container in memory, whose head may be uncommitted."""
+        persisted = (space for space in self.spaces.values() if isinstance(space, PersistedKeyspace))
+        return any(rows.prefix == prefix for space in persisted for rows in space.rows.values())
 
     @property
     def needs_slow_path(self) -> bool:
@@ -341,11 +351,11 @@ class ShardState:
             self._exports[cursor] = self._export_keys()
         entries = []
         page_bytes = 0
-        deadline_s = time.monotonic() + PAGE_ENCODING_S
+        deadline_s = self.host.monotonic() + PAGE_ENCODING_S
         for db, key, expiry_ms, packed_value, tags in self._exports[cursor]:
             entries.append((db, key, expiry_ms, packed_value, *tags))
             page_bytes += len(key) + len(packed_value or b"")
-            if page_bytes > PAGE_BYTES or time.monotonic() > deadline_s:
+            if page_bytes > PAGE_BYTES or self.host.monotonic() > deadline_s:
                 return msgpack.encode([cursor, entries])
         del self._exports[cursor]
         self.handed_over = True

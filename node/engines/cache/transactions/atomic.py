@@ -9,11 +9,11 @@ whether the database is stored in one shard or spread over all of them.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, Protocol
 
+from tenfold.cluster.ports import PreciseClock
 from tenfold.node.engines.cache.commands.arguments import integer
 from tenfold.node.engines.cache.commands.spec import UNLIMITED
 from tenfold.node.engines.cache.commands.table import PUBLIC
@@ -52,8 +52,7 @@ ARITY: Mapping[bytes, tuple[int, int]] = MappingProxyType(
 class ScriptHost(Protocol):
     """A database that keeps other clients away from the keys while a transaction or a script runs."""
 
-    wall_offset_ms: Callable[[], int]
-    """Returns how far an injected clock fault has moved the node's wall clock, or 0 without one."""
+    node_clock: PreciseClock
 
     async def call(self, args: list[bytes], proto: int) -> bytes:
         """Run a command on keys or on the whole database, and return its encoded reply."""
@@ -87,9 +86,9 @@ def parse_script(args: list[bytes]) -> Script:
     return Script(args[1], words[:count], words[count:])
 
 
-def server_time(wall_offset_ms: int) -> list[bytes]:
+def server_time(clock: PreciseClock) -> list[bytes]:
     """Return the reply of TIME: the Unix time in seconds, and the microseconds within that second."""
-    now_us = time.time_ns() // 1000 + 1000 * wall_offset_ms
+    now_us = clock.wall_ns() // 1000
     seconds, microseconds = divmod(now_us, 1_000_000)
     return [b"%d" % seconds, b"%d" % microseconds]
 
@@ -117,7 +116,7 @@ async def _run_keyless(host: ScriptHost, name: bytes, words: list[bytes]) -> byt
     if name == b"PUBLISH":
         return encode(await host.publish(*words), RESP2)
     if name == b"TIME":
-        return encode(server_time(host.wall_offset_ms()), RESP2)
+        return encode(server_time(host.node_clock), RESP2)
     if name == b"UNWATCH":
         return OK_REPLY
     # PING and ECHO remain. Both return their argument, which is optional for PING.

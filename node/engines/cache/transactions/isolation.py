@@ -52,7 +52,7 @@ class LockingHost:
     """
 
     def __init__(self, router: Router, context: Context, keys: Iterable[bytes] = ()) -> None:
-        self.wall_offset_ms = router.wall_offset_ms
+        self.node_clock = router.node_clock
         self._router = router
         self._context = context
         self._locked_keys = set(keys)

@@ -11,7 +11,6 @@ this node serves to the state of their shards. `_LOCK` and `_FREE` are internal 
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
 from tenfold.node.engines.cache.errors import RedisError
@@ -41,7 +40,8 @@ async def retry_until_served(attempt: Callable[[], Awaitable[bytes]], *, idempot
     Raises CLUSTERDOWN after DEADLINE_S.
     That deadline is checked only between attempts, so it does not interrupt one.
     """
-    deadline = time.monotonic() + DEADLINE_S
+    loop = asyncio.get_running_loop()
+    deadline = loop.time() + DEADLINE_S
     while True:
         try:
             return await attempt()
@@ -51,7 +51,7 @@ async def retry_until_served(attempt: Callable[[], Awaitable[bytes]], *, idempot
         except ConnectionError:
             if not idempotent:
                 raise
-        if time.monotonic() > deadline:
+        if loop.time() > deadline:
             raise RedisError("CLUSTERDOWN nobody leads the keys' shards")
         await asyncio.sleep(RETRY_PAUSE_S)
 

@@ -1,6 +1,7 @@
 """A batch waits for the writers of the last commit, and for no others."""
 
 import asyncio
+import time
 
 from tenfold.node.engines.cache.durable import group_commit
 from tenfold.node.engines.cache.durable.group_commit import GroupCommit
@@ -11,7 +12,7 @@ HOUR_S = 3600
 
 def after_a_commit(writers, duration_s):
     """Return the delay and the open batch when the first of the writers of a commit has come back."""
-    delay = GroupCommit()
+    delay = GroupCommit(time.monotonic)
     committed = Batch()
     committed.writers = writers
     batch = Batch()

@@ -6,13 +6,13 @@ import sys
 import pytest
 
 CHILD = """
-import asyncio, sys
+import asyncio, sys, time
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.resp import encode
 from tenfold.node.engines.cache.scripting import runner
 
 runner.MEMORY_BYTES_MAX, runner.REUSE_BYTES_MAX, runner.THREADS = 4 << 20, 1 << 20, 1
-scripts = runner.ScriptRunner()
+scripts = runner.ScriptRunner(time.monotonic)
 
 async def call(command):
     return encode(b"x" * int(command.args[1]), 2)

@@ -1,5 +1,6 @@
 """Which nodes a new leader asks for the keys that are only in memory."""
 
+from random import Random
 from unittest.mock import AsyncMock, MagicMock
 
 from tenfold.node.engines.cache.sharding import leader_table
@@ -8,6 +9,7 @@ from tenfold.node.engines.cache.sharding import leader_table
 async def test_a_stopping_node_is_asked_although_its_raft_stream_has_ended(monkeypatch):
     monkeypatch.setattr(leader_table, "ShardState", lambda *_: AsyncMock(term=2))
     host = MagicMock()
+    host.node.ports.random = Random(1)
     host.node.config.node = "n1"
     host.node.shards.data_shards = 1
     host.node.peers.up.return_value = ["n2"]

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from random import Random
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
@@ -30,6 +31,7 @@ class Leaders:
 
     def start(self, name):
         host = MagicMock()
+        host.node.ports.random = Random(1)
         host.node.config.node = name
         host.node.ports.clock = LoopClock()
         host.node.shards = SimpleNamespace(data_shards=1, replicas={1: MagicMock(shard=1, previous_terms={})})
