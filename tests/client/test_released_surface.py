@@ -36,7 +36,8 @@ UNSERVED_PROTOBUF = ("tenfold.v1.RaftListener", "tenfold.v1.LocateRequest", "ten
 
 
 @pytest.fixture(
-    scope="module", params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1", "18d9bf43", "9a5c75f0", "b832dca5"]
+    scope="module",
+    params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1", "18d9bf43", "9a5c75f0", "b832dca5", "e68c64cb"],
 )
 def release(request):
     return json.loads((Path(surface.__file__).parent / f"of_{request.param}/surface.json").read_text())

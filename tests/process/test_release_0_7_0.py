@@ -9,39 +9,20 @@ That release wrote the other files of `of_b832dca5` with:
 """
 
 import json
-import lzma
-import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.process.command import LIMIT_S, TENFOLD
 from tests.process.of_3f8aeb26.commands import fields
+from tests.process.released_reports import check_released_history, report_of
 
 pytestmark = pytest.mark.long
 
 RELEASE = Path(__file__).parent / "of_b832dca5"
 
 
-def report_of(directory, *words, exit_code=0):
-    command = [*TENFOLD, *words, "--json"]
-    process = subprocess.run(command, cwd=directory, capture_output=True, text=True, timeout=LIMIT_S)
-    assert process.returncode == exit_code, process.stdout + process.stderr
-    return json.loads(process.stdout)
-
-
-def guarantees(report):
-    return {(row["name"], row["result"], row["occasions"]) for row in report["guarantees"]}
-
-
 def test_its_history_with_probes_keeps_every_result(tmp_path):
-    (tmp_path / "history.jsonl").write_bytes(lzma.decompress((RELEASE / "history.jsonl.xz").read_bytes()))
-    report = report_of(tmp_path, "chaos", "check", "history.jsonl")
-    released = json.loads((RELEASE / "verdict.json").read_text())
-    assert fields(report) >= fields(released)
-    assert guarantees(report) >= guarantees(released)
-    for name in ("verdict", "operations", "acknowledged", "acknowledged_lost", "faults"):
-        assert report[name] == released[name], name
+    check_released_history(RELEASE, tmp_path)
 
 
 def test_its_case_of_the_simulator_fails_only_with_its_bug(tmp_path):

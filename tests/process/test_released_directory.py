@@ -38,20 +38,22 @@ from tests.process.of_23879dc1 import write_directory as newer
 pytestmark = pytest.mark.long
 
 SOURCES = (
+    "of_e68c64cb/directory.tar.xz",
+    pytest.param("of_e68c64cb/cluster.backup", marks=pytest.mark.extended),
     pytest.param("of_b832dca5/directory.tar.xz", marks=pytest.mark.extended),
     pytest.param("of_b832dca5/cluster.backup", marks=pytest.mark.extended),
     pytest.param("of_9a5c75f0/directory.tar.xz", marks=pytest.mark.extended),
     pytest.param("of_9a5c75f0/cluster.backup", marks=pytest.mark.extended),
     pytest.param("of_18d9bf43/directory.tar.xz", marks=pytest.mark.extended),
     pytest.param("of_18d9bf43/cluster.backup", marks=pytest.mark.extended),
-    "of_8f1661e1/directory.tar.xz",
+    pytest.param("of_8f1661e1/directory.tar.xz", marks=pytest.mark.extended),
     pytest.param("of_8f1661e1/cluster.backup", marks=pytest.mark.extended),
     "of_23879dc1/directory.tar.xz",
     "of_23879dc1/cluster.backup",
     "of_3f8aeb26/directory.tar.xz",
 )
-since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:8], indirect=True)
-since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:10], indirect=True)
+since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:-3], indirect=True)
+since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:-1], indirect=True)
 
 
 @pytest.fixture(scope="module", params=SOURCES)

@@ -22,7 +22,7 @@ from tests.process.hosts.network import why_unavailable
 pytestmark = pytest.mark.alone
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
-RELEASES = ("b832dca5", "9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
+RELEASES = ("e68c64cb", "b832dca5", "9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 
 
@@ -55,7 +55,13 @@ def extended(*values, **options):
 @pytest.mark.parametrize(
     ("commit", "workloads"),
     [
-        pytest.param("b832dca5", "kv", id="0.7.0-keys"),
+        pytest.param("e68c64cb", "kv", id="0.8.0-keys"),
+        extended("e68c64cb", "lock queue stream blob items", id="0.8.0-native"),
+        extended("e68c64cb", "s3 redis memcached", id="0.8.0-coded-objects-and-caches"),
+        extended("e68c64cb", "sqs sns kinesis kafka elastic edge", id="0.8.0-http-and-kafka"),
+        extended("e68c64cb", "jobs postgres mongodb cassandra bank graph", id="0.8.0-databases"),
+        extended("e68c64cb", "search zookeeper", id="0.8.0-search-and-zookeeper"),
+        extended("b832dca5", "kv", id="0.7.0-keys"),
         extended("b832dca5", "lock queue stream blob items", id="0.7.0-native"),
         extended("b832dca5", "s3 sqs sns kinesis kafka elastic edge", id="0.7.0-http-and-kafka"),
         extended("b832dca5", "jobs postgres mongodb cassandra bank graph", id="0.7.0-databases"),

@@ -1,0 +1,16 @@
+"""Write `directory.tar.xz`, `cluster.backup` and `written.json` with commit e68c64cb.
+
+Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
+
+0.8.0 added no service, so they have the data of `of_8f1661e1/write_directory.py`.
+"""
+
+import sys
+from pathlib import Path
+
+from tests.process.of_8f1661e1 import write_directory as older
+from tests.process.of_23879dc1 import write_directory as base
+
+if __name__ == "__main__":
+    base.write_generation = older.write_generation
+    base.main(Path(sys.argv[1]))
