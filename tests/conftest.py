@@ -4,6 +4,7 @@ import gc
 import os
 import random
 import signal
+import zlib
 from pathlib import Path
 
 import pytest
@@ -60,10 +61,13 @@ GROUPS = {
     "bench/test_space": "commands",
     "examples/test_experiments": "commands",
 }
-"""The group of each module that starts real clusters. Other modules of tests/process are in the group `process`.
+"""The group of each module that starts real clusters. Other modules of tests/process are spread over `PROCESS_GROUPS`.
 
 The tests of one group run one after the other, because too many clusters at once would starve each other of CPU.
 """
+
+PROCESS_GROUPS = ("process-1", "process-2", "process-3")
+"""These modules mostly wait. In a single group they would run on long after all other tests have ended."""
 
 SLOW = frozenset((HERE / "slow.txt").read_text().splitlines()[1:])
 """The node ids of the files and functions whose tests are all marked `long`."""
@@ -151,11 +155,12 @@ class GroupScheduler(LoadScopeScheduling):
         *_, folder, stem = module.removesuffix(".py").split("/")
         if stem == "test_seeds":  # These sweeps share nothing, and are too slow for one worker.
             return nodeid
-        return GROUPS.get(f"{folder}/{stem}", "process" if folder == "process" else module)
+        process_group = PROCESS_GROUPS[zlib.crc32(stem.encode()) % len(PROCESS_GROUPS)]
+        return GROUPS.get(f"{folder}/{stem}", process_group if folder == "process" else module)
 
     def _assign_work_unit(self, node):
         """Start the groups first. Each takes minutes, so one that starts late would run on with a core idle."""
-        for group in sorted({*GROUPS.values(), "process"} & self.workqueue.keys()):
+        for group in sorted({*GROUPS.values(), *PROCESS_GROUPS} & self.workqueue.keys()):
             self.workqueue.move_to_end(group, last=False)
         super()._assign_work_unit(node)
 
