@@ -58,6 +58,12 @@ def test_every_slow_file_and_function_exists():
     assert [names[-1] for path, *names in listed if names and f"def {names[-1]}(" not in sources[path]] == []
 
 
+def test_no_test_of_replication_or_recovery_is_listed_as_slow():
+    """When the quick tests outgrow their budget, the details of protocols make room."""
+    protected = ("tests/node/replication/", "tests/node/test_core_services.py", "tests/node/test_lost_data.py")
+    assert [line for line in (ROOT / "tests/slow.txt").read_text().splitlines() if line.startswith(protected)] == []
+
+
 @pytest.mark.long
 def test_a_slow_file_is_long_and_the_quick_tests_do_not_import_it(tmp_path):
     """With two workers, which import the files in different orders and must still agree on the tests."""

@@ -48,7 +48,6 @@ async def test_write_none_makes_it_a_cache_and_its_stored_keys_return_with_write
             await client.set("key", write)
 
 
-@pytest.mark.long
 async def test_every_type_survives_the_crash_of_the_leader():
     async with asyncio.timeout(60), DurableWorld() as world:
         leader, other, _ = leader_and_others(world)
@@ -68,7 +67,6 @@ async def test_every_type_survives_the_crash_of_the_leader():
         assert await client.dbsize() == 8
 
 
-@pytest.mark.long
 async def test_a_write_whose_reply_dies_with_the_leader_takes_effect_once(monkeypatch):
     async with asyncio.timeout(60), DurableWorld() as world:
         leader, other, _ = leader_and_others(world)
