@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
 from io import BufferedReader, BytesIO, TextIOWrapper
 from pathlib import Path
@@ -16,6 +15,7 @@ import psutil
 
 from tenfold import compose
 from tenfold.client.cli.output import run_app
+from tests.waiting import eventually
 
 REPOSITORY = Path(__file__).parents[2]
 TENFOLD = [sys.executable, "-m", "tenfold"]
@@ -127,7 +127,4 @@ def cluster_pids(directory):
 
 def wait_until(condition, problem):
     """Poll until `condition()` is true. Fail with the message `problem` after LIMIT_S."""
-    deadline = time.monotonic() + LIMIT_S
-    while not condition():
-        assert time.monotonic() < deadline, problem
-        time.sleep(0.01)
+    eventually(condition, LIMIT_S, problem)

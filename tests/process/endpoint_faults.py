@@ -15,15 +15,6 @@ HOUR = "1h"
 SLOW_S = 0.2
 
 
-def eventually(condition, timeout_s=60):
-    """Return the first true result of `condition`."""
-    deadline = time.monotonic() + timeout_s
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "the condition was not met in time"
-        time.sleep(0.02)
-    return result
-
-
 def seconds_for(action):
     started_at = time.monotonic()
     action()

@@ -26,7 +26,7 @@ from redis.retry import Retry
 
 from tenfold import SyncClient
 from tests.node.protocols.gcs.gcs_client import storage_client
-from tests.process.endpoint_faults import eventually
+from tests.waiting import eventually
 
 TIMEOUT_S = 60
 NAME = "things"

@@ -21,9 +21,10 @@ from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.faults.rule import Rule
 from tenfold.node.faults import late_writes
 from tests.node.protocols.postgres.sessions import SESSIONS
-from tests.process.endpoint_faults import HOUR, aws_error, eventually
+from tests.process.endpoint_faults import HOUR, aws_error
 from tests.process.gates import open_gate
 from tests.process.protocol_drivers import DRIVERS
+from tests.waiting import eventually
 
 NAMES = ["a", "b", "c", "d"]
 

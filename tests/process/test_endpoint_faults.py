@@ -20,7 +20,8 @@ from redis.retry import Retry
 from tenfold.client.sync import SyncClient
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.errors import TenfoldError
-from tests.process.endpoint_faults import HOUR, SLOW_S, aws_error, eventually, hit_requests, request_counts, seconds_for
+from tests.process.endpoint_faults import HOUR, SLOW_S, aws_error, hit_requests, request_counts, seconds_for
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.long
 

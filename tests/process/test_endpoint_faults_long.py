@@ -9,7 +9,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from psycopg.pq import TransactionStatus
 
 from tenfold.client.sync_cluster import SyncLocalCluster
-from tests.process.endpoint_faults import SLOW_S, aws_error, eventually, hit_requests, seconds_for
+from tests.process.endpoint_faults import SLOW_S, aws_error, hit_requests, seconds_for
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.long
 

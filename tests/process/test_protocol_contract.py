@@ -14,9 +14,10 @@ from tenfold import SyncClient, SyncLocalCluster
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.targets import PROTOCOL_NAMES, behaviours_of, operations_for
 from tenfold.cluster.protocols import CATALOGUES, Login
-from tests.process.endpoint_faults import SLOW_S, eventually, request_counts, seconds_for
+from tests.process.endpoint_faults import SLOW_S, request_counts, seconds_for
 from tests.process.gates import open_gate
 from tests.process.protocol_drivers import DRIVERS
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.long
 

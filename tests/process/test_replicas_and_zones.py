@@ -9,8 +9,8 @@ import pytest
 from tenfold import Client, LocalCluster
 from tests.chaos.selftest.sim.zone_world import ZONE_RTT, ZONES, simulated_put_ms
 from tests.process.command import run_json, tenfold
-from tests.process.endpoint_faults import eventually
 from tests.process.protocol_drivers import Sqs
+from tests.waiting import eventually
 
 
 @pytest.mark.long

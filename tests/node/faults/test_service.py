@@ -11,6 +11,7 @@ from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.faults.service import FaultService
 from tenfold.node.faults.table import FaultTable, Request
+from tests.waiting import until
 
 ADDRESSES = {node: node for node in ("n1", "n2", "n3")}
 SEND = Request("sqs", "SendMessage", ["orders"], is_write=True)
@@ -63,12 +64,6 @@ async def nodes():
     yield nodes
     for task in nodes.tasks.values():
         task.cancel()
-
-
-async def until(condition):
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 async def test_first_and_skip_are_exact_for_concurrent_requests_at_all_nodes(nodes):

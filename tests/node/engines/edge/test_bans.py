@@ -13,6 +13,7 @@ from tenfold.node.engines.edge import bans
 from tenfold.node.protocols.edge.endpoint import ConfigurationFollower
 from tests.client.fake_cluster import FakeCluster, Fault
 from tests.node.protocols.edge.harness import Harness, HttpClient, Origin
+from tests.waiting import until
 
 OFFENDER = "127.0.2.7"
 FIREWALL = {
@@ -20,12 +21,6 @@ FIREWALL = {
     "trusted_proxies": "127.0.0.1",
     "ban": {"after": 3, "within_s": 3600, "for_s": 7200},
 }
-
-
-async def eventually(condition):
-    async with asyncio.timeout(30):
-        while not await condition():
-            await asyncio.sleep(0.005)
 
 
 class Edges:
@@ -54,14 +49,14 @@ class Edges:
         async def is_settled():
             return not any(node.edge.policies.bans._is_storing for node in self.nodes)
 
-        await eventually(is_settled)
+        await until(is_settled)
 
     async def wait_for_status(self, status, **client):
         async def all_agree():
             responses = [await node.request("/", **(client or {"source_ip": OFFENDER})) for node in self.nodes]
             return all(response[0] == status for response in responses)
 
-        await eventually(all_agree)
+        await until(all_agree)
 
     async def banned(self):
         return [ban.client for ban in await self.client.edge.bans()]

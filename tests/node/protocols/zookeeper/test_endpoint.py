@@ -12,7 +12,7 @@ from tenfold.node.engines.zookeeper.model import Error, Event, Op
 from tenfold.node.protocols.zookeeper import wire
 from tests.node.protocols.zookeeper.frames import OPEN, TIMEOUT_S, create, encode, multi, set_watches
 from tests.process.command import run_text, tenfold
-from tests.process.endpoint_faults import eventually
+from tests.waiting import eventually
 
 
 def test_kazoo_sees_a_member_leave(start_kazoo):

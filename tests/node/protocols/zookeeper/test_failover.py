@@ -10,7 +10,7 @@ import pytest
 from tenfold import SyncLocalCluster
 from tenfold.node.engines.zookeeper.model import STAT, Event, Op, Stat
 from tests.node.protocols.zookeeper.frames import TIMEOUT_S, create, multi
-from tests.process.endpoint_faults import eventually
+from tests.waiting import eventually
 
 pytestmark = pytest.mark.long
 
