@@ -4,16 +4,26 @@ The state engine is the node's RocksDB database. It records a delete as a tombst
 tombstone until compaction has removed it. That takes about a microsecond per deleted key, during which the event loop
 is blocked.
 
+A gap's *bounds* are the keys on either side of it. Writing into a gap splits it, and deleting a bound widens it. Both
+cost about as much as the write itself: a gap that would be dearer to keep is forgotten, and the next scan finds it.
+
 Invariant: no key exists inside a remembered gap. Forgetting a gap is always safe.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Sequence
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Callable, Collection, Sequence
+from itertools import pairwise
+from operator import attrgetter
 from typing import NamedTuple
 
-GAPS_MAX = 256
+GAPS_MAX = 512
+SPLITS_MAX = 32
+"""If a batch writes more keys than this into a gap, only the parts before and after all of them are kept."""
+
+Seek = Callable[[bytes], bytes | None]
+"""Returns the nearest key on one side of its argument, or None if too many tombstones lie in between."""
 
 
 class Gap(NamedTuple):
@@ -24,59 +34,65 @@ class Gap(NamedTuple):
 
 
 class KeyGaps:
-    """The known gaps of one engine, in key order. They do not overlap.
+    """The known gaps of one engine, in key order. They do not overlap."""
 
-    `first_from` returns the first key at or after its argument, and `last_until` the last key at or before it. If there
-    is none, `first_from` returns a value above all keys, and `last_until` a value below all keys.
-    """
-
-    def __init__(self, first_from: Callable[[bytes], bytes], last_until: Callable[[bytes], bytes]) -> None:
+    def __init__(self) -> None:
         self.gaps: list[Gap] = []
-        self._oldest_first: list[Gap] = []  # The same gaps, in the order in which they were recorded.
-        self._first_from = first_from
-        self._last_until = last_until
+        self._oldest_first: dict[Gap, None] = {}  # The same gaps, in the order in which they were recorded.
 
-    def record_around(self, deleted_key: bytes) -> None:
-        """Find and remember the gap around a key that has just been deleted. It replaces the gaps that it overlaps."""
-        if any(gap.low < deleted_key < gap.high for gap in self.gaps):
-            return
-        below = next((gap for gap in reversed(self.gaps) if gap.high <= deleted_key), None)
-        above = next((gap for gap in self.gaps if gap.low >= deleted_key), None)
-        # Searching from the neighbouring gaps towards the key avoids stepping over their tombstones again.
-        if below is not None and self._first_from(below.high) > deleted_key:
-            low = below.low  # No key is left between that gap and the deleted key, so the new gap includes it.
-        else:
-            low = self._last_until(deleted_key)
-        if above is not None and self._last_until(above.low) < deleted_key:
-            high = above.high  # Likewise, the new gap includes the one above.
-        else:
-            high = self._first_from(deleted_key)
-        others = [gap for gap in self._oldest_first if gap.high <= low or gap.low >= high]
-        self._keep([*others, Gap(low, high)])
+    def add(self, gap: Gap) -> None:
+        """Remember a gap in place of those that it overlaps, and forget the oldest if there are too many."""
+        for overlapped in self.overlapping(*gap):
+            self._remove(overlapped)
+        insort(self.gaps, gap)
+        self._oldest_first[gap] = None
+        if len(self.gaps) > GAPS_MAX:
+            self._remove(next(iter(self._oldest_first)))
 
-    def exclude(self, sorted_keys: Sequence[bytes]) -> None:
-        """Shrink the gaps so that they contain none of these keys, which have just been written."""
-        remaining: list[Gap] = []
-        for gap in self._oldest_first:
-            first = bisect_right(sorted_keys, gap.low)
-            end = bisect_left(sorted_keys, gap.high)
-            if first == end:
-                remaining.append(gap)
-            else:  # Keep the parts before the first and after the last of the keys inside the gap.
-                remaining += (Gap(gap.low, sorted_keys[first]), Gap(sorted_keys[end - 1], gap.high))
-        self._keep(remaining)
+    def _remove(self, gap: Gap) -> None:
+        del self.gaps[bisect_left(self.gaps, gap)]
+        del self._oldest_first[gap]
+
+    def split(self, sorted_keys: Sequence[bytes], is_worth_keeping: Callable[[Gap], bool]) -> None:
+        """Split the gaps at these keys, which have just been written."""
+        parts: list[Gap] = []
+        for gap in list(self.gaps):
+            inside = sorted_keys[bisect_right(sorted_keys, gap.low) : bisect_left(sorted_keys, gap.high)]
+            if not inside:
+                continue
+            self._remove(gap)
+            if len(inside) <= SPLITS_MAX:
+                parts += map(Gap._make, pairwise([gap.low, *inside, gap.high]))
+            else:
+                parts += (Gap(gap.low, inside[0]), Gap(inside[-1], gap.high))
+        for part in filter(is_worth_keeping, parts):
+            self.add(part)
+
+    def widen(self, deleted_keys: Collection[bytes], key_before: Seek, key_after: Seek) -> None:
+        """Move each bound that has just been deleted to the nearest key beyond it."""
+        affected: list[Gap] = []
+        for gap in [gap for gap in self.gaps if gap.low in deleted_keys or gap.high in deleted_keys]:
+            self._remove(gap)
+            joins_previous = affected and affected[-1].high == gap.low and gap.low in deleted_keys
+            affected.append(Gap(affected.pop().low, gap.high) if joins_previous else gap)
+        for gap in affected:
+            low = key_before(gap.low) if gap.low in deleted_keys else gap.low
+            high = key_after(gap.high) if gap.high in deleted_keys else gap.high
+            if low is not None and high is not None:
+                self.add(Gap(low, high))
 
     def clear(self) -> None:
-        self._keep([])
+        self.gaps.clear()
+        self._oldest_first.clear()
 
-    def _keep(self, oldest_first: list[Gap]) -> None:
-        """Replace the gaps, and forget the oldest if there are too many."""
-        self._oldest_first = oldest_first[-GAPS_MAX:]
-        self.gaps = sorted(self._oldest_first)
+    def reaching(self, position: bytes) -> Gap | None:
+        """Return the gap with low < position <= high, if it is known."""
+        index = bisect_left(self.gaps, position, key=attrgetter("high"))
+        return self.gaps[index] if index < len(self.gaps) and self.gaps[index].low < position else None
 
     def overlapping(self, start: bytes, end: bytes) -> list[Gap]:
         """Return the gaps that overlap the range [start, end), in key order."""
         gaps = self.gaps
-        first = bisect_right(gaps, start, key=lambda gap: gap.high)
-        after_last = bisect_left(gaps, end, key=lambda gap: gap.low)
+        first = bisect_right(gaps, start, key=attrgetter("high"))
+        after_last = bisect_left(gaps, end, key=attrgetter("low"))
         return gaps[first:after_last]

@@ -14,8 +14,7 @@ Corrupt data is never returned. Every block is verified when read, a scan distin
 after the first corruption every call raises StateDamaged. The node then calls `move_damaged_engine` and starts with
 an empty state.
 
-A "gap" is a range of keys that is known to hold nothing but the tombstones of deleted keys. Scans jump over gaps,
-because stepping over the tombstones is slow. "Garbage" is the disk space that deleted data still occupies.
+"Garbage" is the disk space that deleted data still occupies.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ import os
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from itertools import groupby, pairwise
+from itertools import pairwise
 from pathlib import Path
 
 import rocksdict
@@ -38,9 +37,8 @@ from tenfold.node.storage import compaction
 from tenfold.node.storage.disk import FULL, fsync_directory
 from tenfold.node.storage.failpoints import failpoint
 from tenfold.node.storage.identity import STATE, Identity, read_identity
-from tenfold.node.storage.key_gaps import Gap, KeyGaps
-from tenfold.node.storage.layout import service_prefix
 from tenfold.node.storage.manifest import find_manifest_problem
+from tenfold.node.storage.scanner import KEY_SPACE_END, Scanner
 from tenfold.node.storage.scrub import Scrubber
 from tenfold.node.storage.threads import Threads
 
@@ -63,10 +61,6 @@ DISK_FULL_MARKERS = tuple(os.strerror(number) for number in FULL)
 
 LEVEL_ZERO_FILES_MAX = 8  # this many level-0 files start a compaction
 BLOOM_BITS_PER_KEY = 10  # about 1% false positives
-KEY_SPACE_END = b"\xff" * 8  # above every key that the node writes
-GAP_DELETES_MIN = 128  # this many deletes of one service in one batch start a search for a gap
-UNSCANNED_SERVICES = (b"feed/", b"session/", b"txn/")
-"""The services in which no gaps are recorded. They delete all the time, but no request scans the deleted ranges."""
 COMPACTION_CHECK_S = 1.0
 
 log = structlog.get_logger("state")
@@ -137,7 +131,7 @@ class RocksState:
         self._failure_type: type[StorageFailed] = StorageFailed
         self._deferred_deletes: list[tuple[bytes, bytes]] = []  # the (start, end) ranges that a stall has held back
         self._open = True
-        self._gaps = KeyGaps(self._first_key_from, self._last_key_until)
+        self._scanner = Scanner(self._engine, partial(self._record_failure, "scan"))
         self._compaction_thread = Threads(1, "state-compaction")
         try:
             self._compaction_policy = compaction.CompactionPolicy(compaction.estimate_stored_garbage(self._engine))
@@ -175,92 +169,7 @@ class RocksState:
         The range is start <= key < end, in descending order with `reverse`.
         """
         self._check_usable()
-        cursor = self._engine.iter()
-        if self._gaps.gaps and (gaps := self._gaps.overlapping(start, end)):
-            if reverse:
-                return self._skip_backward(cursor, start, end, gaps)
-            return self._skip_forward(cursor, start, end, gaps)
-        if reverse:
-            return self._scan_backward(cursor, start, end)
-        return self._scan_forward(cursor, start, end)
-
-    def _skip_forward(
-        self, cursor: rocksdict.RdictIter, start: bytes, end: bytes, gaps: Sequence[Gap]
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs in ascending order, jumping over `gaps`, which overlap the range and are in key order.
-
-        A gap lies strictly between its keys `low` and `high`. The scan stops as soon as it has yielded `low`, because
-        one more step would walk over all the tombstones. It then seeks to `high`.
-        """
-        remaining_start = start
-        for gap in gaps:
-            if remaining_start <= gap.low:
-                # The end of a range is excluded, so it must lie beyond `gap.low` for that key to be yielded.
-                for key, value in self._scan_forward(cursor, remaining_start, min(gap.high, end)):
-                    yield key, value
-                    if key == gap.low:
-                        break
-            remaining_start = gap.high
-        if remaining_start < end:
-            yield from self._scan_forward(cursor, remaining_start, end)
-
-    def _skip_backward(
-        self, cursor: rocksdict.RdictIter, start: bytes, end: bytes, gaps: Sequence[Gap]
-    ) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs in descending order, jumping from each gap's `high` to its `low`. See `_skip_forward`."""
-        remaining_end = end
-        for gap in reversed(gaps):
-            if remaining_end > gap.high:
-                # The start of a range is included. `gap.high` is above `start`, because the gap overlaps the range.
-                for key, value in self._scan_backward(cursor, gap.high, remaining_end):
-                    yield key, value
-                    if key == gap.high:
-                        break
-            remaining_end = gap.low + b"\0"  # The smallest key above `gap.low`.
-        if start < remaining_end:
-            yield from self._scan_backward(cursor, start, remaining_end)
-
-    def _first_key_from(self, key: bytes) -> bytes:
-        """Return the first key at or after `key`, or KEY_SPACE_END if there is none."""
-        pairs = self._scan_forward(self._engine.iter(), key, KEY_SPACE_END)
-        return next((first_key for first_key, _ in pairs), KEY_SPACE_END)
-
-    def _last_key_until(self, key: bytes) -> bytes:
-        """Return the last key at or before `key`, or b"" if there is none."""
-        pairs = self._scan_backward(self._engine.iter(), b"", key + b"\0")
-        return next((last_key for last_key, _ in pairs), b"")
-
-    def _scan_forward(self, cursor: rocksdict.RdictIter, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs in ascending order.
-
-        In rocksdict 0.3.29, a cursor that hit corruption looks like one at the end, and only `status` reveals it
-        (`items` never does). The bounds of ReadOptions are unusable, because their memory is freed while the iterator
-        is alive.
-        """
-        try:
-            # Forward scans are frequent, so the methods are looked up only once.
-            key_of = cursor.key
-            value_of = cursor.value
-            forward = cursor.next
-            cursor.seek(start)
-            while (key := key_of()) is not None and key < end:
-                yield key, value_of()
-                forward()
-            cursor.status()
-        except Exception as error:
-            raise self._record_failure("scan", error) from error
-
-    def _scan_backward(self, cursor: rocksdict.RdictIter, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the pairs in descending order, with the same precautions as `_scan_forward`."""
-        try:
-            cursor.seek_for_prev(end)
-            while (key := cursor.key()) is not None and key >= start:
-                if key != end:  # The seek may land on `end` itself, which the range excludes.
-                    yield key, cursor.value()
-                cursor.prev()
-            cursor.status()
-        except Exception as error:
-            raise self._record_failure("scan", error) from error
+        return self._scanner.scan(start, end, reverse=reverse)
 
     def write(self, batch: Mapping[bytes, bytes | None]) -> bool:
         """Write one atomic batch, in which None deletes a key, and update the garbage estimate and the gaps.
@@ -284,10 +193,10 @@ class RocksState:
             return False
         failpoint("state.written")
         self._compaction_policy.garbage_bytes += garbage_bytes
-        if self._gaps.gaps:
-            self._gaps.exclude(sorted(batch.keys() - deleted_keys))
-        if len(deleted_keys) >= GAP_DELETES_MIN:
-            self._record_gaps(deleted_keys)
+        try:
+            self._scanner.note_write(batch, deleted_keys, garbage_bytes)
+        except Exception as error:
+            raise self._record_failure("scan", error) from error
         return True
 
     def _estimate_deleted_bytes(self, keys: Sequence[bytes]) -> int:
@@ -296,16 +205,6 @@ class RocksState:
             return compaction.estimate_deleted_bytes(self._engine, keys)
         except Exception as error:
             raise self._record_failure("read", error) from error
-
-    def _record_gaps(self, deleted_keys: list[bytes]) -> None:
-        """Look for a gap in each service of each shard in which a batch has deleted many keys, which are sorted.
-
-        Only the gap around the median key is recorded. If the deleted keys were contiguous, it covers them all.
-        """
-        for prefix, group in groupby(deleted_keys, key=service_prefix):
-            keys = list(group)
-            if len(keys) >= GAP_DELETES_MIN and not prefix.endswith(UNSCANNED_SERVICES):
-                self._gaps.record_around(keys[len(keys) // 2])
 
     def _new_batch(self) -> rocksdict.WriteBatch:
         """Return a batch that starts with the range deletes deferred by a stall, so that no write overtakes them."""
@@ -316,6 +215,7 @@ class RocksState:
 
     def _try_write(self, rows: rocksdict.WriteBatch) -> bool:
         """Write a batch from `_new_batch`, which completes the deferred deletes. Return False on a stall."""
+        self._scanner.release_cursor()
         try:
             self._engine.write(rows, self._write_options)
         except Exception as error:
@@ -344,6 +244,7 @@ class RocksState:
         while True:
             await wait_until_due(COMPACTION_CHECK_S)
             self._check_usable()
+            self._scanner.release_cursor()  # It would keep files that RocksDB has replaced.
             bytes_before = compaction.table_bytes(self._engine)
             if policy.has_enough_garbage(now(), bytes_before) and compaction.has_space_to_compact(self._path):
                 break
@@ -354,9 +255,10 @@ class RocksState:
                 await self._compaction_thread.run(compaction.compact, self._engine, start, end)
         except Exception as error:
             raise self._record_failure("compact", error) from error
+        self._scanner.release_cursor()
         # The tombstones are gone, so the gaps are useless, unless many keys were deleted during the compaction.
         if policy.garbage_bytes < compaction.QUIET_GROWTH_BYTES:
-            self._gaps.clear()
+            self._scanner.gaps.clear()
         log.info("state compacted", bytes_before=bytes_before, bytes_after=compaction.table_bytes(self._engine))
 
     async def flush(self) -> None:
@@ -393,6 +295,7 @@ class RocksState:
         """
         if self._open:
             self._open = False
+            self._scanner.release_cursor()
             self._thread.close()
             self._compaction_thread.close()
             self._failure = self._failure or f"{self._path}: closed"
@@ -429,7 +332,7 @@ class RocksSnapshot:
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         self._state._check_usable()
         assert self._cursor is not None, "the snapshot is closed"
-        yield from self._state._scan_forward(self._cursor, start, end)
+        yield from self._state._scanner.scan_forward(self._cursor, self._cursor, start, end)
 
     def close(self) -> None:
         self._cursor = None

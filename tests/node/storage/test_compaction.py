@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tenfold.node.storage import compaction, rocks_state
+from tenfold.node.storage import compaction, key_gaps, rocks_state, scanner
 from tenfold.node.storage.compaction import MIB, CompactionPolicy
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.layout import data_prefix
@@ -30,7 +30,9 @@ def key(number):
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.long
 def test_scans_that_skip_gaps_return_what_a_model_returns(state, monkeypatch, seed):
-    monkeypatch.setattr(rocks_state, "GAP_DELETES_MIN", 1)
+    monkeypatch.setattr(scanner, "GAP_DELETES_MIN", 1 + seed)
+    monkeypatch.setattr(key_gaps, "SPLITS_MAX", 3)
+    state._scanner._limited_options.set_max_skippable_internal_keys(1 + 4 * seed)
     choices = random.Random(seed)
     model = {}
     scans_with_gaps = 0
@@ -42,25 +44,60 @@ def test_scans_that_skip_gaps_return_what_a_model_returns(state, monkeypatch, se
         start, end = key(choices.randrange(40)), key(choices.randrange(20, 70))
         reverse = choices.random() < 0.5
         expected = sorted((pair for pair in model.items() if start <= pair[0] < end and pair[1]), reverse=reverse)
-        scans_with_gaps += bool(state._gaps.overlapping(start, end))
+        scans_with_gaps += bool(state._scanner.gaps.overlapping(start, end))
+        if choices.random() < 0.5:
+            assert list(state.scan(start, end, reverse=reverse)) == expected
         scan = state.scan(start, end, reverse=reverse)
         assert state.write(batch)  # A scan shows the engine as it was when the scan was created.
         model.update(batch)
+        if choices.random() < 0.05:
+            state.delete_range(key(first), key(first + 10))
+            model.update(dict.fromkeys(map(key, range(first, first + 10))))
         assert list(scan) == expected
     assert scans_with_gaps > 200
 
 
+@pytest.fixture
+def crossings(state, monkeypatch):
+    """Counts how often a scan meets many tombstones in a row."""
+    cross = Mock(wraps=state._scanner._cross)
+    monkeypatch.setattr(state._scanner, "_cross", cross)
+    yield cross
+    cross.reset_mock()  # A recorded cursor would keep the engine open.
+
+
+def numbers(state, reverse=False):
+    return sorted(int(name.removeprefix(PREFIX)) for name, _ in state.scan(PREFIX, key(9999), reverse=reverse))
+
+
 @pytest.mark.parametrize("descending", [False, True])
-def test_a_scan_does_not_step_over_the_tombstones_of_an_emptied_range(state, descending):
+def test_no_scan_steps_over_the_tombstones_of_a_bulk_delete(state, crossings, descending):
     state.write({key(number): b"value" for number in range(2002)})
     for first in sorted(range(1, 2001, 500), reverse=descending):
         state.write(dict.fromkeys(map(key, range(first, first + 500))))
-    cursor = Mock(wraps=state._engine.iter())
-    gaps = state._gaps.overlapping(PREFIX, key(9999))
-    assert gaps == [(key(0), key(2001))]
-    assert [pair[0] for pair in state._skip_forward(cursor, PREFIX, key(9999), gaps)] == [key(0), key(2001)]
-    assert [call.args[0] for call in cursor.seek.call_args_list] == [PREFIX, key(2001)]
-    assert cursor.next.call_count == 1, "only from the last key to the end"
+    assert numbers(state) == numbers(state, reverse=True) == [0, 2001]
+    assert crossings.call_count == 0
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+def test_only_one_scan_steps_over_the_tombstones_of_scattered_deletes(state, crossings, reverse):
+    state.write({key(number): b"value" for number in range(1004)})
+    for first in range(2, 22):
+        state.write(dict.fromkeys(map(key, range(first, 1002, 20))))
+    assert numbers(state, reverse) == [0, 1, 1002, 1003]
+    state.write({key(300): b"short-lived", key(600): b"short-lived"})
+    assert numbers(state, reverse) == [0, 1, 300, 600, 1002, 1003]
+    state.write(dict.fromkeys(map(key, [1, 300, 600, 1002])))
+    assert numbers(state, reverse) == [0, 1003]
+    assert crossings.call_count == 1
+
+
+def test_appends_behind_a_gap_add_no_gaps(state):
+    state.write({key(number): b"value" for number in range(200)})
+    state.write(dict.fromkeys(map(key, range(200))))
+    for number in range(200, 220):
+        state.write({key(number): b"value"})
+    assert len(state._scanner.gaps.gaps) == 1
 
 
 def directory_mib(directory):
