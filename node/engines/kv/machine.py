@@ -74,6 +74,12 @@ _NUMBER_MAX = 2**63 - 1
 _NO_EXPIRY = 0
 _ITEM_OVERHEAD_BYTES = 24  # The most that an item's protobuf tags, lengths and version add to an answer.
 
+_LARGE_RECORD_DIVISOR = 64
+"""A record is large if it exceeds `value_bytes_max` divided by this number."""
+_CACHED_HEADERS_MAX = 16_384
+_SKIPPED_VALUES_FACTOR = 4
+"""A page without values must still read them. It ends after this multiple of `scan_bytes_max`."""
+
 Record = tuple[int, int, bytes]
 """(version, expiry in shard time or 0, value). A plain tuple, because one is built for every key that is read."""
 
@@ -95,6 +101,11 @@ def decode(record: bytes) -> Record:
     record_format, version, expires_ms = _EXPIRING_HEADER.unpack_from(record)
     assert record_format == _EXPIRING, f"record format {record_format} is unknown"
     return version, expires_ms, record[_EXPIRING_HEADER.size :]
+
+
+def _decode_header(record: bytes) -> tuple[int, int]:
+    """Return a record's version and expiry time, without copying its value."""
+    return decode(record[: _EXPIRING_HEADER.size])[:2]
 
 
 def scan_records(view: ReadView) -> Iterator[tuple[bytes, bytes]]:
@@ -155,15 +166,20 @@ class KvMachine:
         self._limits = limits
         self._earliest_expiry_ms: int | None = None  # A lower bound of the times in the expiry index.
         self.range_counts = RangeCounts(_DATA_PREFIX, _DATA_END, min(RANGE_KEYS_MAX, limits.scan_count_keys_max))
+        self._large_record_bytes = _EXPIRING_HEADER.size + limits.value_bytes_max // _LARGE_RECORD_DIVISOR
+        # The versions and expiry times of the large records that were written since `load`. Without them, one entry
+        # that deletes or expires a thousand keys could read a gigabyte.
+        self._large_headers: dict[bytes, tuple[int, int]] = {}
 
     def load(self, view: View) -> None:
-        """Forget the cached counts, and read the earliest expiry time."""
+        """Forget what is cached, and read the earliest expiry time."""
         self.range_counts.clear()
-        self._load_earliest_expiry(view)
+        self._large_headers.clear()
+        self._load_earliest_expiry(view, from_ms=0)
 
-    def _load_earliest_expiry(self, view: View) -> None:
-        """Set `_earliest_expiry_ms` from the first entry of the expiry index, or to None if the index is empty."""
-        times = (_expiry_time_of(expiry_key) for expiry_key, _ in view.scan(_EXPIRY_PREFIX, _EXPIRY_END))
+    def _load_earliest_expiry(self, view: View, from_ms: int) -> None:
+        """Set `_earliest_expiry_ms` from the first entry of the expiry index, which has none before `from_ms`."""
+        times = (_expiry_time_of(expiry_key) for expiry_key, _ in view.scan(_expiry_key(from_ms), _EXPIRY_END))
         self._earliest_expiry_ms = next(times, None)
 
     def parse(self, body: bytes) -> KvCommand | PlainPuts:
@@ -176,14 +192,27 @@ class KvMachine:
     # -- commands ------------------------------------------------------------------------------------------------------
 
     def apply(self, command: KvCommand | PlainPuts, stamp: Stamp, view: View) -> KvResult | None:
-        """Apply a batch or a transaction, and invalidate the cached key counts. A batch of plain puts has no result."""
-        if not self.range_counts.is_in_use:
-            return self._apply_command(command, stamp, view)
+        """Apply a batch or a transaction. A batch of plain puts has no result."""
         first_change = len(stamp.changes)
         result = self._apply_command(command, stamp, view)
-        changed_keys = map(itemgetter(0), stamp.changes[first_change:])
-        self.range_counts.invalidate(changed_keys)
+        self._update_caches(stamp.changes[first_change:])
         return result
+
+    def _update_caches(self, changes: list[tuple[bytes, bytes]]) -> None:
+        """Bring the cached counts and headers up to date with the events of a command or a pulse."""
+        if self.range_counts.is_in_use:
+            self.range_counts.invalidate(map(itemgetter(0), changes))
+        headers = self._large_headers
+        large_bytes = self._large_record_bytes
+        for key, event in changes:
+            if headers:
+                headers.pop(key, None)
+            if len(event) > large_bytes and len(headers) < _CACHED_HEADERS_MAX:
+                headers[key] = _decode_header(event)
+
+    def _read_header(self, key: bytes, view: ReadView | _WriteBuffer) -> tuple[int, int]:
+        """Return the version and the expiry time of a key that the current command has not changed."""
+        return self._large_headers.get(key) or _read(key, view)[:2]
 
     def _apply_command(self, command: KvCommand | PlainPuts, stamp: Stamp, view: View) -> KvResult | None:
         """Write to the view, and add each changed key to `stamp.changes`.
@@ -245,11 +274,12 @@ class KvMachine:
         new_expires_ms = (stamp.time_ms + op.ttl_ms) if op.ttl_ms else _NO_EXPIRY
         if kind == KvOp.PUT:  # A put reads nothing, so any old entry in the expiry index stays until a pulse.
             return self._write(key, op.value, new_expires_ms, _NO_EXPIRY, stamp, view)
-        version, expires_ms, value = _read(key, view)
         if kind == KvOp.GET:
+            version, _, value = _read(key, view)
             return KvOpResult(found=version > 0, version=version, value=value)
         if kind == KvOp.INCREMENT:
-            return self._increment(op, (version, expires_ms, value), new_expires_ms, stamp, view)
+            return self._increment(op, _read(key, view), new_expires_ms, stamp, view)
+        version, expires_ms = self._read_header(key, view)
         # Of the remaining kinds, COMPARE_AND_SET and COMPARE_AND_DELETE require a version, and DELETE does not.
         if kind != KvOp.DELETE and version != op.expected_version:
             return KvOpResult(code=Code.VERSION_MISMATCH, version=version)
@@ -345,20 +375,22 @@ class KvMachine:
                 return KvAnswer(count=count)
             return KvAnswer(count=count, more=True, next=next_key.removeprefix(_DATA_PREFIX))
 
-        # Go through the keys one by one. A count does this too, but has no limit on bytes and returns no items.
+        # Go through the keys one by one. A count does this too, but returns no items.
         answer = KvAnswer()
         returns_items = not scan.count_only
         keys_max = self._limits.scan_keys_max if returns_items else self._limits.scan_count_keys_max
         if scan.limit:
             keys_max = min(scan.limit, keys_max)
         bytes_left = self._limits.scan_bytes_max
+        read_bytes_left = _SKIPPED_VALUES_FACTOR * bytes_left
         previous_key = b""
         for keys_taken, (stored_key, record) in enumerate(view.scan(start, end, reverse=scan.reverse)):
             key = stored_key[_DATA_PREFIX_BYTES:]
             if returns_items:
                 value_bytes = 0 if scan.keys_only else len(record)
                 bytes_left -= len(key) + value_bytes + _ITEM_OVERHEAD_BYTES
-            is_page_full = keys_taken == keys_max or (bytes_left < 0 and keys_taken > 0)
+            is_page_full = keys_taken == keys_max or (bytes_left < 0 and keys_taken > 0) or read_bytes_left < 0
+            read_bytes_left -= len(record)
             if is_page_full:
                 answer.more = True
                 answer.next = previous_key if scan.reverse else key  # An end is exclusive, a start inclusive.
@@ -379,17 +411,22 @@ class KvMachine:
 
     def pulse(self, stamp: Stamp, view: View) -> None:
         """Process up to `pulse_keys_max` due entries of the expiry index, and delete the keys that have expired."""
-        due = view.scan(_EXPIRY_PREFIX, _expiry_key(stamp.time_ms + 1))
+        from_ms = self._earliest_expiry_ms  # Starting here avoids the tombstones of the entries that have expired.
+        if from_ms is None:
+            return
+        expired = []
+        due = view.scan(_expiry_key(from_ms), _expiry_key(stamp.time_ms + 1)) if from_ms <= stamp.time_ms else ()
         for expiry_key, _ in list(islice(due, self._limits.pulse_keys_max)):
             view.delete(expiry_key)
             key = expiry_key[_EXPIRY_KEY_HEADER.size :]
-            _, expires_ms, _ = _read(key, view)
-            if expires_ms == _expiry_time_of(expiry_key):  # Otherwise a later put has made this entry stale.
+            from_ms = _expiry_time_of(expiry_key)
+            _, expires_ms = self._read_header(key, view)
+            if expires_ms == from_ms:  # Otherwise a later put has made this entry stale.
                 view.delete(_DATA_PREFIX + key)
-                stamp.changes.append((key, _EXPIRED))
-                if self.range_counts.is_in_use:
-                    self.range_counts.invalidate((key,))
-        self._load_earliest_expiry(view)
+                expired.append((key, _EXPIRED))
+        stamp.changes += expired
+        self._update_caches(expired)
+        self._load_earliest_expiry(view, from_ms)
 
     def keys_due(self, view: ReadView, now_ms: int) -> list[bytes]:
         """Return the keys whose entries in the expiry index are due at `now_ms`.
@@ -442,6 +479,8 @@ class KvMachine:
             if expires_ms:
                 is_indexed = view.get(_expiry_key(expires_ms, key)) is not None
                 assert is_indexed, f"{key!r}: the entry in the expiry index is missing"
+        for key, header in self._large_headers.items():
+            assert header == _read(key, view)[:2], f"{key!r}: the cached header is outdated"
         earliest_ms = self._earliest_expiry_ms
         for stored_key, _ in view.scan(b"", b""):
             assert stored_key[:1] in (_DATA_PREFIX, _EXPIRY_PREFIX), f"{stored_key!r}: unknown kind of key"

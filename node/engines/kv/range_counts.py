@@ -10,13 +10,17 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Iterable
-from itertools import accumulate, islice
+from itertools import accumulate
 from typing import NamedTuple
 
 from tenfold.cluster.ports import ReadView
 
 RANGE_KEYS_MAX = 128
 """The most keys that a range holds when its count is cached."""
+RANGE_BYTES_MAX = 1024 * 1024
+"""A range also ends after this many bytes of values, because a scan cannot avoid reading them."""
+BYTES_PER_READ = 1024
+"""Reading this many bytes of values takes about as long as reading one more key."""
 
 # The cache is emptied if the writes since the last count exceed both of these limits. Writes then need no tracking.
 WRITES_PER_RANGE_MAX = 8
@@ -81,9 +85,9 @@ class RangeCounts:
             elif reads >= reads_max:
                 return CountPage(total, start)
             else:
-                key_count, start = self._read_one_range(view, start, end)
+                key_count, value_bytes, start = self._read_one_range(view, start, end)
                 total += key_count
-                reads += key_count
+                reads += key_count + value_bytes // BYTES_PER_READ
         return CountPage(total, None)
 
     def key_at(self, view: ReadView, start: bytes, end: bytes, rank: int) -> bytes | None:
@@ -125,22 +129,28 @@ class RangeCounts:
         except ValueError:  # All of them are known.
             return self._counts[first:last]
 
-    def _read_one_range(self, view: ReadView, start: bytes, end: bytes) -> tuple[int, bytes]:
-        """Count from `start` to the next bound, or as many keys as a range holds. Return the count and where it ended.
+    def _read_one_range(self, view: ReadView, start: bytes, end: bytes) -> tuple[int, int, bytes]:
+        """Count from `start` to the next bound, or as much as a range holds. Return the keys, their bytes and the end.
 
-        The count is cached if it covers a whole range or `range_keys_max` keys. A smaller part of a range is not
-        cached, so that counting many prefixes does not add many bounds.
+        The count is cached if it covers a whole range or fills one. A smaller part of a range is not cached, so that
+        counting many prefixes does not add many bounds.
         """
         index = self._range_of(start)
         low, high = self._bounds[index : index + 2]
         stop = min(high, end)
-        keys = [key for key, _ in islice(view.scan(start, stop), self._range_keys_max + 1)]
-        if len(keys) > self._range_keys_max:  # The one extra key that was read is where the next range starts.
-            stop = keys.pop()
-        is_worth_caching = len(keys) == self._range_keys_max or (start, stop) == (low, high)
-        if self._counts[index] == UNKNOWN and is_worth_caching:
-            self._cache_count(index, start, stop, len(keys))
-        return len(keys), stop
+        key_count = 0
+        value_bytes = 0
+        is_full = False
+        for key, value in view.scan(start, stop):
+            if is_full:  # This extra key is where the next range starts.
+                stop = key
+                break
+            key_count += 1
+            value_bytes += len(value)
+            is_full = key_count == self._range_keys_max or value_bytes >= RANGE_BYTES_MAX
+        if self._counts[index] == UNKNOWN and (is_full or (start, stop) == (low, high)):
+            self._cache_count(index, start, stop, key_count)
+        return key_count, value_bytes, stop
 
     def _cache_count(self, index: int, start: bytes, stop: bytes, key_count: int) -> None:
         """Store the count of [start, stop), which lies within the range `index`, whose count is unknown.

@@ -1,0 +1,42 @@
+"""An operation on keys does not read large values that it neither returns nor compares, or reads only a few."""
+
+from dataclasses import replace
+
+import pytest
+
+from tenfold.cluster.limits import DEFAULT, MIB
+from tenfold.proto.gen.kv_pb2 import KvOp
+from tests.node.replication.state_machine.shard_world import ShardWorld
+
+KEYS = [b"%02d" % number for number in range(12)]
+
+
+@pytest.fixture
+def shard():
+    shard = ShardWorld(replace(DEFAULT, scan_bytes_max=MIB // 4, scan_count_keys_max=1000), checked=False)
+    shard.batch(*(KvOp(key=key, value=bytes(MIB // 4), ttl_ms=10) for key in KEYS))
+    shard.views["kv"].reset()
+    return shard
+
+
+def test_deleting_and_expiring_large_values_reads_none(shard):
+    assert all(result.found for result in shard.batch(*(KvOp(kind=KvOp.DELETE, key=key) for key in KEYS[:5])))
+    shard.time_ms += 10
+    shard.pulse()
+    assert shard.views["kv"].gets == 0
+    assert not shard.views["kv"].pairs
+
+
+def test_a_small_value_does_not_inherit_the_expiry_of_a_large_one(shard):
+    shard.put(KEYS[0], b"small")
+    shard.time_ms += 10
+    shard.pulse()
+    assert [item.key for item in shard.scan().items] == KEYS[:1]
+
+
+@pytest.mark.parametrize("options", [{"keys_only": True}, {"count_only": True}, {"count_only": True, "limit": 99}])
+def test_a_page_without_values_ends_after_reading_too_much(shard, options):
+    pages = [shard.scan(**options)]
+    while pages[-1].more:
+        pages.append(shard.scan(start=pages[-1].next, **options))
+    assert [page.count for page in pages] == [4, 4, 4]
