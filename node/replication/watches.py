@@ -3,11 +3,10 @@
 All keys of a range share a prefix, and watches are indexed by it. A changed key is looked up once for each prefix
 length in use. Most ranges are one name, one lease or one prefix, so unrelated watches are not even examined.
 
-The "feed" is the shard's bounded history of changes, and its "floor" is the highest log index that it has dropped. This
-module only wakes watches. The RPC handler that owns a watch reads the feed, and updates `first_unread` and
-`progress_due` as it does so.
+The "feed" is the shard's bounded history of changes, and its "floor" is the highest log index that it has dropped. The
+RPC handler that owns a watch calls `read_page` when it is woken, and updates `progress_due`.
 
-A watch remembers the index of its first unread change and skips the feed up to there. A watch whose keys do not change
+A watch remembers which log entries have unread changes for it, and reads only those. A watch whose keys do not change
 gets a "progress notification" now and then, a reply with only the current log index. That keeps the position from which
 its client would resume above the floor.
 """
@@ -15,10 +14,17 @@ its client would resume above the floor.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator
+from bisect import bisect_left
+from collections.abc import Iterable, Iterator, Sequence
+
+from tenfold.node.replication.state_machine.feed import Event, Feed
 
 PROGRESS_S = 1.0
 """The shortest time between two progress notifications."""
+UNREAD_SPANS_MAX = 64
+"""Limits the memory for a slow client. Beyond it, a watch's last span also covers entries that do not concern it."""
+INDEXED_RECORDS_S = 2.0
+"""How long the feed keeps the records that it has indexed for one watch, so that the others can use them."""
 
 ChangesByService = Iterable[tuple[str, Iterable[tuple[bytes, object]]]]
 """For each service, the (key, event) pairs of one entry."""
@@ -27,23 +33,29 @@ ChangesByService = Iterable[tuple[str, Iterable[tuple[bytes, object]]]]
 class Watch:
     """One client's watch of the keys of a service with start <= key < end. An empty `end` means no upper bound.
 
-    It reports the changes of the log entries after `after_index`.
+    It reports the changes of the log entries in `backlog`, and of all that are applied later.
     """
 
-    __slots__ = ("end", "first_unread", "prefix", "progress_due", "service", "start", "waiter", "wants_progress")
+    __slots__ = ("end", "prefix", "progress_due", "service", "start", "unread", "waiter", "wants_progress")
 
-    def __init__(self, service: str, start: bytes, end: bytes, after_index: int) -> None:
+    def __init__(self, service: str, start: bytes, end: bytes, backlog: range) -> None:
         self.service = service
         self.start = start
         self.end = end
         self.prefix = common_prefix(start, end)
-        self.first_unread = after_index + 1  # The first log index that may hold an unread change, or 0 if none does.
+        self.unread = [backlog] if backlog else []  # Ascending spans of log indexes that may hold unread changes.
         self.progress_due = True  # Whether to report the feed's position even without a change.
         self.wants_progress = True  # Otherwise it is woken only by its own changes.
         self.waiter: asyncio.Future[None] | None = None
 
-    def covers(self, key: bytes) -> bool:
-        return self.start <= key and (not self.end or key < self.end)
+    def covers_any(self, sorted_keys: Sequence[bytes]) -> bool:
+        first = bisect_left(sorted_keys, self.start)
+        return first < len(sorted_keys) and (not self.end or sorted_keys[first] < self.end)
+
+    def add_unread(self, index: int) -> None:
+        unread = self.unread
+        extends_last_span = unread and (unread[-1].stop >= index or len(unread) >= UNREAD_SPANS_MAX)
+        unread.append(range(unread.pop().start if extends_last_span else index, index + 1))
 
     def wake(self) -> None:
         if self.waiter is not None and not self.waiter.done():
@@ -68,6 +80,7 @@ class Watches:
         self._to_wake: dict[Watch, None] = {}
         self._feed_advanced = False  # Since the last progress notification.
         self._timer: asyncio.TimerHandle | None = None  # For the next progress notification.
+        self._has_indexed_records = False  # A timer will have the feed forget them.
 
     def __len__(self) -> int:
         return len(self._watches)
@@ -75,9 +88,9 @@ class Watches:
     def __iter__(self) -> Iterator[Watch]:
         return iter(self._watches)
 
-    def add(self, service: str, start: bytes, end: bytes, after_index: int) -> Watch:
-        """Start watching a key range for changes above `after_index`. The caller must `remove` the watch later."""
-        watch = Watch(service, start, end, after_index)
+    def add(self, service: str, start: bytes, end: bytes, backlog: range) -> Watch:
+        """Start watching a key range, first in the applied entries of `backlog`. The caller must `remove` the watch."""
+        watch = Watch(service, start, end, backlog)
         self._watches[watch] = None
         self._by_prefix.setdefault((service, watch.prefix), {})[watch] = None
         lengths = self._prefix_lengths.setdefault(service, {})
@@ -116,18 +129,33 @@ class Watches:
             return
         self._feed_advanced = True
         for service, changes in changes_by_service:
-            lengths = self._prefix_lengths.get(service)
-            if lengths:
-                for key, _ in changes:
-                    self._mark_watches_of(key, service, lengths, index)
+            if service in self._prefix_lengths:
+                keys = sorted([key for key, _ in changes])
+                for watch in self._candidates(service, keys):
+                    if watch.covers_any(keys):
+                        watch.add_unread(index)
+                        self._to_wake[watch] = None
 
-    def _mark_watches_of(self, key: bytes, service: str, prefix_lengths: Iterable[int], index: int) -> None:
-        """Record `index` as the first unread change of each watch that covers `key` and has none yet."""
-        for length in prefix_lengths:
-            for watch in self._by_prefix.get((service, key[:length]), ()):
-                if not watch.first_unread and watch.covers(key):
-                    watch.first_unread = index
-                    self._to_wake[watch] = None
+    def _candidates(self, service: str, keys: Sequence[bytes]) -> list[Watch]:
+        """Return the watches that may cover one of `keys`, each once. That is all of them if a search costs more."""
+        lengths = self._prefix_lengths[service]
+        if len(keys) * len(lengths) >= len(self._watches):
+            return [watch for watch in self._watches if watch.service == service]
+        prefixes = dict.fromkeys([key[:length] for key in keys for length in lengths])
+        return [watch for prefix in prefixes for watch in self._by_prefix.get((service, prefix), ())]
+
+    def read_page(self, watch: Watch, feed: Feed, bytes_max: int) -> tuple[list[Event], int]:
+        """Take a page of the unread changes of a watch that has some. Returns and raises as `Feed.read` does."""
+        events, index = feed.read_spans(watch.unread, watch.start, watch.end, bytes_max, watch.service)
+        watch.unread = [range(max(span.start, index + 1), span.stop) for span in watch.unread if span[-1] > index]
+        if not self._has_indexed_records:
+            self._has_indexed_records = True
+            asyncio.get_running_loop().call_later(INDEXED_RECORDS_S, self._forget_indexed_records, feed)
+        return events, index
+
+    def _forget_indexed_records(self, feed: Feed) -> None:
+        self._has_indexed_records = False
+        feed.forget_indexed_records()
 
     def wake_changed(self) -> None:
         """Wake the marked watches, and schedule a progress notification for all watches if the feed has advanced.

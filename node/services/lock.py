@@ -69,7 +69,7 @@ class Service:
 
         @cache
         def causes_at(index: int) -> dict[str, str]:
-            return {loss.name: loss.cause for loss in find_losses(feed.changes_at(index, self.name))}
+            return feed.summarize(index, self.name, _causes_by_lock)
 
         for index, _, key, event in changes:
             message = event_message(index, key, event)
@@ -197,6 +197,10 @@ class Service:
 
     def _check_name(self, name: str, path: str) -> None:
         _check_value(name, path, 1, self._limits.lock_name_bytes_max)
+
+
+def _causes_by_lock(changes: Changes) -> dict[str, str]:
+    return {loss.name: loss.cause for loss in find_losses(changes)}
 
 
 def conflict_key(name: str) -> bytes:

@@ -15,7 +15,7 @@ index that it has dropped. The "shard map" says which nodes hold each shard, and
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing
 from functools import partial
 from typing import Protocol
@@ -33,9 +33,9 @@ from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.replication.replica import Replica
-from tenfold.node.replication.rests import rest_after
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.replication.tickets import Latch, Proposal, Read, Ticket
-from tenfold.node.replication.watches import PROGRESS_S
+from tenfold.node.replication.watches import PROGRESS_S, Watch
 from tenfold.node.services.admin import AdminService
 from tenfold.node.services.base import FencedService, LeaderRunService, ShardService, WatchableService
 from tenfold.node.services.native_hook import NativeHook
@@ -47,7 +47,7 @@ DEFAULT_WATCHED_SERVICE = "kv"
 NO_PROGRESS_CODES = frozenset((Code.NOT_LEADER, Code.UNKNOWN_OUTCOME, Code.DEADLINE_PASSED, Code.DEADLINE_EXCEEDED))
 """The errors that an unhealthy node explains with its trouble. A code of its own would be fatal to older clients."""
 LARGE_CALL_BYTES = 32 * 1024
-"""A call with several sub-requests of at least this size in total is validated in time slices."""
+"""A call whose sub-requests have at least this size in total is validated in time slices."""
 
 
 class CallContext(Protocol):
@@ -64,6 +64,16 @@ class StatusSource(Protocol):
     """The signature of `Node.status`."""
 
     def __call__(self, *, digests: bool) -> node_pb2.StatusReply: ...
+
+
+def _may_take_long_to_start(subs: Sequence[node_pb2.SubRequest]) -> bool:
+    """Return whether a call has much to validate, or has stale or lease reads, whose queries run as they start."""
+    total_bytes = 0
+    for sub in subs:
+        if sub.mode == node_pb2.QUERY and sub.consistency != node_pb2.LINEARIZABLE:
+            return True
+        total_bytes += len(sub.body)
+    return total_bytes >= LARGE_CALL_BYTES
 
 
 class NodeService:
@@ -83,6 +93,7 @@ class NodeService:
         ready_loop: ReadyLoop,
         services: Mapping[str, ShardService],
         clock: Clock,
+        slices: TimeSlices,
         limits: Limits,
         outdated_nodes: Mapping[str, str],
         admin: AdminService,
@@ -99,6 +110,7 @@ class NodeService:
         self._ready_loop = ready_loop
         self._services = services
         self._clock = clock
+        self._slices = slices
         self._limits = limits
         self._outdated_nodes = outdated_nodes
         self._admin = admin
@@ -165,7 +177,7 @@ class NodeService:
         latch = Latch()
         latch.remaining = 1  # Keeps the latch closed until all tickets exist.
         subs = request.requests
-        if len(subs) > 1 and sum([len(sub.body) for sub in subs]) >= LARGE_CALL_BYTES:
+        if _may_take_long_to_start(subs):
             tickets = await self._start_in_slices(request, latch)
             timeout_s = max(0.0, timeout_s - (self._clock.monotonic() - started_at))
         else:
@@ -215,18 +227,15 @@ class NodeService:
         return min(deadline_ms / 1000, remaining_s)
 
     async def _start_in_slices(self, request: node_pb2.CallRequest, latch: Latch) -> list[Ticket]:
-        """Start the sub-requests of a large call, and let other tasks run whenever validating them has taken long.
+        """Start the sub-requests of a call one by one, in the node's time slices.
 
         The commands are proposed together at the end, so that a later one cannot overtake one that was refused.
         """
         tickets = []
         held: list[tuple[Replica, Proposal]] = []
-        rested_at = self._clock.monotonic()
         for sub in request.requests:
+            await self._slices.turn()
             tickets.append(self._start_or_reject(sub, request.principal, latch, held))
-            if rest_s := rest_after(self._clock.monotonic() - rested_at):
-                await asyncio.sleep(rest_s)
-                rested_at = self._clock.monotonic()
         for replica, proposal in held:
             replica.propose(proposal)
         return tickets
@@ -440,14 +449,16 @@ class NodeService:
         term = replica.core.term
         feed = replica.applier.feed
         last_reply_at = self._clock.monotonic()
-        watch = replica.watches.add(request.capability, request.start, request.end, after_index)
+        backlog = range(after_index + 1, feed.last_index + 1)
+        watch = replica.watches.add(request.capability, request.start, request.end, backlog)
         watch.wants_progress = not request.without_progress
         try:
-            while replica.leading and replica.core.term == term and not self.draining:
-                if watch.first_unread:
-                    reply = self._read_page(replica, request, after_index=watch.first_unread - 1)
-                    has_more = reply.index < feed.last_index
-                    watch.first_unread = (reply.index + 1) if has_more else 0  # 0 means that nothing is unread.
+            while True:
+                await self._slices.turn()  # One entry can wake thousands of watches.
+                if not replica.leading or replica.core.term != term or self.draining:
+                    return
+                if watch.unread:
+                    reply = self._read_page(replica, watch)
                 else:
                     reply = node_pb2.WatchReply(index=max(after_index, feed.last_index))
                 now = self._clock.monotonic()
@@ -457,19 +468,16 @@ class NodeService:
                     last_reply_at = now
                     watch.progress_due = False
                     yield reply
-                elif watch.first_unread:
-                    await asyncio.sleep(0)  # The page held only other keys. Let other tasks run, then read on.
-                else:
+                elif not watch.unread:
                     await watch.wait()
         finally:
             replica.watches.remove(watch)
 
-    def _read_page(self, replica: Replica, request: node_pb2.WatchRequest, after_index: int) -> node_pb2.WatchReply:
+    def _read_page(self, replica: Replica, watch: Watch) -> node_pb2.WatchReply:
         """Read one page of the watched changes from the feed."""
-        changes, resume_index = replica.applier.feed.read(
-            after_index, request.start, request.end, self._limits.watch_batch_bytes_max, request.capability
-        )
-        messages = self._watchable[request.capability].events(changes, replica.applier.feed)
+        feed = replica.applier.feed
+        changes, resume_index = replica.watches.read_page(watch, feed, self._limits.watch_batch_bytes_max)
+        messages = self._watchable[watch.service].events(changes, feed)
         events = [message.SerializeToString() for message in messages]
         return node_pb2.WatchReply(index=resume_index, events=events)
 

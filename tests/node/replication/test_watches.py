@@ -4,15 +4,19 @@ import asyncio
 from collections import Counter
 from contextlib import aclosing
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from tenfold.cluster.errors import Code
-from tenfold.node.replication.watches import Watches, common_prefix
+from tenfold.cluster.limits import DEFAULT, MIB
+from tenfold.node.replication.state_machine import feed_records
+from tenfold.node.replication.watches import INDEXED_RECORDS_S, UNREAD_SPANS_MAX, Watch, Watches, common_prefix
 from tenfold.proto.gen import kv_pb2, meta_pb2, node_pb2
 from tests.node.cluster_world import FAST, ClusterWorld, Context, first_replica
+from tests.node.replication.state_machine.shard_world import ShardWorld, put
 
 pytestmark = pytest.mark.virtual_time
 
@@ -51,13 +55,13 @@ async def test_a_change_wakes_only_the_watches_of_its_key(monkeypatch):
         replica, keys = first_replica(leader), [b"w-%02d" % number for number in range(50)]
         readers = [Reader(leader, key, from_now=True) for key in keys]
         await world.until(lambda: sum(watch.waiter is not None for watch in replica.watches) == 50, "all wait")
-        read, pages = replica.applier.feed.read, Counter()
+        read, pages = replica.applier.feed.read_spans, Counter()
 
         def counted(after, start, *more):
             pages[start] += 1
             return read(after, start, *more)
 
-        monkeypatch.setattr(replica.applier.feed, "read", counted)
+        monkeypatch.setattr(replica.applier.feed, "read_spans", counted)
         for number in range(100):
             last = (await world.put(keys[7], b"%d" % number)).index
         await world.until(lambda: len(readers[7].events) == 100, "all events arrive")
@@ -126,11 +130,9 @@ SERVICE = st.sampled_from(["kv", "lock"])
     entries=st.lists(st.tuples(SERVICE, st.lists(KEY, min_size=1, max_size=3)), max_size=20),
     removed=st.sets(st.integers(0, 11)),
 )
-async def test_the_first_unread_index_matches_a_full_scan(ranges, entries, removed):
+async def test_the_unread_indexes_match_a_full_scan(ranges, entries, removed):
     watches = Watches()
-    begun = [watches.add(*key_range, 0) for key_range in ranges]
-    for watch in begun:
-        watch.first_unread = 0  # it has read all
+    begun = [watches.add(*key_range, range(0)) for key_range in ranges]
     for number in sorted(removed & set(range(len(begun)))):
         watches.remove(begun[number])
     for index, (service, keys) in enumerate(entries, 1):
@@ -141,8 +143,51 @@ async def test_the_first_unread_index_matches_a_full_scan(ranges, entries, remov
             for index, (name, keys) in enumerate(entries, 1)
             if name == service and any(start <= key and (not end or key < end) for key in keys)
         ]
-        assert watch.first_unread == (0 if number in removed else min(matching, default=0))
-        assert (watch in watches._to_wake) == bool(watch.first_unread)
+        assert [index for span in watch.unread for index in span] == ([] if number in removed else matching)
+        assert (watch in watches._to_wake) == bool(watch.unread)
         if number not in removed:
             watches.remove(watch)
     assert not watches and not watches._by_prefix and not watches._prefix_lengths and not watches._to_wake
+
+
+def watched_shard():
+    shard, watches = ShardWorld(DEFAULT, checked=False), Watches()
+    shard.applier.feed.listeners.append(watches.on_changes)
+    return shard, watches
+
+
+@pytest.mark.parametrize("batch_size", [1, 100])
+async def test_the_watches_of_separate_keys_decode_each_record_once(monkeypatch, batch_size):
+    shard, watches = watched_shard()
+    keys = [b"%d" % number for number in range(100)]
+    for key in keys:
+        watches.add("kv", key, key + b"\0", range(0))
+    for first in range(0, 100, batch_size):
+        shard.batch(*map(put, keys[first : first + batch_size]))
+    monkeypatch.setattr(feed_records, "_groups", decoded := Mock(wraps=feed_records._groups))
+    for watch in watches:
+        events, index = watches.read_page(watch, shard.applier.feed, MIB)
+        assert ([key for _, _, key, _ in events], index, watch.unread) == ([watch.start], shard.index, [])
+    assert decoded.call_count == 100 // batch_size
+    await asyncio.sleep(2 * INDEXED_RECORDS_S)
+    assert not shard.applier.feed._indexed
+
+
+async def test_an_entry_examines_a_watch_once_however_many_of_its_keys_change(monkeypatch):
+    shard, watches = watched_shard()
+    for prefix in [b"a"] * 5 + [b"b"] * 50:
+        watches.add("kv", prefix, prefix + b"\xff", range(0))
+    monkeypatch.setattr(Watch, "covers_any", examined := Mock(return_value=True))
+    shard.batch(*(put(b"a%d" % number) for number in range(20)))
+    assert examined.call_count == 5
+
+
+async def test_a_slow_watch_needs_little_memory_and_misses_nothing():
+    shard, watches = watched_shard()
+    watch = watches.add("kv", b"own", b"own\0", range(0))
+    versions = [shard.put(key) for key in [b"own", b"other"] * 2 * UNREAD_SPANS_MAX][::2]
+    assert len(watch.unread) == UNREAD_SPANS_MAX
+    seen = []
+    while watch.unread:
+        seen += watches.read_page(watch, shard.applier.feed, 4000)[0]
+    assert [index for index, *_ in seen] == versions

@@ -41,9 +41,8 @@ def without_duplicate_keys(groups):
 
 
 KEY = st.sampled_from([b"", b"a", b"ab", b"b", b"\xff"])
-GROUP = st.tuples(
-    st.sampled_from(["kv", "meta", "lock"]), st.lists(st.tuples(KEY, st.binary(max_size=60)), min_size=1, max_size=4)
-)
+EVENT = st.binary(max_size=60) | st.just(bytes(600))  # The second makes a record large enough to be indexed.
+GROUP = st.tuples(st.sampled_from(["kv", "meta", "lock"]), st.lists(st.tuples(KEY, EVENT), min_size=1, max_size=4))
 
 
 @given(
@@ -105,7 +104,7 @@ def test_a_watcher_near_the_end_does_not_scan_the_view():
     assert read_all(world.applier.feed, world.index) == []
     assert (view.scans, view.gets) == (0, 0)
     assert len(read_all(world.applier.feed, 0, bytes_max=10**6)) == 20
-    assert view.scans == 1
+    assert 0 < view.gets < 20
 
 
 def test_an_entry_leaves_one_record_only_if_it_changes_something():
