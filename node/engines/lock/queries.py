@@ -13,13 +13,13 @@ has expired.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from heapq import nsmallest
-from itertools import islice
+from itertools import islice, takewhile
+from operator import indexOf
 
 from tenfold.cluster.limits import Limits
 from tenfold.node.engines.lock.records import Claim, Lock
 from tenfold.node.engines.lock.table import LockTable
-from tenfold.node.engines.lock.wait_graph import blocking_holders, waiters_of
+from tenfold.node.engines.lock.wait_graph import WaitGraph, waiters_of
 from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, LockAnswer, LockCheck, LockList, LockQuery, LockResult, LockState
 
 _CLAIM_OVERHEAD_BYTES = 100
@@ -59,8 +59,9 @@ def describe_claim(claim: Claim) -> LockResult:
     """Return the result for a claim: its token if it holds, or the number of waiters ahead of it."""
     if claim.token:
         return LockResult(granted=True, token=claim.token)
-    waiters_ahead = sum(1 for waiter in claim.lock.waiters.values() if waiter.index < claim.index)
-    return LockResult(waiting=True, waiters=waiters_ahead)
+    waiters = claim.lock.waiters
+    waiters_behind = indexOf(reversed(waiters.values()), claim)  # It has usually just joined the queue.
+    return LockResult(waiting=True, waiters=len(waiters) - 1 - waiters_behind)
 
 
 def describe_unavailable(lock: Lock, now_ms: int) -> LockResult:
@@ -85,13 +86,11 @@ def _list_locks(request: LockList, table: LockTable, now_ms: int) -> LockAnswer:
     """
     budget = _AnswerBudget(table.limits)
     page_size = min(request.limit or table.limits.lock_list_max, table.limits.lock_list_max)
-    names = (
-        name
-        for name, lock in table.locks.items()
-        if name >= request.start and name.startswith(request.prefix) and not lock.is_free()
-    )
+    names = table.sorted_names.irange(max(request.start, request.prefix))
     page = LockAnswer(time_ms=now_ms)
-    for name in nsmallest(page_size + 1, names):  # the extra name shows whether there is a next page
+    for name in takewhile(lambda name: name.startswith(request.prefix), names):
+        if table.locks[name].is_free():
+            continue
         is_page_full = len(page.locks) == page_size or (budget.bytes_left < 0 and len(page.locks) > 0)
         if is_page_full:
             page.more = True
@@ -125,9 +124,10 @@ def _list_edges(actors: Iterable[str], table: LockTable, now_ms: int) -> LockAns
     """
     answer = LockAnswer()
     holders_left = table.limits.lock_list_max
+    graph = WaitGraph(now_ms)
     for actor in sorted(set(actors)):
         for claim in waiters_of(actor, table.waiters_by_actor):
-            holders = list(blocking_holders(claim, now_ms))
+            holders = graph.blocking_holders(claim)
             if len(holders) > holders_left:
                 answer.more = True
                 holders = holders[:holders_left]
@@ -144,4 +144,6 @@ def _list_edges(actors: Iterable[str], table: LockTable, now_ms: int) -> LockAns
                     tokens=[holder.token for holder in holders],
                     owner=claim.owner if claim.owner != actor else "",
                 )
+            if answer.more:
+                return answer
     return answer

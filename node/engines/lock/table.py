@@ -25,6 +25,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import chain, islice
 
+from sortedcontainers import SortedList
+
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.lock import records
@@ -59,6 +61,7 @@ class LockTable:
             claim.lock = self.locks.setdefault(claim.lock.name, claim.lock)
             claim.lease = self.leases.setdefault(claim.lease.id, claim.lease)
             self._add_to_indexes(claim)
+        self.sorted_names = SortedList(self.locks)
         self.unsettled: dict[Lock, bool] = {}
         """The locks that `settle` must look at, each with whether its holders have changed."""
         self.delayed_locks = {name: lock for name, lock in self.locks.items() if lock.delay_until_ms}
@@ -135,16 +138,19 @@ class LockTable:
     def _add_to_indexes(self, claim: Claim) -> None:
         """Add a holder or a waiter to the indexes in memory."""
         lock = claim.lock
-        self.locks[lock.name] = lock
+        if lock.name not in self.locks:
+            self.locks[lock.name] = lock
+            self.sorted_names.add(lock.name)
         claim.lease.claims[claim.attempt] = claim
         if not claim.token:
             lock.waiters[claim.key] = claim
             self.waiters[claim.key] = claim
             self.waiters_by_actor.setdefault(claim.actor, {})[claim.key] = claim
             return
+        is_out_of_order = claim.mode == EXCLUSIVE and lock.holders and claim.key < next(reversed(lock.holders))
         lock.holders[claim.key] = claim
         lock.shares_taken += claim.shares
-        if len(lock.holders) > 1 and claim.mode == EXCLUSIVE:
+        if is_out_of_order:
             # Reentrant holders share a token. Sort them by key, which is the order that `load` produces.
             lock.holders = dict(sorted(lock.holders.items()))
 
@@ -224,6 +230,7 @@ class LockTable:
         self.lingering_locks.pop(lock.name, None)
         if is_free:
             del self.locks[lock.name]
+            self.sorted_names.remove(lock.name)
 
     # Expiry
 
@@ -368,6 +375,7 @@ def _dump_state(table: LockTable) -> Iterator[tuple[str, object]]:
     for name, lock in sorted(table.locks.items()):
         claim_keys = (list(lock.holders), list(lock.waiters))
         yield name, (*claim_keys, lock.shares_taken, lock.last_token, lock.delay_until_ms, lock.header)
+    yield "sorted names", list(table.sorted_names)
     yield "waiters", table.waiters.keys()
     yield "waiters by actor", {actor: claims.keys() for actor, claims in table.waiters_by_actor.items()}
     yield "delayed and lingering locks", (table.delayed_locks.keys(), table.lingering_locks.keys())

@@ -28,10 +28,10 @@ given up that hold, which then ends by itself.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from heapq import nlargest
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from tenfold.node.engines.lock.records import Claim, ClaimKey
+from tenfold.node.engines.lock.records import Claim, ClaimKey, Lock
 
 WaitersByActor = Mapping[str, Mapping[ClaimKey, Claim]]
 
@@ -50,10 +50,12 @@ def find_cycle(new_waiter: Claim, waiters_by_actor: WaitersByActor, now_ms: int)
     if not any(holder.actor in waiters_by_actor for holder in new_waiter.lock.holders.values()):
         return ""  # No holder waits for anything, so no path leads back.
     reached_from: dict[str, Claim] = {}  # for each visited actor, the claim that waits for it
+    graph = WaitGraph(now_ms)
     stack = [new_waiter]
     while stack:
         claim = stack.pop()
-        for holder in blocking_holders(claim, now_ms):
+        for holder in graph.blocking_holders(claim):
+            graph.drop_edges_to(holder)  # Following them again would reach nothing new.
             if holder.actor == new_waiter.actor:
                 return _format_cycle(claim, new_waiter, reached_from)
             if holder.actor not in reached_from:
@@ -63,60 +65,97 @@ def find_cycle(new_waiter: Claim, waiters_by_actor: WaitersByActor, now_ms: int)
     return ""
 
 
-def blocking_holders(claim: Claim, now_ms: int) -> Iterator[Claim]:
-    """Yield the holders that must release before `claim` can be granted: its edges in the wait-for graph.
+class _Demand(NamedTuple):
+    """What the waiters up to some place in a queue need, in shares of the lock (see `Claim.shares`).
 
-    A holder blocks if its shares leave too few for `claim` or for a waiter ahead of it, even after all other actors
-    have released theirs. Holders whose lease has expired, and those of the claim's own actor, are left out. A claim
-    that is not queued yet counts as the last in the queue.
+    An actor's *need* is the most that it would hold once one of its claims is granted. Each holder is compared with the
+    largest need of any other actor, which is always one of the two largest.
     """
-    holders = [holder for holder in claim.lock.holders.values() if holder.has_live_lease(now_ms)]
-    largest_request, shares_needed = _queue_demand(claim, holders, now_ms)
-    # Each holder is compared with the largest need of any other actor, which is always one of the two largest.
-    largest_needs = nlargest(2, ((total, actor) for actor, total in shares_needed.items()))
-    for holder in holders:
-        if holder.actor != claim.actor:
-            needed_by_others = next((total for total, actor in largest_needs if actor != holder.actor), 0)
-            if holder.shares + max(largest_request, needed_by_others) > holder.total_shares:
-                yield holder
+
+    largest_request: int = 0
+    largest_need: int = 0
+    neediest_actor: str = ""
+    second_need: int = 0
+
+    def including(self, waiter: Claim, shares_held: int) -> _Demand:
+        """Return the demand with one more waiter, whose actor has `shares_held` of the lock already."""
+        request = max(self.largest_request, waiter.shares)
+        need = waiter.shares + shares_held
+        if need > waiter.total_shares:  # The actor waits for itself.
+            need = 0
+        if waiter.actor == self.neediest_actor:
+            return _Demand(request, max(self.largest_need, need), waiter.actor, self.second_need)
+        if need > self.largest_need:
+            return _Demand(request, need, waiter.actor, self.largest_need)
+        return _Demand(request, self.largest_need, self.neediest_actor, max(self.second_need, need))
+
+    def is_blocked_by(self, holder: Claim) -> bool:
+        needed_by_others = self.second_need if holder.actor == self.neediest_actor else self.largest_need
+        return holder.shares + max(self.largest_request, needed_by_others) > holder.total_shares
 
 
-def _queue_demand(claim: Claim, holders: list[Claim], now_ms: int) -> tuple[int, dict[str, int]]:
-    """Return what `claim` and the waiters ahead of it need, in shares of the lock (see `Claim.shares`).
+class _LockEdges:
+    """The edges from the waiters of one lock. Its queue and its holders are walked once, not once for each waiter."""
 
-    The first value is their largest single request. The second maps each of their actors to the most that it would
-    hold once one of its claims is granted, including what it has as one of the `holders`.
-    """
-    shares_held: dict[str, int] = {}
-    for holder in holders:
-        shares_held[holder.actor] = shares_held.get(holder.actor, 0) + holder.shares
-    shares_needed: dict[str, int] = {}
-    largest_request = 0
-    for waiter in (claim, *_waiters_ahead(claim, now_ms)):
-        largest_request = max(largest_request, waiter.shares)
-        total = waiter.shares + shares_held.get(waiter.actor, 0)
-        if total <= waiter.total_shares:  # Otherwise the actor waits for itself.
-            shares_needed[waiter.actor] = max(shares_needed.get(waiter.actor, 0), total)
-    return largest_request, shares_needed
+    def __init__(self, lock: Lock, now_ms: int) -> None:
+        self.holders = {holder: None for holder in lock.holders.values() if holder.has_live_lease(now_ms)}
+        self._now_ms = now_ms
+        self._shares_held: dict[str, int] = {}
+        for holder in self.holders:
+            self._shares_held[holder.actor] = self._shares_held.get(holder.actor, 0) + holder.shares
+        self._unvisited = iter(lock.waiters.values())
+        self._visited_demand = _Demand()
+        self._demand_ahead: dict[Claim, _Demand] = {}
+        self._blockers: dict[_Demand, list[Claim]] = {}
+
+    def blocking_holders(self, claim: Claim) -> list[Claim]:
+        needs_whole_lock = claim.shares == claim.total_shares
+        if needs_whole_lock:
+            blockers = list(self.holders)
+        else:
+            demand = self._including(self._demand_ahead_of(claim), claim)
+            candidates = self._blockers.get(demand, filter(demand.is_blocked_by, self.holders))
+            blockers = self._blockers[demand] = [holder for holder in candidates if holder in self.holders]
+        return [holder for holder in blockers if holder.actor != claim.actor]
+
+    def _demand_ahead_of(self, claim: Claim) -> _Demand:
+        """Return the demand of the unexpired waiters ahead of `claim`. If it is not queued yet, that is all of them."""
+        while claim not in self._demand_ahead and (waiter := next(self._unvisited, None)) is not None:
+            self._demand_ahead[waiter] = self._visited_demand
+            if _is_still_waiting(waiter, self._now_ms):
+                self._visited_demand = self._including(self._visited_demand, waiter)
+        return self._demand_ahead.get(claim, self._visited_demand)
+
+    def _including(self, demand: _Demand, waiter: Claim) -> _Demand:
+        return demand.including(waiter, self._shares_held.get(waiter.actor, 0))
+
+
+class WaitGraph:
+    """The wait-for graph at the shard time `now_ms`. It is computed as it is used, so no lock may change meanwhile."""
+
+    def __init__(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self._edges: dict[Lock, _LockEdges] = {}
+
+    def blocking_holders(self, claim: Claim) -> list[Claim]:
+        """Return the holders that must release before `claim` can be granted, in the order of their tokens.
+
+        A holder blocks if its shares leave too few for `claim` or for a waiter ahead of it, even after all other actors
+        have released theirs. Holders whose lease has expired, and those of the claim's own actor, are left out. A claim
+        that is not queued yet counts as the last in the queue.
+        """
+        if claim.lock not in self._edges:
+            self._edges[claim.lock] = _LockEdges(claim.lock, self._now_ms)
+        return self._edges[claim.lock].blocking_holders(claim)
+
+    def drop_edges_to(self, holder: Claim) -> None:
+        """Leave a holder that `blocking_holders` has returned out of its later results."""
+        del self._edges[holder.lock].holders[holder]
 
 
 def _is_still_waiting(claim: Claim, now_ms: int) -> bool:
     """Return whether neither the claim's wait nor its lease has expired."""
     return claim.until_ms > now_ms and claim.has_live_lease(now_ms)
-
-
-def _waiters_ahead(claim: Claim, now_ms: int) -> Iterator[Claim]:
-    """Yield the unexpired waiters ahead of `claim`. If it is not queued yet, that is all of them.
-
-    Yield nothing if `claim` needs the whole lock, because none of them can need more.
-    """
-    if claim.shares == claim.total_shares:
-        return
-    for waiter in claim.lock.waiters.values():
-        if claim.index and waiter.index >= claim.index:  # The index of a claim that is not queued is 0.
-            return
-        if _is_still_waiting(waiter, now_ms):
-            yield waiter
 
 
 def _format_cycle(last: Claim, new_waiter: Claim, reached_from: dict[str, Claim]) -> str:
