@@ -13,11 +13,12 @@ from __future__ import annotations
 import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from typing import NamedTuple
 
 from tenfold.cluster.errors import SHOWN_NAME_CHARS_MAX, invalid
+from tenfold.cluster.pieces import Pieces, Result, run_at_once
 
 HEADER = struct.Struct(">qiibIhiqqqhii")
 """The layout of `BatchHeader`."""
@@ -45,6 +46,8 @@ SNAPPY = 2
 LZ4 = 3
 ZSTD = 4
 
+PIECE_RECORDS = 2000
+"""How many records a node decodes without a break."""
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 XERIAL = b"\x82SNAPPY\0"
 """The start of Snappy data from Java clients. Two 4-byte versions follow, and then length-prefixed blocks."""
@@ -235,28 +238,32 @@ def with_append_time(batch: bytes, time_ms: int) -> bytes:
     return _encode_batch(header, batch[HEADER.size :])
 
 
-def with_max_time(batch: bytes) -> bytes:
-    """Return a batch whose header has the highest timestamp of its records. Raises ValueError if it is malformed."""
-    header = read_header(batch)._replace(max_time_ms=max(record.time_ms for record in unpack(batch)))
-    return _encode_batch(header, batch[HEADER.size :])
+def with_max_time(batch: bytes, time_ms: int) -> bytes:
+    """Return a batch whose header has this highest timestamp."""
+    return _encode_batch(read_header(batch)._replace(max_time_ms=time_ms), batch[HEADER.size :])
 
 
-def compact_batch(batch: bytes, keep: Callable[[Record], bool]) -> bytes:
-    """Return a batch with only the records that `keep` accepts, at their original offsets, or b"" if none is left.
+def compact_batch(batch: bytes, keep: Callable[[Record], bool]) -> Pieces[bytes]:
+    """Build a batch with only the records that `keep` accepts, at their original offsets, or b"" if none is left.
 
     Raises ValueError if the batch cannot be unpacked.
     """
     header = read_header(batch)
-    records = [record for record in unpack(batch) if keep(record)]
-    if not records:
-        return b""
     body = bytearray()
-    for record in records:
+
+    def copy_if_kept(record: Record) -> int | None:
+        if not keep(record):
+            return None
         time_delta_ms = record.time_ms - header.base_time_ms
         offset_delta = record.offset - header.base_offset
-        body += _encode_record(time_delta_ms, offset_delta, record.key, record.value, record.headers)
+        body.extend(_encode_record(time_delta_ms, offset_delta, record.key, record.value, record.headers))
+        return record.time_ms
+
+    times_ms = yield from select_from_records(batch, copy_if_kept)
+    if not times_ms:
+        return b""
     # Searches by time rely on the highest timestamp, so it must be that of a remaining record.
-    header = header._replace(max_time_ms=max(record.time_ms for record in records), record_count=len(records))
+    header = header._replace(max_time_ms=max(times_ms), record_count=len(times_ms))
     return _encode_batch(header, _compress(bytes(body), header.codec))
 
 
@@ -397,20 +404,43 @@ def unpack(batch: bytes, topic: str = "", partition: int = 0) -> list[Record]:
 
     Raises ValueError if the batch is malformed or its codec is unknown. The checksum is left to `is_valid_batch`.
     """
+    with _reading(batch, topic, partition) as records:
+        return list(records)
+
+
+def select_from_records(batch: bytes, select: Callable[[Record], Result | None]) -> Pieces[list[Result]]:
+    """Call `select` with each record, and collect its results other than None. Raises as `unpack` does."""
+    selected = []
+    with _reading(batch, "", 0) as records:
+        for count, record in enumerate(records, start=1):
+            if (value := select(record)) is not None:
+                selected.append(value)
+            if count % PIECE_RECORDS == 0:
+                yield
+    return selected
+
+
+@contextmanager
+def _reading(batch: bytes, topic: str, partition: int) -> Iterator[Iterator[Record]]:
+    """Provide an iterator over the records of a batch, and turn every failure to decode them into ValueError."""
     import cramjam
 
     header = read_header(batch)
     try:
-        body = _decompress(batch[HEADER.size :], header.codec)
-        records = list(_decode_records(body, header, topic, partition))
+        records = _decode_records(_decompress(batch[HEADER.size :], header.codec), header, topic, partition)
+        if header.attributes & LOG_APPEND_TIME:
+            records = (record._replace(time_ms=header.max_time_ms) for record in records)
+        yield records
     except (cramjam.DecompressionError, IndexError, ValueError) as error:
         raise ValueError(f"the batch at {header.base_offset} cannot be decoded: {error}") from None
-    if header.attributes & LOG_APPEND_TIME:
-        return [record._replace(time_ms=header.max_time_ms) for record in records]
-    return records
 
 
 def offset_at(batch: bytes, time_ms: int, start: int = 0) -> tuple[int, int] | None:
+    """Return the result of `find_offset_at`, without a break."""
+    return run_at_once(find_offset_at(batch, time_ms, start))
+
+
+def find_offset_at(batch: bytes, time_ms: int, start: int) -> Pieces[tuple[int, int] | None]:
     """Return the offset and timestamp of the first record at or after `time_ms`, or None if there is none.
 
     Records before the offset `start` count as deleted. Raises ValueError if the batch cannot be unpacked.
@@ -422,13 +452,16 @@ def offset_at(batch: bytes, time_ms: int, start: int = 0) -> tuple[int, int] | N
     has_first_record = is_uncompacted and header.base_offset >= start  # then the header describes that record
     if has_first_record and header.base_time_ms >= time_ms:
         return header.base_offset, header.base_time_ms
-    for record in unpack(batch):
-        if record.time_ms >= time_ms and record.offset >= start:
-            return record.offset, record.time_ms
+    with _reading(batch, "", 0) as records:
+        for count, record in enumerate(records, start=1):
+            if record.time_ms >= time_ms and record.offset >= start:
+                return record.offset, record.time_ms
+            if count % PIECE_RECORDS == 0:
+                yield
     return None
 
 
-def max_time_ms(batch: bytes, start: int = 0) -> int:
+def max_time_ms(batch: bytes, start: int = 0) -> Pieces[int]:
     """Return the highest timestamp among the records from the offset `start` on, or -1 if there are none.
 
     For a batch that cannot be unpacked it returns the timestamp in the header.
@@ -436,7 +469,8 @@ def max_time_ms(batch: bytes, start: int = 0) -> int:
     header = read_header(batch)
     if header.base_offset < start:
         with suppress(ValueError):
-            return max((record.time_ms for record in unpack(batch) if record.offset >= start), default=-1)
+            times_ms = select_from_records(batch, lambda record: record.time_ms if record.offset >= start else None)
+            return max((yield from times_ms), default=-1)
     return header.max_time_ms
 
 

@@ -20,6 +20,8 @@ FEATURE_APPEND_TIME = "log append time"
 """Feature flag: the node's Kafka endpoint honours `message.timestamp.type=LogAppendTime`."""
 FEATURE_TRANSACTION_CHECKS = "checks of Kafka transactions"
 """Feature flag: the node applies `records_outcome`, `always_marked` and the `number` of an append to a stream."""
+FEATURE_BULK_JOIN = "many partitions in one join"
+"""Feature flag: the node applies `further_partitions` when partitions join a Kafka transaction."""
 FEATURE_FIRST_SEQUENCE = "first sequence of a producer"
 """Feature flag: the node applies `starts_at_zero` of an append to a stream."""
 FEATURE_EARLY_EXPIRY = "early expiry of leases"
@@ -73,6 +75,7 @@ FEATURES = (
     FEATURE_REPLICATION_FACTOR,
     FEATURE_APPEND_TIME,
     FEATURE_FIRST_SEQUENCE,
+    FEATURE_BULK_JOIN,
     FEATURE_CLOSED_PARTITIONS,
     FEATURE_PIECE_DELTAS,
     FEATURE_LZ4_DELTAS,

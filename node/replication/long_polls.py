@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.replication.state_machine.interface import Answer
 
 RESERVATION_S = 0.05
@@ -59,9 +60,11 @@ class LongPollLimit:
 
 
 class LongPolls:
-    """The long polls of one state machine."""
+    """The long polls of one state machine. `slices` spreads out the answers when a notification serves all polls."""
 
-    def __init__(self, limit: LongPollLimit) -> None:
+    def __init__(self, limit: LongPollLimit, slices: TimeSlices | None = None) -> None:
+        self._slices = slices
+        self._deferred: dict[asyncio.Future[Answer], asyncio.Task[None]] = {}  # The served polls that await a slice.
         self._queues: dict[PollKey, PollQueue] = {}
         self._limit = limit
 
@@ -122,10 +125,13 @@ class LongPolls:
         """
         if queue.recheck is not None:
             queue.recheck.cancel()
-        waiting = [future for future in queue.polls if not future.done()]
+        waiting = [future for future in queue.polls if not future.done() and future not in self._deferred]
         if queue.count_available is None:
             for future in waiting:
-                self._answer(queue, future)
+                if self._slices is None or self._slices.try_turn():
+                    self._answer(queue, future)
+                else:
+                    self._deferred[future] = asyncio.create_task(self._answer_in_turn(self._slices, queue, future))
             return
         if not waiting:
             return
@@ -155,6 +161,11 @@ class LongPolls:
         if reservations:
             delay_s = min(delay_s, reservations[0] - loop.time())
         queue.recheck = loop.call_later(delay_s, self._serve, queue)
+
+    async def _answer_in_turn(self, slices: TimeSlices, queue: PollQueue, future: asyncio.Future[Answer]) -> None:
+        await slices.turn()
+        del self._deferred[future]
+        self._answer(queue, future)
 
     def _answer(self, queue: PollQueue, future: asyncio.Future[Answer]) -> None:
         """Resolve a poll with its answer as of now, or with the error of computing it, unless it has already ended."""

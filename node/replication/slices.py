@@ -14,7 +14,9 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from itertools import islice
+from typing import cast
 
+from tenfold.cluster.pieces import Pieces, Result
 from tenfold.node.replication.rests import rest_after
 
 SLICE_S = 0.004
@@ -55,6 +57,16 @@ class TimeSlices:
             del self._waiting[woken]
             if self._started_at is None:  # This task was cancelled, and only the end of a slice wakes the others.
                 self._start_slice()
+
+    async def run(self, pieces: Pieces[Result], check: Callable[[], None] = lambda: None) -> Result:
+        """Do each piece in its turn, and return their result. `check` precedes each, and may raise to end the work."""
+        while True:
+            await self.turn()
+            check()
+            try:
+                next(pieces)
+            except StopIteration as finished:
+                return cast(Result, finished.value)
 
     def try_turn(self) -> bool:
         """Return whether the caller may do one piece of work right now."""

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 
 import tenfold.node.services as services_package
 from tenfold.cluster.limits import Limits
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.services.base import ShardService
 
 
@@ -43,3 +44,10 @@ def set_feature_check(services: Mapping[str, ShardService], all_support: Callabl
     for service in services.values():
         if hasattr(service, "all_support"):
             service.all_support = all_support
+
+
+def set_time_slices(services: Mapping[str, ShardService], slices: TimeSlices) -> None:
+    """Give the node's time slices to the services that have long work, and therefore an attribute `slices`."""
+    for service in services.values():
+        if hasattr(service, "slices"):
+            service.slices = slices

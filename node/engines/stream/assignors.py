@@ -7,6 +7,7 @@ and its *load* is the number of partitions that it owns.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence, Set
+from heapq import heapify, heapreplace
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -29,6 +30,8 @@ Subscribers = Mapping[TopicLayout, Sequence[str]]
 """The members that subscribe to each topic. No list is empty, and all have the same stable order."""
 Owners = dict[PartitionId, str]
 """The member that should own each partition."""
+Holdings = dict[str, dict[TopicLayout, list[PartitionId]]]
+"""The partitions of each member, by topic. No list is empty."""
 
 
 def assign_ranges(subscribers: Subscribers, previous: Owners) -> Owners:
@@ -54,50 +57,49 @@ def assign_uniformly(subscribers: Subscribers, previous: Owners) -> Owners:
 
     In the result, no partition has a subscriber with at least two partitions fewer than its owner.
     """
-    candidates = {
-        PartitionId(topic.topic_id, partition): members
-        for topic, members in subscribers.items()
-        for partition in range(topic.partition_count)
-    }
-    owners = {partition: owner for partition, owner in previous.items() if owner in candidates.get(partition, ())}
     loads = {member: 0 for members in subscribers.values() for member in members}
-    for owner in owners.values():
-        loads[owner] += 1
+    owned: Holdings = {member: {} for member in loads}
+    unowned: dict[TopicLayout, list[PartitionId]] = {topic: [] for topic in subscribers}
+    for topic, members in subscribers.items():
+        subscribed = set(members)
+        for number in range(topic.partition_count):
+            partition = PartitionId(topic.topic_id, number)
+            if (owner := previous.get(partition, "")) in subscribed:
+                owned[owner].setdefault(topic, []).append(partition)
+                loads[owner] += 1
+            else:
+                unowned[topic].append(partition)
     # Each partition without an owner goes to its least loaded subscriber.
-    for partition, members in candidates.items():
-        if partition not in owners:
-            owners[partition] = min(members, key=loads.__getitem__)
-            loads[owners[partition]] += 1
+    for topic, partitions in unowned.items():
+        lightest_first = [(loads[member], rank, member) for rank, member in enumerate(subscribers[topic])]
+        heapify(lightest_first)
+        for partition in partitions:
+            _, rank, member = lightest_first[0]
+            owned[member].setdefault(topic, []).append(partition)
+            loads[member] += 1
+            heapreplace(lightest_first, (loads[member], rank, member))
     # Kept partitions may leave the loads uneven, so move partitions until no move improves the balance.
-    while _move_to_lighter_members(owners, candidates, loads):
+    while _move_to_lighter_member(owned, subscribers, loads):
         pass
-    return owners
+    return {partition: member for member, topics in owned.items() for held in topics.values() for partition in held}
 
 
-def _move_to_lighter_members(
-    owners: Owners, candidates: Mapping[PartitionId, Sequence[str]], loads: dict[str, int]
-) -> bool:
-    """Move partitions from the busiest members that can give one away to lighter ones. Return whether any has moved.
-
-    This updates `owners` and `loads`, the number of partitions of each member. `candidates` lists the members that may
-    own each partition.
-    """
-    # The load that the last donor had. Members with a lower load give nothing away until the next call, so that the
-    # busiest members are always relieved first.
-    donor_load = 0
-    has_moved = False
-    for partition in sorted(owners, key=lambda partition: -loads[owners[partition]]):
-        owner = owners[partition]
-        if loads[owner] < donor_load:
-            continue
-        lightest = min(candidates[partition], key=loads.__getitem__)
-        if loads[owner] > loads[lightest] + 1:
-            has_moved = True
-            donor_load = loads[owner]
-            owners[partition] = lightest
-            loads[owner] -= 1
-            loads[lightest] += 1
-    return has_moved
+def _move_to_lighter_member(owned: Holdings, subscribers: Subscribers, loads: dict[str, int]) -> bool:
+    """Move one partition from the busiest member that can give one away to a lighter one. Return whether it could."""
+    lightest_of: dict[TopicLayout, str] = {}
+    for donor in sorted(loads, key=loads.__getitem__, reverse=True):
+        for topic, partitions in owned[donor].items():
+            if topic not in lightest_of:
+                lightest_of[topic] = min(subscribers[topic], key=loads.__getitem__)
+            receiver = lightest_of[topic]
+            if loads[donor] > loads[receiver] + 1:
+                owned[receiver].setdefault(topic, []).append(partitions.pop(0))
+                if not partitions:
+                    del owned[donor][topic]
+                loads[donor] -= 1
+                loads[receiver] += 1
+                return True
+    return False
 
 
 def group_by_topic(partitions: Set[PartitionId]) -> dict[bytes, list[int]]:

@@ -19,18 +19,21 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from tenfold.cluster.formats.record_batches import (
     CONTROL,
+    PIECE_RECORDS,
     Record,
     compact_batch,
     parse_partition_name,
     read_header,
-    unpack,
+    select_from_records,
     with_independent_lz4_blocks,
 )
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.stream.partition import NEVER, Partition
 from tenfold.node.engines.stream.partition_log import StoredBatch
@@ -38,6 +41,9 @@ from tenfold.proto.gen.stream_pb2 import StreamOp, StreamSettings
 
 STEP_BYTES = 128 * 1024
 """The bytes of batches that one step reads before it lets the event loop run."""
+RECORD_COST_BYTES = 32
+BATCH_COST_BYTES = 256
+"""A record and a batch count as at least this many bytes of a step, however small or well compressed they are."""
 SMALL_PARTITION_BYTES = 256 * 1024
 """A partition up to this size is cheap to compact, so the dirty ratio does not apply to it."""
 OFFSET_MAP_BYTES_MAX = 16 * 1024 * 1024
@@ -87,10 +93,10 @@ class Compaction:
         self._due_ms = NEVER  # when the next tombstone expires, or the next batch is old enough
         self._config = CompactionConfig.from_settings(StreamSettings())
 
-    def run(self, view: ReadView, now_ms: int) -> Iterator[list[StreamOp]]:
+    def run(self, view: ReadView, now_ms: int) -> Iterator[list[StreamOp] | None]:
         """Yield the operations of one pass, step by step. The caller applies each step before it takes the next.
 
-        Nothing is yielded unless a pass is due or the topic's compaction configs have changed. A step may be empty.
+        Nothing is yielded unless a pass is due or the topic's compaction configs have changed. A step may be None.
         A pass handles as many keys as fit into `OFFSET_MAP_BYTES_MAX`, and leaves the others to the next pass.
         """
         config = CompactionConfig.from_settings(self.partition.row.settings)
@@ -123,27 +129,28 @@ class Compaction:
         """Make sure that a pass starts no later than `time_ms`."""
         self._due_ms = min(self._due_ms, time_ms)
 
-    def _build_offset_map(self, view: ReadView, now_ms: int) -> Generator[list[StreamOp], None, OffsetMap]:
+    def _build_offset_map(self, view: ReadView, now_ms: int) -> Pieces[OffsetMap]:
         """Scan the dirty batches for the newest offset of each key, and return that map.
 
-        This yields an empty step after about every `STEP_BYTES`, so that the caller can let the event loop run.
+        This yields after about every `STEP_BYTES`, so that the caller can let the event loop run.
         """
         newest: dict[bytes, int] = {}
         used_bytes = 0
         end = self._clean_end
         while used_bytes < OFFSET_MAP_BYTES_MAX and (batches := self._eligible_batches(end, view, now_ms)):
-            for batch in batches:
-                for record in self._compactable_records(batch, view):
-                    if record.key is None:
-                        continue
-                    if record.key not in newest:
-                        used_bytes += len(record.key) + OFFSET_MAP_ENTRY_BYTES
-                    newest[record.key] = record.offset
+            for batch, is_hidden in self._with_visibility(batches, view):
+                offsets = {} if is_hidden or batch.aggregate else (yield from _newest_offsets(batch.data))
+                for count, (key, offset) in enumerate(offsets.items(), start=1):
+                    if key not in newest:
+                        used_bytes += len(key) + OFFSET_MAP_ENTRY_BYTES
+                    newest[key] = offset
+                    if count % PIECE_RECORDS == 0:
+                        yield
             end = batches[-1].last_offset + 1
-            yield []
+            yield
         return OffsetMap(newest, end, is_full=used_bytes >= OFFSET_MAP_BYTES_MAX)
 
-    def _rewrite_batches(self, offset_map: OffsetMap, view: ReadView, now_ms: int) -> Iterator[list[StreamOp]]:
+    def _rewrite_batches(self, offset_map: OffsetMap, view: ReadView, now_ms: int) -> Iterator[list[StreamOp] | None]:
         """Yield the operations that remove obsolete records, from the partition's start on. The last batch stays.
 
         This also schedules the next pass for when a tombstone expires, and records how far the partition is clean.
@@ -159,8 +166,8 @@ class Compaction:
             if not batches:
                 break
             ops = []
-            for batch in batches:
-                compacted = self._compact(batch, offset_map.newest, view, now_ms)
+            for batch, is_hidden in self._with_visibility(batches, view):
+                compacted = yield from self._compact(batch, offset_map.newest, now_ms, is_hidden=is_hidden)
                 if compacted != batch.data:
                     ops.append(self._replacement_op(batch, compacted))
             offset = batches[-1].last_offset + 1
@@ -189,43 +196,57 @@ class Compaction:
             if batch.last_offset >= self.partition.stable_offset or budget_bytes <= 0 or is_young:
                 break
             batches.append(batch)
-            budget_bytes -= len(batch.data)
+            record_count = read_header(batch.data).record_count
+            budget_bytes -= max(len(batch.data), BATCH_COST_BYTES, RECORD_COST_BYTES * record_count)
         return batches
 
-    def _compactable_records(self, batch: StoredBatch, view: ReadView) -> list[Record]:
-        """Return a batch's records, or none if it holds events, is hidden from readers, or cannot be decoded."""
-        if batch.aggregate or self.partition.is_hidden(batch.data, view):
-            return []
-        try:
-            return unpack(batch.data)
-        except ValueError:  # the producer sent damaged records with a valid checksum
-            return []
+    def _with_visibility(self, batches: list[StoredBatch], view: ReadView) -> Iterator[tuple[StoredBatch, bool]]:
+        """Pair each batch with whether it is hidden from readers."""
+        return zip(batches, self.partition.are_hidden([batch.data for batch in batches], view), strict=True)
 
-    def _compact(self, batch: StoredBatch, newest: Mapping[bytes, int], view: ReadView, now_ms: int) -> bytes:
+    def _compact(
+        self, batch: StoredBatch, newest: Mapping[bytes, int], now_ms: int, *, is_hidden: bool
+    ) -> Pieces[bytes]:
         """Return a batch without its obsolete records, or b"" if nothing remains.
 
         `newest` maps each key to its newest offset. If a tombstone or a transaction marker has to stay, this schedules
         another pass for the time at which it expires.
         """
         expiry_ms = batch.appended_ms + self._config.min_lag_ms + self._config.tombstone_ms
-        if self.partition.is_hidden(batch.data, view):
+        if is_hidden:
             is_marker = read_header(batch.data).attributes & CONTROL
             if is_marker and now_ms < expiry_ms:
                 self._schedule(expiry_ms)
                 return batch.data
             return b""
-        records = self._compactable_records(batch, view)
-        retained = set()
-        for record in records:
-            is_superseded = record.key is not None and newest.get(record.key, record.offset) > record.offset
-            if is_superseded:
-                continue
-            is_tombstone = record.key is not None and record.value is None
+
+        def is_retained(record: Record) -> bool:
+            if record.key is None:
+                return True
+            is_superseded = newest.get(record.key, record.offset) > record.offset
+            is_tombstone = record.value is None
+            if is_superseded or (is_tombstone and now_ms >= expiry_ms):
+                return False
             if is_tombstone:
-                if now_ms >= expiry_ms:
-                    continue
                 self._schedule(expiry_ms)
-            retained.add(record.offset)
-        if len(retained) == len(records):
-            return with_independent_lz4_blocks(batch.data)  # Storing the repair saves every later read from making it.
-        return compact_batch(batch.data, lambda record: record.offset in retained)
+            return True
+
+        with suppress(ValueError):  # the producer sent damaged records with a valid checksum
+            if not batch.aggregate and not all((yield from select_from_records(batch.data, is_retained))):
+                return (yield from compact_batch(batch.data, is_retained))
+        return with_independent_lz4_blocks(batch.data)  # Storing the repair saves every later read from making it.
+
+
+def _newest_offsets(batch: bytes) -> Pieces[dict[bytes, int]]:
+    """Find the newest offset of each key in a batch. One that cannot be decoded has no keys."""
+    offsets: dict[bytes, int] = {}
+
+    def note_offset(record: Record) -> None:
+        if record.key is not None:
+            offsets[record.key] = record.offset
+
+    try:
+        yield from select_from_records(batch, note_offset)
+    except ValueError:
+        return {}
+    return offsets

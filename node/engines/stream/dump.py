@@ -50,5 +50,5 @@ def _committed_records(partition: PartitionLog, view: ReadView) -> Iterator[reco
     for batch in partition.batches(view, start):
         header = record_batches.read_header(batch.data)
         is_undecided = header.base_offset >= partition.open_transactions.get(header.producer_id, partition.end)
-        if not is_undecided and not partition.is_hidden(batch.data, view):
+        if not is_undecided and not any(partition.are_hidden([batch.data], view)):
             yield from (record for record in record_batches.unpack(batch.data) if record.offset >= start)

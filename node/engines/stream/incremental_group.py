@@ -326,13 +326,16 @@ class IncrementalGroup:
 
         `seconds` is the time since the last call. The removals are in memory only until the group is next stored.
         """
+        group_size = len(self.members)
         for member in list(self.members.values()):
             self._silent_s[member.id] = self._silent_s.get(member.id, 0.0) + seconds
             if member.revoking:
                 self._revoking_s[member.id] = self._revoking_s.get(member.id, 0.0) + seconds
             is_stuck = member.revoking and self._revoking_s[member.id] > member.rebalance_timeout_s
             if is_stuck or self._silent_s[member.id] > SESSION_TIMEOUT_S:
-                self._remove(member)
+                self._forget(member)
+        if len(self.members) < group_size:
+            self._compute_targets()
 
     def expire(self, member_id: str) -> None:
         """Remove a member as if its session had timed out."""

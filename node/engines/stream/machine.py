@@ -15,6 +15,7 @@ from itertools import islice
 from types import MappingProxyType
 
 from tenfold.cluster.formats.record_batches import partition_name, read_header
+from tenfold.cluster.pieces import Pieces, run_at_once
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.stream import catalog, error_codes, keys, offsets, transactions
 from tenfold.node.engines.stream.keys import INT64, prefix_range
@@ -40,6 +41,8 @@ ANSWER_ROWS_MAX = 10_000
 """The most offsets that a query over all groups of the shard returns. Further ones are left out."""
 RESUME_BEFORE_BATCHES = -1
 """The resume offset of a DROP that has not reached the partition's batches yet."""
+SEARCH_KINDS = frozenset((StreamQuery.TIME, StreamQuery.MAX_TIME, StreamQuery.READERS))
+"""The queries that may have to read much more than they return."""
 
 _NEW_PARTITION_ROW = StreamPartition(number=-1).SerializeToString()
 """The row of a partition that has no settings yet. `number` is the version of the settings, and starts at 0."""
@@ -90,15 +93,25 @@ class StreamMachine:
 
     def __init__(self) -> None:
         self._partitions: dict[bytes, Partition] = {}
+        self.compacted_names: set[bytes] = set()  # The partitions whose topics are compacted.
         self._expiries = Deadlines(self._partitions, lambda partition: partition.due_ms)
 
     def load(self, view: View) -> None:
         """Clear the cached partitions, and load those with retention limits, whose batches may expire at any time."""
         self._partitions.clear()
+        self.compacted_names.clear()
         for name, row in _partition_rows(view):
-            if retention_limits(StreamPartition.FromString(row)):
+            decoded = StreamPartition.FromString(row)
+            self._note_settings(name, decoded)
+            if retention_limits(decoded):
                 self._partitions[name] = Partition(name, row, view)
         self._expiries.rebuild()
+
+    def _note_settings(self, name: bytes, row: StreamPartition) -> None:
+        if row.settings.compacted:
+            self.compacted_names.add(name)
+        else:
+            self.compacted_names.discard(name)
 
     def wipe(self, command: ShardWipe, stamp: Stamp, view: View) -> bool:
         """Delete a batch of rows for a reset, and return whether none is left.
@@ -152,6 +165,8 @@ class StreamMachine:
             partition = self._partitions[name] = Partition(name, _NEW_PARTITION_ROW, view)
         previous_due_ms = partition.due_ms
         result = _PARTITION_OPERATIONS[kind](partition, op, stamp, view)
+        if kind == StreamOp.PARTITION:
+            self._note_settings(name, partition.row)
         if partition.due_ms < previous_due_ms:
             self._expiries.push(name)
         return result
@@ -164,6 +179,7 @@ class StreamMachine:
         a `resume_offset` of 0.
         """
         self._partitions.pop(name, None)
+        self.compacted_names.discard(name)
         view.delete(keys.PARTITION + name)
         budget_bytes = DELETE_STEP_BYTES
         # A positive offset means that an earlier call has already deleted every other kind of row.
@@ -185,13 +201,13 @@ class StreamMachine:
     def query(self, request: StreamQuery, view: ReadView, now_ms: int) -> StreamAnswer:
         """Answer a query. proto/stream.proto describes the kinds."""
         match request.kind:
-            case StreamQuery.READ | StreamQuery.TIME | StreamQuery.MAX_TIME | StreamQuery.EVENTS:
+            case kind if kind in SEARCH_KINDS:
+                return run_at_once(self.search(request, view))
+            case StreamQuery.READ | StreamQuery.EVENTS:
                 return self._query_partition(request, view)
             case StreamQuery.LEFT:  # what open transactions have written in this shard
                 pending = islice(offsets.pending_offsets(view), ANSWER_ROWS_MAX)
                 return StreamAnswer(rows=transactions.expire_ops(view), pending=pending)
-            case StreamQuery.READERS:  # the committed offsets of all groups in one topic
-                return StreamAnswer(rows=islice(offsets.offsets_in_topic(request.topic, view), ANSWER_ROWS_MAX))
             case StreamQuery.TRANSACTION:
                 return StreamAnswer(transaction=transactions.get_transaction(request.name, view))
             case StreamQuery.TOPICS:
@@ -200,8 +216,27 @@ class StreamMachine:
                 committed = offsets.committed_offsets(request.name, view)
                 return StreamAnswer(rows=committed, pending=offsets.pending_offsets(view, request.name))
 
+    def search(self, request: StreamQuery, view: ReadView) -> Pieces[StreamAnswer]:
+        """Answer a query of the `SEARCH_KINDS`. Entries may be applied between its pieces.
+
+        READERS asks for the committed offsets of all groups in one topic. For TIME, `offset` is a timestamp.
+        """
+        if request.kind == StreamQuery.READERS:
+            return StreamAnswer(rows=(yield from offsets.offsets_in_topic(request.topic, ANSWER_ROWS_MAX, view)))
+        name = partition_name(request.topic, request.partition)
+        while (partition := self.partition(name, view)) is not None:
+            start = partition.row.start
+            if request.kind == StreamQuery.TIME:
+                batch = yield from partition.batch_at_time(request.offset, view)
+            else:
+                batch = yield from partition.batch_at_max_time(view)
+            was_trimmed_meanwhile = batch and max(start, read_header(batch).base_offset) < partition.row.start
+            if self.partition(name, view) is partition and not was_trimmed_meanwhile:
+                return _partition_answer(partition, request, batch, request.offset)
+        return StreamAnswer(error=error_codes.UNKNOWN_TOPIC_OR_PARTITION)
+
     def _query_partition(self, request: StreamQuery, view: ReadView) -> StreamAnswer:
-        """Return the batches that a query selects, with the partition's offsets. For TIME, `offset` is a timestamp.
+        """Return the batches that a query selects, with the partition's offsets.
 
         The answer's `start`, `end` and `stable` are the first readable offset, the next offset to be written, and the
         last stable offset. After a READ, `next` is where to continue. With `request.committed`, a READ leaves out
@@ -211,38 +246,21 @@ class StreamMachine:
         if partition is None:
             return StreamAnswer(error=error_codes.UNKNOWN_TOPIC_OR_PARTITION)
         next_offset = request.offset
-        if request.kind == StreamQuery.TIME:
-            batches = [partition.batch_at_time(request.offset, view)]
-        elif request.kind == StreamQuery.MAX_TIME:
-            batches = [partition.batch_at_max_time(view)]
-        elif request.kind == StreamQuery.EVENTS:
+        if request.kind == StreamQuery.EVENTS:
             batches = partition.read_events(request.aggregate, request.offset, request.bytes_max, view)
         else:
             batches = partition.read(request.offset, request.bytes_max, view, committed=request.committed)
             if batches:
                 next_offset = read_header(batches[-1]).last_offset + 1
             if request.committed:
-                batches = [batch for batch in batches if not partition.is_hidden(batch, view)]
-        return StreamAnswer(
-            start=partition.row.start,
-            end=partition.end,
-            stable=partition.stable_offset,
-            next=next_offset,
-            bytes=partition.size,
-            closed=partition.is_closed(request.partition),
-            data=b"".join(batches),
-        )
+                hidden = partition.are_hidden(batches, view)
+                batches = [batch for batch, is_hidden in zip(batches, hidden, strict=True) if not is_hidden]
+        return _partition_answer(partition, request, b"".join(batches), next_offset)
 
     def has_open_transactions(self, view: ReadView) -> bool:
         """Return whether an open transaction has written records or offsets in this shard."""
         kinds = (keys.OPEN_TRANSACTION, keys.PENDING_OFFSET)
         return any(next(iter(view.scan(*prefix_range(kind))), None) is not None for kind in kinds)
-
-    def compacted_partitions(self, view: ReadView) -> list[Partition]:
-        """Return the partitions whose topics are compacted."""
-        names = [name for name, row in _partition_rows(view) if StreamPartition.FromString(row).settings.compacted]
-        partitions = [self.partition(name, view) for name in names]
-        return [partition for partition in partitions if partition is not None]
 
     # -- retention -----------------------------------------------------------------------------------------------------
 
@@ -267,7 +285,20 @@ class StreamMachine:
             cached = self._partitions.get(name, reloaded)
             for attribute in (*PartitionLog.__slots__, *Partition.__slots__):
                 assert getattr(cached, attribute) == getattr(reloaded, attribute), f"{name!r}: {attribute}"
+            assert (name in self.compacted_names) == reloaded.row.settings.compacted, f"{name!r}: compaction"
             reloaded.check_invariants(view)
+
+
+def _partition_answer(partition: Partition, request: StreamQuery, data: bytes, next_offset: int) -> StreamAnswer:
+    return StreamAnswer(
+        start=partition.row.start,
+        end=partition.end,
+        stable=partition.stable_offset,
+        next=next_offset,
+        bytes=partition.size,
+        closed=partition.is_closed(request.partition),
+        data=data,
+    )
 
 
 def _resume_offset(next_key: bytes, prefix: bytes) -> int:

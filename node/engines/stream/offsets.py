@@ -12,12 +12,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from tenfold.cluster.formats.record_batches import partition_name
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.stream import error_codes, keys
 from tenfold.node.engines.stream.keys import INT64, group_name_in, group_prefix, prefix_range
 from tenfold.node.engines.stream.transactions import last_marker, record_marker
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
+
+GROUPS_PER_PIECE = 100
 
 # -- operations --------------------------------------------------------------------------------------------------------
 
@@ -87,9 +90,17 @@ def get_membership(group: str, view: ReadView) -> bytes | None:
 
 
 def group_names(view: ReadView) -> list[str]:
-    """Return the groups of this shard that have offsets or a stored membership. A name may occur several times."""
-    rows = (*view.scan(*prefix_range(keys.OFFSET)), *view.scan(*prefix_range(keys.GROUP)))
-    return [group_name_in(key) for key, _ in rows]
+    """Return the groups of this shard that have offsets or a stored membership. A name may occur twice."""
+    return [*_groups_with_offsets(view), *(group_name_in(key) for key, _ in view.scan(*prefix_range(keys.GROUP)))]
+
+
+def _groups_with_offsets(view: ReadView) -> Iterator[str]:
+    """Yield the groups that have committed offsets, reading one offset of each."""
+    start, end = prefix_range(keys.OFFSET)
+    while (row := next(view.scan(start, end), None)) is not None:
+        group = group_name_in(row[0])
+        yield group
+        _, start = prefix_range(group_prefix(keys.OFFSET, group))
 
 
 def committed_offsets(group: str, view: ReadView) -> list[StreamOp]:
@@ -110,9 +121,16 @@ def pending_offsets(view: ReadView, group: str | None = None) -> Iterator[Stream
         yield StreamOp(name=name.decode(), producer=producer_id, topic=row.topic, partition=row.partition)
 
 
-def offsets_in_topic(topic: str, view: ReadView) -> Iterator[StreamOp]:
-    """Yield the committed offsets of all groups of this shard in a topic. `name` is the group."""
-    for key, value in view.scan(*prefix_range(keys.OFFSET)):
-        row = StreamOp.FromString(value)
-        if row.topic == topic:
-            yield StreamOp(name=group_name_in(key), topic=topic, partition=row.partition, offset=row.offset)
+def offsets_in_topic(topic: str, rows_max: int, view: ReadView) -> Pieces[list[StreamOp]]:
+    """Find up to `rows_max` committed offsets of all groups of this shard in a topic. `name` is the group."""
+    rows: list[StreamOp] = []
+    for count, group in enumerate(_groups_with_offsets(view), start=1):
+        for _, value in view.scan(*prefix_range(group_prefix(keys.OFFSET, group) + f"{topic}-".encode())):
+            row = StreamOp.FromString(value)
+            if row.topic == topic:  # The name of another topic may have the same prefix.
+                rows.append(StreamOp(name=group, topic=topic, partition=row.partition, offset=row.offset))
+        if len(rows) >= rows_max:
+            break
+        if count % GROUPS_PER_PIECE == 0:
+            yield
+    return rows[:rows_max]

@@ -24,7 +24,14 @@ from tenfold.cluster.formats.record_batches import CONTROL, LENGTH_END, TRANSACT
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.stream import error_codes, keys
 from tenfold.node.engines.stream.keys import INT64, trailing_int
-from tenfold.node.engines.stream.partition_log import ABORTED_ROW, BATCH_KEY, NO_OFFSET, PartitionLog, StoredBatch
+from tenfold.node.engines.stream.partition_log import (
+    ABORTED_ROW,
+    BATCH_KEY,
+    NO_OFFSET,
+    TIME_INDEX_STEP_MS,
+    PartitionLog,
+    StoredBatch,
+)
 from tenfold.node.engines.stream.transactions import last_marker, record_marker
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamPartition, StreamSettings
@@ -33,8 +40,6 @@ NEVER = 1 << 62
 """A shard time that is never reached."""
 DELETE_COST_BYTES = 4096
 """The fixed cost of deleting a row, expressed as the bytes of a batch that take as long to read."""
-TIME_INDEX_STEP_MS = 1000
-"""The time index gets a new row whenever the highest timestamp has grown by this much."""
 PRODUCER_EXPIRY_MS = 600_000
 """A producer's state is kept for at least this long after its last batch. No producer retries later."""
 

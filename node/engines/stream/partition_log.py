@@ -12,17 +12,20 @@ batches of each aggregate.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
-from itertools import chain
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import NamedTuple
 
 from tenfold.cluster.formats.record_batches import (
     CONTROL,
     TRANSACTIONAL,
+    BatchHeader,
     max_time_ms,
     read_header,
     with_independent_lz4_blocks,
 )
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.stream import keys
 from tenfold.node.engines.stream.keys import INT64, trailing_int
@@ -33,6 +36,12 @@ BATCH_KEY = struct.Struct(">qqq")
 ABORTED_ROW = struct.Struct(">qqq")
 """The producer id and first offset of an aborted transaction, and the last stable offset after its marker."""
 NO_OFFSET = -1
+READ_BATCHES_MAX = 2048
+"""A read ends after this many batches, because a megabyte of tiny ones would block the event loop."""
+SEARCH_PAGE_BATCHES = 64
+SEARCH_PAGE_BYTES = 256 * 1024
+TIME_INDEX_STEP_MS = 1000
+"""The time index gets a new row whenever the highest timestamp has grown by this much."""
 _BEFORE_ALL_TIMES_MS = -1
 _AFTER_ALL_OFFSETS = b"\xff"
 """Sorts after every offset in a key, because offsets are not negative."""
@@ -139,7 +148,7 @@ class PartitionLog:
             return []
         batches: list[bytes] = []
         total_bytes = 0
-        for batch in self.batches(view, offset):
+        for batch in islice(self.batches(view, offset), READ_BATCHES_MAX):
             data = with_independent_lz4_blocks(batch.data)  # Compaction may not have come to it, or may be turned off.
             total_bytes += len(data)
             (base_offset,) = INT64.unpack_from(data)  # the first field of a record batch
@@ -150,78 +159,108 @@ class PartitionLog:
 
     def aborted_transactions(self, offset: int, last_batch: bytes, view: ReadView) -> list[AbortedTransaction]:
         """Return the aborted transactions that overlap the range from `offset` to the end of `last_batch`."""
-        last_offset = read_header(last_batch).last_offset
-        transactions = []
-        for _, row in self._scan(keys.ABORTED_TRANSACTION, view, INT64.pack(offset)):
+        return [transaction for transaction, _ in self._aborts(offset, read_header(last_batch).last_offset, view)]
+
+    def _aborts(self, offset: int, last_offset: int, view: ReadView) -> Iterator[tuple[AbortedTransaction, int]]:
+        """Yield the aborted transactions that overlap a range of offsets, each with the offset of its marker."""
+        for key, row in self._scan(keys.ABORTED_TRANSACTION, view, INT64.pack(offset)):
             producer_id, first_offset, stable_offset = ABORTED_ROW.unpack(row)
             if first_offset <= last_offset:
-                transactions.append(AbortedTransaction(producer_id, first_offset))
+                yield AbortedTransaction(producer_id, first_offset), trailing_int(key)
             if stable_offset > last_offset:
                 break  # every transaction that ended later began after the range
-        return transactions
 
-    def is_hidden(self, batch: bytes, view: ReadView) -> bool:
-        """Return whether a batch is a transaction marker or belongs to an aborted transaction."""
-        header = read_header(batch)
-        if header.attributes & CONTROL:
-            return True
-        if not header.attributes & TRANSACTIONAL:
-            return False
-        aborted = self.aborted_transactions(header.base_offset, batch, view)
-        return any(transaction.producer_id == header.producer_id for transaction in aborted)
+    def are_hidden(self, batches: Sequence[bytes], view: ReadView) -> list[bool]:
+        """Return for each of some consecutive batches whether it is a transaction marker or was aborted."""
+        headers = [read_header(batch) for batch in batches]
+        aborted: dict[int, list[range]] = {}  # The offsets that each producer's aborted transactions span, ascending.
+        if any(header.attributes & TRANSACTIONAL for header in headers):
+            for transaction, marker_offset in self._aborts(headers[0].base_offset, headers[-1].last_offset, view):
+                aborted.setdefault(transaction.producer_id, []).append(range(transaction.first_offset, marker_offset))
+        return [_is_hidden(header, aborted.get(header.producer_id, ())) for header in headers]
 
     # -- by time -------------------------------------------------------------------------------------------------------
 
-    def batch_at_time(self, time_ms: int, view: ReadView) -> bytes:
-        """Return the first batch with a record at or after `time_ms`, or b"" if there is none.
+    def batch_at_time(self, time_ms: int, view: ReadView) -> Pieces[bytes]:
+        """Find the first batch with a record at or after `time_ms`, or b"" if there is none.
 
         All batches before a row of the time index are older than that row, so the search starts at the last row that
-        is older than `time_ms`.
+        is older than `time_ms`. It is long if many batches have not raised the highest timestamp.
         """
-        index_start = keys.TIME_INDEX + self._prefix
-        older_rows = view.scan(index_start, self._key(keys.TIME_INDEX, max(time_ms, 0)), reverse=True)
-        indexed_offset = next((trailing_int(offset) for _, offset in older_rows), 0)
-        for batch in self.batches(view, max(indexed_offset, self.row.start)):
-            if max_time_ms(batch.data, self.row.start) >= time_ms:
+        indexed_ms, offset = self._index_row_before(time_ms, view)
+        needs_later_row = indexed_ms != _BEFORE_ALL_TIMES_MS and time_ms >= indexed_ms + TIME_INDEX_STEP_MS
+        if needs_later_row:
+            later_rows = self._scan(keys.TIME_INDEX, view, INT64.pack(time_ms))
+            offset = next((trailing_int(later_offset) for _, later_offset in later_rows), self.end)
+        for batch in self._batches_with_breaks(offset, view):
+            if batch is None:
+                yield
+            elif (yield from max_time_ms(batch.data, self.row.start)) >= time_ms:
                 return batch.data
         return b""
 
-    def batch_at_max_time(self, view: ReadView) -> bytes:
-        """Return the first batch that contains the highest timestamp, or b"" if there are no records.
+    def batch_at_max_time(self, view: ReadView) -> Pieces[bytes]:
+        """Find the first batch that contains the highest timestamp, or b"" if there are no records.
 
         All batches before a row of the time index are older than that row. The search therefore starts at the last
         row, and moves to earlier rows only if the newest records were deleted.
         """
-        index_rows = (
-            (trailing_int(key), trailing_int(offset)) for key, offset in self._scan(keys.TIME_INDEX, view, reverse=True)
-        )
-        start_of_log = (_BEFORE_ALL_TIMES_MS, 0)  # Acts as an index row that is older than every record.
         newest = _TimedBatch(_BEFORE_ALL_TIMES_MS, b"")
         searched_from = self.end
-        for indexed_ms, offset in chain(index_rows, [start_of_log]):
-            candidate = self._newest_batch_between(offset, searched_from, view)
-            if candidate is not None and candidate.max_time_ms >= newest.max_time_ms:  # The earlier batch wins a tie.
+        indexed_ms = None
+        while True:
+            indexed_ms, offset = self._index_row_before(indexed_ms, view)
+            candidate = yield from self._newest_batch_between(offset, searched_from, view)
+            if candidate.max_time_ms >= newest.max_time_ms:  # The earlier batch wins a tie.
                 newest = candidate
             if newest.max_time_ms >= indexed_ms or offset <= self.row.start:
-                break
+                return newest.data
             searched_from = offset
-        return newest.data
+            yield
 
-    def _newest_batch_between(self, start: int, end: int, view: ReadView) -> _TimedBatch | None:
-        """Return the first batch with the highest timestamp among those whose last offset is in [start, end).
+    def _index_row_before(self, time_ms: int | None, view: ReadView) -> tuple[int, int]:
+        """Return the timestamp and the offset of the last index row before `time_ms`, or of all rows for None.
 
-        Return None if none of them has a readable record with a timestamp.
+        The start of the log acts as a row that is older than every record.
         """
-        newest = None
-        newest_ms = _BEFORE_ALL_TIMES_MS
-        for batch in self.batches(view, max(start, self.row.start)):
-            if batch.last_offset >= end:
+        prefix = keys.TIME_INDEX + self._prefix
+        end = prefix + (_AFTER_ALL_OFFSETS if time_ms is None else INT64.pack(max(time_ms, 0)))
+        rows = ((trailing_int(key), trailing_int(offset)) for key, offset in view.scan(prefix, end, reverse=True))
+        return next(rows, (_BEFORE_ALL_TIMES_MS, 0))
+
+    def _newest_batch_between(self, start: int, end: int, view: ReadView) -> Pieces[_TimedBatch]:
+        """Find the first batch with the highest timestamp among those whose last offset is in [start, end).
+
+        Its data is empty if none of them has a readable record with a timestamp.
+        """
+        newest = _TimedBatch(_BEFORE_ALL_TIMES_MS, b"")
+        for batch in self._batches_with_breaks(start, view):
+            if batch is None:
+                yield
+            elif batch.last_offset >= end:
                 break
-            time_ms = max_time_ms(batch.data, self.row.start)
-            if time_ms > newest_ms:
+            elif (time_ms := (yield from max_time_ms(batch.data, self.row.start))) > newest.max_time_ms:
                 newest = _TimedBatch(time_ms, batch.data)
-                newest_ms = time_ms
         return newest
+
+    def _batches_with_breaks(self, offset: int, view: ReadView) -> Iterator[StoredBatch | None]:
+        """Yield the readable batches from `offset` on, and None where a search should pause. This holds no cursor."""
+        while page := self._search_page(max(offset, self.row.start), view):
+            yield from page
+            offset = page[-1].last_offset + 1
+            if offset == self.end:
+                return
+            yield None
+
+    def _search_page(self, offset: int, view: ReadView) -> list[StoredBatch]:
+        page = []
+        total_bytes = 0
+        for batch in islice(self.batches(view, offset), SEARCH_PAGE_BATCHES):
+            page.append(batch)
+            total_bytes += len(batch.data)
+            if total_bytes >= SEARCH_PAGE_BYTES:
+                break
+        return page
 
     # -- by aggregate --------------------------------------------------------------------------------------------------
 
@@ -242,7 +281,7 @@ class PartitionLog:
         batches: list[bytes] = []
         total_bytes = 0
         first_key = prefix + INT64.pack(max(offset, self.row.start))
-        for key, time_and_bytes in view.scan(first_key, prefix + _AFTER_ALL_OFFSETS):
+        for key, time_and_bytes in islice(view.scan(first_key, prefix + _AFTER_ALL_OFFSETS), READ_BATCHES_MAX):
             batch = view.get(self._key(keys.BATCH, trailing_int(key)) + time_and_bytes + aggregate)
             assert batch is not None, f"{self._prefix!r}: no batch for an event of {aggregate!r}"
             total_bytes += len(batch)
@@ -286,3 +325,13 @@ class PartitionLog:
         assert expected_keys <= indexed_keys and len(orphans) == len(set(orphans)), (
             f"{self._prefix!r}: the event index does not match the batches"
         )
+
+
+def _is_hidden(header: BatchHeader, aborted: Sequence[range]) -> bool:
+    """Return whether a batch is a marker, or is in one of its producer's `aborted` transactions."""
+    if header.attributes & CONTROL:
+        return True
+    if not header.attributes & TRANSACTIONAL:
+        return False
+    next_abort = bisect_left(aborted, header.base_offset, key=lambda offsets: offsets.stop)
+    return next_abort < len(aborted) and aborted[next_abort].start <= header.last_offset

@@ -113,7 +113,7 @@ number INTEGER, news INTEGER,
         Those that it must release are marked `leaving`.
         """
         quota = _quota(subscription, member, members)
-        owned = self._claim_partitions(subscription, member, members, quota, call)
+        owned = self._claim_partitions(subscription, member, set(members), quota, call)
         return [
             GroupPart(
                 topic=subscription.topic,
@@ -126,7 +126,7 @@ number INTEGER, news INTEGER,
         ]
 
     def _claim_partitions(
-        self, subscription: GroupTopic, member: str, members: Sequence[str], quota: int, call: CallContext
+        self, subscription: GroupTopic, member: str, members: set[str], quota: int, call: CallContext
     ) -> dict[int, Ownership]:
         """Make `member` the owner of partitions that none of `members` owns, until it has `quota`.
 

@@ -111,7 +111,11 @@ def add_participant(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult:
         transaction.since_ms = stamp.time_ms
     group = op.data.decode(errors="replace")  # empty if the participant is a partition
     participant = StreamOp(topic=op.topic, partition=op.partition, name=group, always_marked=op.always_marked)
-    _add_participant_once(transaction, participant)
+    further = [
+        StreamOp(topic=name.topic, partition=name.partition, always_marked=op.always_marked)
+        for name in op.further_partitions
+    ]
+    _add_participants_once(transaction, participant, *further)
     return _save(op.name, transaction, view)
 
 
@@ -170,7 +174,7 @@ def expire_transaction(op: StreamOp, stamp: Stamp, view: View) -> StreamOpResult
         return StreamOpResult(transaction=transaction)
     if not transaction.parts:  # No transaction is open, so the timeout of these late records starts now.
         transaction.since_ms = stamp.time_ms
-    _add_participant_once(transaction, StreamOp(topic=op.topic, partition=op.partition, swept=op.swept))
+    _add_participants_once(transaction, StreamOp(topic=op.topic, partition=op.partition, swept=op.swept))
     if stamp.time_ms - transaction.since_ms >= transaction.timeout_ms:
         _decide(transaction, ABORT)
         transaction.epoch += 1
@@ -208,14 +212,16 @@ def _is_fenced(op: StreamOp, transaction: StreamTransaction) -> bool:
     return (op.producer, op.epoch) != (transaction.producer, transaction.epoch)
 
 
-def _add_participant_once(transaction: StreamTransaction, participant: StreamOp) -> None:
-    """Add a participant unless it is there. The producer's own entry replaces that of a sweep."""
-    names = (participant.topic, participant.partition, participant.name)
-    existing = next((part for part in transaction.parts if (part.topic, part.partition, part.name) == names), None)
-    if existing is None:
-        transaction.parts.append(participant)
-    elif existing.swept:
-        existing.CopyFrom(participant)
+def _add_participants_once(transaction: StreamTransaction, *participants: StreamOp) -> None:
+    """Add each participant unless it is there. The producer's own entry replaces that of a sweep."""
+    existing = {(part.topic, part.partition, part.name): part for part in reversed(transaction.parts)}
+    for participant in participants:
+        names = (participant.topic, participant.partition, participant.name)
+        if names not in existing:
+            transaction.parts.append(participant)
+            existing[names] = transaction.parts[-1]
+        elif existing[names].swept:
+            existing[names].CopyFrom(participant)
 
 
 def _decide(transaction: StreamTransaction, decision: int) -> None:

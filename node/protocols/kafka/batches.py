@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from operator import attrgetter
 
 from kio.schema.errors import ErrorCode
 from kio.schema.produce.v8.request import ProduceRequest
@@ -14,12 +15,14 @@ from tenfold.cluster.formats.record_batches import (
     TRANSACTIONAL,
     ZSTD,
     BatchHeader,
+    Record,
     has_valid_checksum,
     is_valid_batch,
     read_header,
-    unpack,
+    select_from_records,
     with_max_time,
 )
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.protocols.kafka import configs
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.proto.gen.stream_pb2 import StreamSettings
@@ -30,11 +33,12 @@ RECORDS_MAX = 500_000
 """Limits the time that unpacking a batch takes. Only extreme compression fits this many records into one."""
 
 
-def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> None:
+def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> Pieces[bytes]:
     """Raise KafkaError if Kafka would refuse this batch of a Produce request.
 
     `settings` are those of the batch's topic. The records are unpacked only if the topic is compacted or has its own
-    limits for timestamps, or if the header lacks the highest timestamp.
+    limits for timestamps, or if the header lacks the highest timestamp. The result is the batch with that timestamp
+    filled in, because searches by time rely on it.
     """
     overrides = configs.stored_configs(settings)
     bytes_max = int(configs.value_of(overrides, configs.MAX_MESSAGE_BYTES))
@@ -53,20 +57,20 @@ def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings)
     times_ms = [header.max_time_ms]
     limits_timestamps = configs.TIMESTAMP_BEFORE_MAX in overrides or configs.TIMESTAMP_AFTER_MAX in overrides
     if settings.compacted or limits_timestamps or _lacks_max_time(header):
+        time_of = _time_of_keyed_record if settings.compacted else attrgetter("time_ms")
         try:
-            records = unpack(batch)
+            times_ms = yield from select_from_records(batch, time_of)
         except ValueError as error:
             raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
-        if settings.compacted and any(record.key is None for record in records):
+        if len(times_ms) < header.record_count:
             raise KafkaError(ErrorCode.invalid_record, "a compacted topic cannot accept a record without a key")
-        times_ms = [record.time_ms for record in records]
     if not configs.uses_append_time(settings):
         _check_timestamps(times_ms, overrides)
+    return with_max_time(batch, max(times_ms)) if _lacks_max_time(header) else batch
 
 
-def repair_max_time(batch: bytes) -> bytes:
-    """Fill in the highest timestamp of a checked batch if its producer has left it out. Searches by time rely on it."""
-    return with_max_time(batch) if _lacks_max_time(read_header(batch)) else batch
+def _time_of_keyed_record(record: Record) -> int | None:
+    return None if record.key is None else record.time_ms
 
 
 def _lacks_max_time(header: BatchHeader) -> bool:

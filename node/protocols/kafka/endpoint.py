@@ -92,7 +92,7 @@ def _record_apis(broker: Broker) -> ApiTable:
     """Return the APIs that write and read records, and look up or move the bounds of partitions."""
     writer = produce.ProduceHandler(broker)
     reader = fetch.FetchHandler(broker)
-    bounds = log_offsets.LogOffsetHandlers(broker.stream)
+    bounds = log_offsets.LogOffsetHandlers(broker.stream, broker.node.ports.slices)
     return {
         ApiKey.PRODUCE: Api(
             oldest=3,

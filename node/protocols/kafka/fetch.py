@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from typing import NamedTuple
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
 
 from kio.schema.errors import ErrorCode
 from kio.schema.fetch.v11.request import FetchPartition, FetchRequest
@@ -17,6 +18,8 @@ from kio.schema.types import ProducerId
 from kio.static.primitive import Records, i32, i64
 
 from tenfold.cluster.formats.record_batches import partition_name
+from tenfold.node.engines.stream.long_polling import FetchWaiter
+from tenfold.node.engines.stream.partition_log import READ_BATCHES_MAX
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import Broker
 from tenfold.node.protocols.kafka.errors import KafkaError
@@ -29,6 +32,8 @@ INITIAL_EPOCH = 0  # asks for a new session
 FINAL_EPOCH = -1  # asks for no session
 FULL_FETCH_EPOCHS = (FINAL_EPOCH, INITIAL_EPOCH)
 """The session epochs of a request that lists all its partitions (KIP-227)."""
+RESPONSE_BYTES_MAX = 16 * 1024 * 1024
+"""Like a broker's `fetch.max.bytes`, this overrides a higher `max_bytes`. A response is encoded without a break."""
 NO_LEADER_EPOCH = -1
 """What a client sends if it does not know the leader epoch, which is the Raft term (KIP-320)."""
 NO_SESSION = i32(0)
@@ -38,16 +43,17 @@ INVALID_OFFSET = i64(-1)
 looks at the error, so 0 would make a consumer at offset 0 report the end of the partition."""
 
 
-class ReadAttempt(NamedTuple):
+@dataclass(slots=True)
+class ReadAttempt:
     """The outcome of reading each partition of a request once.
 
-    `results` are in the order of the request. `size_bytes` is the size of their records, plus `min_bytes` for each
-    error. `replicas` are the local leaders that were read.
+    `results` are in the order of the request, and `size_bytes` is the size of their records. An attempt `is_final` if
+    it has an error, or has reached a limit of the node. It then does not wait for `min_bytes`.
     """
 
-    results: list[PartitionData]
-    size_bytes: int
-    replicas: list[Replica]
+    results: list[PartitionData] = field(default_factory=list)
+    size_bytes: int = 0
+    is_final: bool = False
 
 
 class FetchHandler:
@@ -68,37 +74,39 @@ class FetchHandler:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + request.max_wait.total_seconds()
         while True:
-            results, size_bytes, replicas = await self._read_partitions(request)
-            remaining_s = deadline - loop.time()
-            if size_bytes >= request.min_bytes or remaining_s <= 0 or not replicas or self._broker.node.stopping:
-                return _build_fetch_response(request, iter(results))
-            changes = [replica.changed() for replica in replicas]  # each resolves when its replica next changes
-            await asyncio.wait(changes, timeout=remaining_s, return_when=asyncio.FIRST_COMPLETED)
-            for change in changes:
-                change.cancel()
+            with closing(FetchWaiter(request.min_bytes)) as waiter:
+                attempt = await self._read_partitions(request, waiter)
+                has_enough = attempt.is_final or attempt.size_bytes >= request.min_bytes or not attempt.results
+                if has_enough or loop.time() >= deadline or self._broker.node.stopping:
+                    break
+                waiter.note_bytes(attempt.size_bytes)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout_at(deadline):
+                        await waiter.ready.wait()
+        return _build_fetch_response(request, iter(attempt.results))
 
-    async def _read_partitions(self, request: FetchRequest) -> ReadAttempt:
-        """Read each partition once. An error counts as `min_bytes` bytes, so that it is reported without waiting.
+    async def _read_partitions(self, request: FetchRequest, waiter: FetchWaiter) -> ReadAttempt:
+        """Read each partition once, in the node's time slices, and let `waiter` follow its later changes.
 
         A partition reports NOT_LEADER_OR_FOLLOWER if this node does not lead it, or turns out to be a stale leader.
         """
-        results = []
-        size_bytes = 0
-        replicas: dict[Replica, None] = {}  # an ordered set
+        attempt = ReadAttempt()
+        is_read_committed = request.isolation_level == READ_COMMITTED
         for topic in request.topics:
             for row in topic.partitions:
+                await self._broker.node.ports.slices.turn()
                 name = partition_name(topic.topic, row.partition)
                 replica = self._broker.local_leader(name)
                 if replica is None:
                     result = _partition_error(row, ErrorCode.not_leader_or_follower)
                 else:
-                    replicas[replica] = None
-                    result = _read_partition(replica, name, row, request, size_bytes)
+                    waiter.add_partition(stream_machine_of(replica), name, committed=is_read_committed)
+                    result = _read_partition(replica, name, row, request, attempt)
                 if result.error_code is ErrorCode.offset_out_of_range and await self._is_stale_leader(topic.topic, row):
                     result = _partition_error(row, ErrorCode.not_leader_or_follower)
-                size_bytes += request.min_bytes if result.error_code else len(result.records or b"")
-                results.append(result)
-        return ReadAttempt(results, size_bytes, list(replicas))
+                attempt.is_final |= bool(result.error_code)
+                attempt.results.append(result)
+        return attempt
 
     async def _is_stale_leader(self, topic: str, row: FetchPartition) -> bool:
         """Return whether a linearizable read finds an offset that the local replica considers out of range.
@@ -111,9 +119,9 @@ class FetchHandler:
 
 
 def _read_partition(
-    replica: Replica, name: bytes, row: FetchPartition, request: FetchRequest, response_bytes: int
+    replica: Replica, name: bytes, row: FetchPartition, request: FetchRequest, attempt: ReadAttempt
 ) -> PartitionData:
-    """Read one partition. `response_bytes` is the size of the response so far, counted as in `ReadAttempt`.
+    """Read one partition, and count its batches in `attempt`.
 
     `replica` is the local leader of the partition, `name` is the partition's key, and `row` is its entry in the
     request. A wrong leader epoch, an unknown partition or an offset out of range gives a result with that error
@@ -131,11 +139,13 @@ def _read_partition(
     offset = row.fetch_offset
     if not partition.row.start <= offset <= partition.end:  # `partition.row` is the partition's stored metadata
         return _partition_error(row, ErrorCode.offset_out_of_range)
-    bytes_max = min(row.partition_max_bytes, request.max_bytes - response_bytes)
-    if not response_bytes:
+    bytes_max = min(row.partition_max_bytes, min(request.max_bytes, RESPONSE_BYTES_MAX) - attempt.size_bytes)
+    if not attempt.size_bytes:
         bytes_max = max(bytes_max, 1)  # the first batch is returned whatever the limits, so that consumers progress
     is_read_committed = request.isolation_level == READ_COMMITTED
     batches = partition.read(offset, bytes_max, view, committed=is_read_committed)
+    attempt.size_bytes += sum(map(len, batches))
+    attempt.is_final |= len(batches) == READ_BATCHES_MAX or attempt.size_bytes >= RESPONSE_BYTES_MAX
     aborted = partition.aborted_transactions(offset, batches[-1], view) if is_read_committed and batches else []
     return PartitionData(
         partition_index=row.partition,

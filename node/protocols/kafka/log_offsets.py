@@ -33,12 +33,14 @@ from kio.schema.offset_for_leader_epoch.v3.response import (
 from kio.static.primitive import i64
 
 from tenfold.client.stream import Stream
-from tenfold.cluster.formats.record_batches import max_time_ms, offset_at
+from tenfold.cluster.formats.record_batches import find_offset_at, max_time_ms
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.protocols.kafka import configs
 from tenfold.node.protocols.kafka.api import Caller, gather_results
 from tenfold.node.protocols.kafka.broker import get_topic
 from tenfold.node.protocols.kafka.errors import KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamOp, StreamQuery
 
 # The special timestamps of ListOffsets.
@@ -83,7 +85,8 @@ async def query_partition(
 class LogOffsetHandlers:
     """Handles each partition of a request on its own."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: Stream, slices: TimeSlices) -> None:
+        self._slices = slices
         self._stream = stream
 
     async def list_offsets(self, request: ListOffsetsRequest, caller: Caller) -> ListOffsetsResponse:
@@ -105,12 +108,14 @@ class LogOffsetHandlers:
             raise KafkaError(ErrorCode.unsupported_version)
         if requested >= 0:
             answer = await query_partition(self._stream, topic, row.partition_index, StreamQuery.TIME, requested)
-            return _find_in_batch(answer.data, requested, answer.start, _visible_end(answer, request))
+            return await self._slices.run(
+                _find_in_batch(answer.data, requested, answer.start, _visible_end(answer, request))
+            )
         if requested == MAX_TIMESTAMP:
             answer = await query_partition(self._stream, topic, row.partition_index, StreamQuery.MAX_TIME)
             batch = answer.data  # empty if the partition has no records
-            time_ms = max_time_ms(batch, answer.start) if batch else requested
-            return _find_in_batch(batch, time_ms, answer.start, _visible_end(answer, request))
+            time_ms = await self._slices.run(max_time_ms(batch, answer.start)) if batch else requested
+            return await self._slices.run(_find_in_batch(batch, time_ms, answer.start, _visible_end(answer, request)))
         bounds = await query_partition(self._stream, topic, row.partition_index)  # also fails for a missing partition
         if requested in (EARLIEST, EARLIEST_LOCAL):
             return TimestampedOffset(bounds.start)
@@ -163,13 +168,13 @@ def _visible_end(answer: StreamAnswer, request: ListOffsetsRequest) -> int:
     return answer.stable if is_read_committed else answer.end
 
 
-def _find_in_batch(batch: bytes, time_ms: int, start: int, end: int) -> TimestampedOffset:
+def _find_in_batch(batch: bytes, time_ms: int, start: int, end: int) -> Pieces[TimestampedOffset]:
     """Return the first record of a batch that is not older than `time_ms`, if its offset is in [start, end).
 
     Otherwise both fields of the result are -1. Raises KafkaError with CORRUPT_MESSAGE if the batch cannot be read.
     """
     try:
-        offset_and_time = offset_at(batch, time_ms, start)
+        offset_and_time = yield from find_offset_at(batch, time_ms, start)
     except ValueError:
         raise KafkaError(ErrorCode.corrupt_message) from None
     if not offset_and_time:

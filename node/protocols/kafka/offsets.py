@@ -54,7 +54,7 @@ from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.errors import KafkaError, code_of
 from tenfold.node.protocols.kafka.groups import member_identity
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE, row_as_response
-from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
+from tenfold.node.protocols.kafka.transactions import Producer, check_participant, participants_of, read_transaction
 from tenfold.proto.gen.stream_pb2 import StreamOp
 
 METADATA_MAX = 4096
@@ -102,7 +102,7 @@ class OffsetHandlers:
         errors = await self._validate_offsets(request)
         producer = Producer(request.transactional_id, request.producer_id, request.producer_epoch)
         transaction = await read_transaction(self._broker, request.transactional_id)
-        check_participant(transaction, producer, request.group_id, request)
+        check_participant(transaction, producer, request, is_added=request.group_id in participants_of(transaction))
         group = self._coordinator.group(request.group_id)
         group.check_transactional_commit(member_identity(request), getattr(request, "generation_id", NO_EPOCH))
         await self._write_offsets(request, errors, request.producer_id, request.producer_epoch)

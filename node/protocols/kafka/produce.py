@@ -26,6 +26,7 @@ from tenfold.cluster.formats.record_batches import (
     read_header,
     with_append_time,
 )
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.features import FEATURE_FIRST_SEQUENCE, FEATURE_TRANSACTION_CHECKS
 from tenfold.node.engines.stream.error_codes import (
     CONCURRENT_TRANSACTIONS,
@@ -36,19 +37,21 @@ from tenfold.node.engines.stream.error_codes import (
 from tenfold.node.engines.stream.proposals import propose_locally
 from tenfold.node.faults.ticket import choose_fault, current_ticket
 from tenfold.node.protocols.kafka.api import Caller
-from tenfold.node.protocols.kafka.batches import check_batch, repair_max_time
+from tenfold.node.protocols.kafka.batches import check_batch
 from tenfold.node.protocols.kafka.broker import Broker, TopicPartition
 from tenfold.node.protocols.kafka.configs import uses_append_time
 from tenfold.node.protocols.kafka.errors import Disconnect, KafkaError
 from tenfold.node.protocols.kafka.messages import NO_THROTTLE
 from tenfold.node.protocols.kafka.missing_batches import MissingBatches
-from tenfold.node.protocols.kafka.transactions import Producer, check_participant, read_transaction
+from tenfold.node.protocols.kafka.transactions import Producer, check_participant, participants_of, read_transaction
 from tenfold.node.replication.replica import Replica
 from tenfold.node.services.stream import stream_machine_of
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp, StreamOpResult, StreamQuery
 
 CLIENT_REQUEST_TIMEOUT_MS = 90_000
 """Every client has given up on a request after this long."""
+PROPOSAL_BYTES_MAX = 4 * 1024 * 1024
+"""A larger request is stored in parts, one after the other. As a whole, it would exceed the size of a log entry."""
 
 
 class Append(NamedTuple):
@@ -86,31 +89,24 @@ class ProduceHandler:
         batches = [(topic.name, data) for topic in request.topic_data for data in topic.partition_data]
         results: dict[int, Appended | KafkaError] = {}  # by position in `batches`
         accepted: dict[int, Append] = {}
-        for position, (topic, data) in enumerate(batches):
-            try:
-                accepted[position] = self._accept(topic, data, request)
-            except KafkaError as error:
-                results[position] = error
-        if request.transactional_id:
-            async with caller.lookup_lock:  # The connection's later batches must not overtake these meanwhile.
-                results |= await self._verify_transaction(request, accepted, caller)
-        commands: dict[Replica, StreamCommand] = {}
-        positions: dict[Replica, list[int]] = {}  # the position in `batches` of each operation of a command
-        for position, append in accepted.items():
-            if position not in results:
-                commands.setdefault(append.replica, StreamCommand()).ops.append(append.op)
-                positions.setdefault(append.replica, []).append(position)
         timeout_s = request.timeout.total_seconds()
-        may_lose = current_ticket() is not None and not request.transactional_id  # A transaction needs `acks=all`.
-        lost = await _lose_if_hit(commands, caller, timeout_s) if may_lose else None
-        results_by_replica = lost or await propose_locally(commands, timeout_s)
-        for replica, op_results in results_by_replica.items():
-            for position, op_result in zip(positions[replica], op_results, strict=True):
-                append = accepted[position]
-                results[position] = _outcome(append, op_result)
-                if not op_result.error:
-                    is_duplicate = op_result.offset < append.log_end_offset
-                    self._missing_batches.note_stored(append.op, append.term, is_duplicate=is_duplicate)
+        async with caller.lookup_lock:  # The connection's later batches must not overtake these meanwhile.
+            for position, (topic, data) in enumerate(batches):
+                try:
+                    accepted[position] = await self._broker.node.ports.slices.run(self._accept(topic, data, request))
+                except KafkaError as error:
+                    results[position] = error
+            if request.transactional_id:
+                results |= await self._verify_transaction(request, accepted, caller)
+            accepted = {position: append for position, append in accepted.items() if position not in results}
+            may_lose = accepted and current_ticket() is not None and not request.transactional_id
+            if may_lose and await choose_fault(Kind.LOSE_WRITE):
+                results |= self._outcomes(accepted, await _pretend_to_propose(_commands_of(accepted), timeout_s))
+                accepted = {}
+            *earlier_parts, last_part = _split_into_parts(accepted)
+            for part in earlier_parts:
+                results |= self._outcomes(part, await propose_locally(_commands_of(part), timeout_s))
+        results |= self._outcomes(last_part, await propose_locally(_commands_of(last_part), timeout_s))
         expects_response = request.acks != 0
         if expects_response:
             return build_produce_response(request, (results[position] for position in range(len(batches))))
@@ -118,7 +114,21 @@ class ProduceHandler:
             raise Disconnect  # The client then refreshes its metadata, instead of losing every further batch.
         return None
 
-    def _accept(self, topic: str, data: PartitionProduceData, request: ProduceRequest) -> Append:
+    def _outcomes(
+        self, appends: Mapping[int, Append], results: Mapping[Replica, Sequence[StreamOpResult]]
+    ) -> dict[int, Appended | KafkaError]:
+        """Match the results of `_commands_of` with their batches, and note those that were stored."""
+        unmatched = {replica: iter(op_results) for replica, op_results in results.items()}
+        outcomes = {}
+        for position, append in appends.items():
+            op_result = next(unmatched[append.replica])
+            outcomes[position] = _outcome(append, op_result)
+            if not op_result.error:
+                is_duplicate = op_result.offset < append.log_end_offset
+                self._missing_batches.note_stored(append.op, append.term, is_duplicate=is_duplicate)
+        return outcomes
+
+    def _accept(self, topic: str, data: PartitionProduceData, request: ProduceRequest) -> Pieces[Append]:
         """Return how to store a partition's batch, or raise KafkaError if it is refused here."""
         name = partition_name(topic, data.index)
         replica = self._broker.local_leader(name)
@@ -131,12 +141,11 @@ class ProduceHandler:
             raise KafkaError(ErrorCode.unknown_topic_or_partition)
         if self._broker.node.ready_loop.disk_full:
             raise KafkaError(ErrorCode.kafka_storage_error, "the disk is full")
-        batch = data.records or b""
-        check_batch(batch, request, partition.row.settings)
+        batch = yield from check_batch(data.records or b"", request, partition.row.settings)
+        if self._broker.local_leader(name) is not replica:  # The check of a large batch takes breaks.
+            raise KafkaError(ErrorCode.not_leader_or_follower)
         if uses_append_time(partition.row.settings):
             batch = with_append_time(batch, self._broker.node.faults.clock.wall_ms())
-        else:
-            batch = repair_max_time(batch)
         op = StreamOp(topic=topic, partition=data.index, data=batch)  # The default kind is APPEND.
         term = replica.core.term
         arrival = self._missing_batches.note_arrival(op, term, replica.clock.time_ms)
@@ -175,27 +184,45 @@ class ProduceHandler:
             caller.has_unverified_batch = True
             raise Disconnect from None
         errors = {}
+        added = participants_of(transaction)
         for position, (op, producer) in unverified.items():
             try:
-                check_participant(transaction, producer, TopicPartition(op.topic, op.partition), request)
+                check_participant(
+                    transaction, producer, request, is_added=TopicPartition(op.topic, op.partition) in added
+                )
             except KafkaError as error:
                 errors[position] = error
         return errors
 
 
-async def _lose_if_hit(
-    commands: Mapping[Replica, StreamCommand], caller: Caller, timeout_s: float
-) -> dict[Replica, Sequence[StreamOpResult]] | None:
-    """If a `lose-write` fault hits the request, return the offsets that its batches would get, and store nothing.
+def _split_into_parts(appends: Mapping[int, Append]) -> list[dict[int, Append]]:
+    """Split batches into one or more parts of at most `PROPOSAL_BYTES_MAX`, keeping their order."""
+    parts: list[dict[int, Append]] = [{}]
+    part_bytes = 0
+    for position, append in appends.items():
+        size = len(append.op.data)
+        if part_bytes + size > PROPOSAL_BYTES_MAX:
+            parts.append({})
+            part_bytes = 0
+        parts[-1][position] = append
+        part_bytes += size
+    return parts
 
-    Choosing a fault may ask another node. The lock keeps the connection's later batches from overtaking meanwhile.
-    """
-    async with caller.lookup_lock:
-        if not commands or not await choose_fault(Kind.LOSE_WRITE):
-            return None
-        # An empty command waits for the batches that were proposed before, whose offsets come first.
-        await propose_locally({replica: StreamCommand() for replica in commands}, timeout_s)
-        return {replica: [_end_of(op, replica) for op in command.ops] for replica, command in commands.items()}
+
+def _commands_of(appends: Mapping[int, Append]) -> dict[Replica, StreamCommand]:
+    commands: dict[Replica, StreamCommand] = {}
+    for append in appends.values():
+        commands.setdefault(append.replica, StreamCommand()).ops.append(append.op)
+    return commands
+
+
+async def _pretend_to_propose(
+    commands: Mapping[Replica, StreamCommand], timeout_s: float
+) -> dict[Replica, Sequence[StreamOpResult]]:
+    """Return the offsets that batches would get, and store nothing. This is the fault `lose-write`."""
+    # An empty command waits for the batches that were proposed before, whose offsets come first.
+    await propose_locally({replica: StreamCommand() for replica in commands}, timeout_s)
+    return {replica: [_end_of(op, replica) for op in command.ops] for replica, command in commands.items()}
 
 
 def _end_of(op: StreamOp, replica: Replica) -> StreamOpResult:

@@ -36,7 +36,7 @@ from kio.static.protocol import Payload
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
-from tenfold.node.engines.features import FEATURE_TRANSACTION_CHECKS
+from tenfold.node.engines.features import FEATURE_BULK_JOIN, FEATURE_TRANSACTION_CHECKS
 from tenfold.node.engines.holdings import note_holding
 from tenfold.node.engines.stream.holdings import expire_transaction
 from tenfold.node.engines.stream.proposals import propose_locally
@@ -78,8 +78,14 @@ async def read_transaction(broker: Broker, transactional_id: str) -> StreamTrans
         raise
 
 
+def participants_of(transaction: StreamTransaction | None) -> set[TopicPartition | str]:
+    """Return the partitions and the groups that the producer has added to a transaction."""
+    parts = () if transaction is None else transaction.parts
+    return {part.name or TopicPartition(part.topic, part.partition) for part in parts if not part.swept}
+
+
 def check_participant(
-    transaction: StreamTransaction | None, producer: Producer, participant: TopicPartition | str, request: Payload
+    transaction: StreamTransaction | None, producer: Producer, request: Payload, *, is_added: bool
 ) -> None:
     """Refuse a write to a partition or a group that the producer has not added to its open transaction (KIP-890).
 
@@ -91,11 +97,8 @@ def check_participant(
         return
     if transaction.epoch != producer.epoch:
         raise KafkaError(ErrorCode.invalid_producer_epoch)
-    participants = [
-        part.name or TopicPartition(part.topic, part.partition) for part in transaction.parts if not part.swept
-    ]
     # Without `begun`, the participants only have leftovers. A decided transaction is already committing or aborting.
-    if transaction.decided or not transaction.begun or participant not in participants:
+    if transaction.decided or not transaction.begun or not is_added:
         is_abortable = request.__version__ >= FIRST_VERSIONS_WITH_ABORTABLE[ApiKey(request.__api_key__)]
         code = ErrorCode.transaction_abortable if is_abortable else ErrorCode.invalid_txn_state
         raise KafkaError(code, "the partition or group was not added to the transaction")
@@ -192,6 +195,10 @@ class TransactionHandlers:
             StreamOp(kind=StreamOp.JOIN, topic=topic, partition=partition, always_marked=self._has_checks())
             for topic, partition in partitions
         ]
+        if len(ops) > 1 and self._broker.node.peers.all_support(FEATURE_BULK_JOIN):
+            del ops[1:]  # Each operation would rewrite and return the whole transaction.
+            for topic, partition in partitions[1:]:
+                ops[0].further_partitions.add(topic=topic, partition=partition)
         await self._run_in_transaction(request, producer, *ops)
         return build_add_partitions_to_txn_response(request, repeat(None))
 

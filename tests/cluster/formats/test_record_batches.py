@@ -18,6 +18,7 @@ from tenfold.cluster.formats.record_batches import (
     split,
     unpack,
 )
+from tenfold.cluster.pieces import run_at_once
 
 OPTIONAL_BYTES = st.none() | st.binary(max_size=300)
 HEADERS = st.lists(st.tuples(st.text(max_size=5), OPTIONAL_BYTES), max_size=2).map(tuple)
@@ -37,7 +38,7 @@ def test_records_round_trip_and_compaction_keeps_their_offsets(records, codec, r
     def is_retained(record):
         return record.offset - 7 in retained_positions
 
-    compacted = compact_batch(batch, is_retained)
+    compacted = run_at_once(compact_batch(batch, is_retained))
     assert [*filter(is_retained, decoded)] == (unpack(compacted) if compacted else [])
     if compacted:
         check_search_by_time(compacted)
@@ -55,7 +56,9 @@ def check_search_by_time(batch):
 
 
 def test_compaction_writes_lz4_blocks_that_java_clients_can_read():
-    batch = compact_batch(pack([(5, b"key", bytes(100_000), ())] * 3, codec=LZ4), lambda record: record.offset)
+    batch = run_at_once(
+        compact_batch(pack([(5, b"key", bytes(100_000), ())] * 3, codec=LZ4), lambda record: record.offset)
+    )
     frame_flags = batch[HEADER.size + 4]  # after the magic number
     assert frame_flags & 0x20, "the blocks are independent"
 

@@ -11,6 +11,7 @@ from kafka.record.default_records import DefaultRecordBatch
 from kafka.record.util import decode_varint
 
 from tenfold.cluster.formats import record_batches as batches
+from tenfold.cluster.pieces import run_at_once
 
 INPUT_BYTES_MAX = 4096
 TIME_MS = 1_700_000_000_000
@@ -58,7 +59,7 @@ def check(data):
     except ValueError:
         return
     assert len(records) == count
-    assert batches.unpack(batches.compact_batch(batch, lambda record: True)) == records
+    assert batches.unpack(run_at_once(batches.compact_batch(batch, lambda record: True))) == records
     later = [(record.offset, record.time_ms) for record in records if record.time_ms > TIME_MS and record.offset >= 0]
     assert batches.offset_at(batch, TIME_MS + 1) == (later[0] if later else None)
     if codec == batches.UNCOMPRESSED and not has_high_attribute_bit(data[2:]):

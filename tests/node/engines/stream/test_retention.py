@@ -57,7 +57,7 @@ class ModelWorld(World):
     def compact(self):
         self.compaction = self.compaction or Compaction(self.machine.partition(b"t-0", self.view))
         for ops in self.compaction.run(self.view, self.time_ms):
-            self.commit(*ops)
+            self.commit(*ops or ())
 
     def trim(self, offset):
         self.start = max(self.start, min(offset, self.end))

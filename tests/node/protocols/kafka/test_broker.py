@@ -123,7 +123,7 @@ async def idempotent_producers():
             batch = pack([(0, None, b"x", ())], producer=(producer, 0, sequence))
             partition = replace(topic.partition_data[0], records=batch)
             topic_data = (replace(topic, partition_data=(partition,)),)
-            response = await handler.produce(replace(request, topic_data=topic_data), None)
+            response = await handler.produce(replace(request, topic_data=topic_data), Caller("", ""))
             (result,) = response.responses[0].partition_responses
             return result.error_code, result.base_offset
 

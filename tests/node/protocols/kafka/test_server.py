@@ -9,6 +9,7 @@ import pytest
 from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.formats.record_batches import BatchBuilder
+from tenfold.cluster.pieces import run_at_once
 from tenfold.node.protocols.kafka.api import Api, Effect
 from tenfold.node.protocols.kafka.batches import RECORDS_MAX, check_batch
 from tenfold.node.protocols.kafka.errors import KafkaError
@@ -142,5 +143,5 @@ def test_a_batch_of_too_many_records_is_refused_by_its_header():
     builder = BatchBuilder()
     builder.count = RECORDS_MAX + 1
     with pytest.raises(KafkaError) as refused:
-        check_batch(builder.build(), None, StreamSettings(compacted=True))
+        run_at_once(check_batch(builder.build(), None, StreamSettings(compacted=True)))
     assert refused.value.code == ErrorCode.message_too_large

@@ -1,0 +1,22 @@
+"""Long work of code that cannot await, such as a state machine or a decoder.
+
+It is written as a generator that yields between *pieces* of a few milliseconds. A node runs them in its time slices
+(node/replication/slices.py). Short work should not yield at all.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TypeVar, cast
+
+Result = TypeVar("Result")
+Pieces = Generator[None, None, Result]
+
+
+def run_at_once(pieces: Pieces[Result]) -> Result:
+    """Do all pieces without a break, and return their result."""
+    try:
+        while True:
+            next(pieces)
+    except StopIteration as finished:
+        return cast(Result, finished.value)
