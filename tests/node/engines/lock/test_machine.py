@@ -1,9 +1,12 @@
 """Events, queries, storage cost and lease ownership. `test_model.py` covers who is granted which lock."""
 
+from unittest.mock import patch
+
 import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
+from tenfold.node.engines.lock.records import Claim, Lock
 from tenfold.proto.gen.lock_pb2 import (
     SEMAPHORE,
     SHARED,
@@ -132,3 +135,28 @@ def test_edges_name_the_holders_that_must_release():
     assert edges == [("w2", ["w1"], [1], 2), ("w3", ["w1"], [1], 3)], "w3 needs what w2, before it, needs"
     release(shard, 2, reason="a: w2 -> w1, b: w1 -> w2")
     assert shard.lock_events()[0].reason == "a: w2 -> w1, b: w1 -> w2"
+
+
+def counting(owner, method):
+    return patch.object(owner, method, autospec=True, side_effect=getattr(owner, method))
+
+
+def test_a_page_of_locks_visits_only_its_own():
+    shard = ShardWorld(DEFAULT, checked=False)
+    for lease in range(1, 60):
+        acquire(shard, lease, f"{lease:02}")
+    with counting(Lock, "is_free") as visits:
+        page = shard.applier.query("lock", LockQuery(list=LockList(start="10", limit=2)))
+    assert ([lock.name for lock in page.locks], page.next, visits.call_count) == (["10", "11"], "12", 3)
+
+
+def test_the_search_for_a_deadlock_walks_a_queue_once():
+    """All readers of one lock wait for another, so the search reaches each place in that queue."""
+    shard = ShardWorld(DEFAULT, checked=False)
+    acquire(shard, 1000, "b")
+    for lease in range(1, 60):
+        acquire(shard, lease, "a", mode=SHARED)
+        acquire(shard, lease, "b", mode=SHARED, attempt=2)
+    with counting(Claim, "has_live_lease") as visits:
+        assert acquire(shard, 2000, "a").waiting
+    assert visits.call_count < 4 * 60
