@@ -7,6 +7,7 @@ Invariants:
 
 - A node is started only under the directory's lock, and only if it is down.
 - No node starts while a copy of the directory runs, or while cluster.json contradicts the nodes' own records.
+- A command writes only into the directories of the nodes that it concerns, since another's file system may hang.
 - A signal goes only to a process that is recognised as that node.
 - An interrupted start leaves none of its processes behind. A failed start leaves the nodes that are listening.
 - The launcher that started a process reaps it, or the fork server that it used does.
@@ -225,8 +226,21 @@ class Launcher:
                     raise invalid("dir", f"{self.layout.node_directory(entry.node)} is not empty; move or delete it")
             for position, entry in enumerate([*reused, *created]):
                 entry.zone = zone_for(position, zones)
-            self.layout.write(cluster, self._unusable_directories(cluster))
-        return [entry.node for entry in (*reused, *created)]
+            enlisted = [entry.node for entry in (*reused, *created)]
+            self._write_settings(cluster, enlisted, self._unusable_directories(cluster))
+        return enlisted
+
+    def _write_settings(self, cluster: ClusterFile, nodes: Collection[str], unusable: Collection[str]) -> None:
+        """Write cluster.json and the node.json of `nodes`. The other nodes get theirs when they next start.
+
+        The exception is a change of the settings that all nodes share, which `verified_cluster_file` compares.
+        """
+        unconcerned = [
+            node
+            for node in cluster.names
+            if node not in nodes and not self.layout.changed_protocol_setting(cluster, node)
+        ]
+        self.layout.write(cluster, keep=[*unconcerned, *unusable])
 
     async def record_replication_factor(self, replicas: int) -> None:
         """Store in cluster.json the replication factor that the cluster has accepted."""
@@ -244,7 +258,7 @@ class Launcher:
             if node in cluster.names:
                 await self.stop([node])
                 cluster.remove(node)
-                self.layout.write(cluster, self._unusable_directories(cluster))
+                self.layout.write_cluster(cluster)
             self.layout.remove_node_directory(node)
 
     def _start_error(self, failures: dict[str, _StartFailure]) -> TenfoldError:
@@ -274,7 +288,7 @@ class Launcher:
         self._apply_tls(cluster)
         if self.transport is not None:  # Nodes with different transports work together, so live ones keep theirs.
             cluster.transport = msgspec.UNSET if self.transport is Transport.GRPC else self.transport
-        self.layout.write(cluster, unusable)
+        self._write_settings(cluster, down, unusable)
 
     def _apply_tls(self, cluster: ClusterFile) -> None:
         """Create or delete the CA for clients. Raises InvalidArgument for a change while any node is alive."""
