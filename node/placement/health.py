@@ -6,9 +6,10 @@ report (cluster/membership/health.py has the rules). It is in one of these condi
 - *Slow*: its storage, its network or its process has been much slower than a majority's for a while. The reconciler
   hands its leaderships over, and it gets none back.
 - *Stalled*: its ready loop has waited for the disk, which hangs or is full, for an election timeout.
-- *Withdrawn*: it is stalled, and other nodes can take over. A transfer would need the ready loop, so its leaders just
-  step down, which also ends their watches and long polls. One last heartbeat says so. After that it is silent, so that
-  every part of the cluster avoids it as it avoids a paused node.
+  A transfer would need the ready loop, so the leaders that other nodes can replace just step down, which also ends
+  their watches and long polls.
+- *Withdrawn*: it is stalled, other nodes can take over, and no shard depends on it. One last heartbeat says so. After
+  that it is silent, so that every part of the cluster avoids it as it avoids a paused node.
 
 Load is not slowness, because it would follow the leaderships to the next node. The *lag* is how late the event loop
 runs timers, and a multiple of it is taken off each measured delay. Lag during which the process neither ran nor waited
@@ -55,6 +56,8 @@ SLOW_AFTER_TIMEOUTS = 3
 """For how many election timeouts a delay must be an outlier. After one timeout without, the node is healthy again."""
 LAG_FACTOR = 8
 """A sync or a round trip waits for a few iterations of the event loop, and a timer for half of one."""
+PROBE_GAP_FACTOR = 10
+"""A probe holds up all shards. A node that some depend on waits this many syncs or election timeouts between two."""
 DISK_FULL = "its disk is full; it resumes when space is freed"
 
 log = structlog.get_logger("health")
@@ -80,6 +83,8 @@ class HealthMonitor:
         self.is_stalled = False
         self.has_withdrawn = False
         self.resignations = 0  # How many leaderships it has given up because it was stalled.
+        self._is_giving_way = False  # It is stalled, and other nodes can take over at least one shard.
+        self._disk_used_at = clock.monotonic()
         self._shards = shards
         self._ready_loop = ready_loop
         self._peers = peers
@@ -113,7 +118,11 @@ class HealthMonitor:
     @property
     def should_not_lead(self) -> bool:
         """Whether this node is unhealthy, and healthy ones can lead instead."""
-        return self.has_withdrawn or self.is_slow
+        return self._is_giving_way or self.is_slow
+
+    def follows_elections(self, replica: Replica) -> bool:
+        """Return whether a local replica knows its shard's leader and term. On a stalled node, it gets no messages."""
+        return replica.leading or not self._is_giving_way
 
     @property
     def trouble(self) -> str:
@@ -179,17 +188,17 @@ class HealthMonitor:
         waited_s = max(self._present_wait_s, self._last_wait_s if self.has_withdrawn else 0.0)
         self.is_stalled = waited_s >= self._timeout_s
         if not self.is_stalled:
-            self.has_withdrawn = False
+            self.has_withdrawn = self._is_giving_way = False
             return
         # A peer of an older release reports no delay, which counts as fast.
         delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in self._reports(now).items()}
         faster = much_faster(waited_s, delays_s)
         hanging_too = {self._shards.node, *(delays_s.keys() - faster)}
-        self.has_withdrawn = False
+        self._is_giving_way = False
         for replica in self._shards.replicas.values():
             voters = _voter_nodes(replica)
             can_be_replaced = bool(voters) and len(faster.intersection(voters)) >= majority(len(voters))
-            self.has_withdrawn |= can_be_replaced
+            self._is_giving_way |= can_be_replaced
             # A leader without a quorum has stepped down by itself. Nodes that it cannot hear may have elected another.
             may_have_successor = replica.has_unhandled_step_down and sum(
                 voter not in hanging_too for voter in voters
@@ -197,6 +206,19 @@ class HealthMonitor:
             if may_have_successor or (replica.leading and can_be_replaced):
                 self.resignations += 1
                 replica.resign(self.trouble, now)
+        self.has_withdrawn = self._is_giving_way and not (self.is_leading or self._is_needed_for_a_quorum())
+
+    @property
+    def is_leading(self) -> bool:
+        """Whether this node leads any shard. A leader that has lost its quorum soon does not."""
+        return any(replica.core.role is Role.LEADER for replica in self._shards.replicas.values())
+
+    def _is_needed_for_a_quorum(self) -> bool:
+        """Return whether a shard has so few voters that the others are no majority, even if all are healthy."""
+        return any(
+            self._shards.node in voters and len(voters) - 1 < majority(len(voters))
+            for voters in map(_voter_nodes, self._shards.replicas.values())
+        )
 
     def _sample(self, now: float) -> None:
         """Measure this node's delays, compare them with its peers', and renew its report."""
@@ -213,7 +235,7 @@ class HealthMonitor:
         connected = self._peers.up()
         self.report = HealthReport(
             withdrawn=self.has_withdrawn,
-            slow=self.is_slow,
+            slow=self.should_not_lead,
             storage_us=int(storage_s * MICROSECONDS_PER_S),
             round_trip_us=int(round_trip_s * MICROSECONDS_PER_S),
             standstill_us=int(standstill_s * MICROSECONDS_PER_S),
@@ -254,10 +276,18 @@ class HealthMonitor:
         is_news = slowest_peer_s != self._slowest_peer_s
         self._slowest_peer_s = slowest_peer_s
         may_be_outdated = is_news and slowest_peer_s >= max(SLOW_STORAGE_S_MIN, SLOWER_FACTOR * delay_s)
-        if is_idle and (is_suspect or self.has_withdrawn or may_be_outdated):
+        if not is_idle:
+            self._disk_used_at = now
+        elif self.has_withdrawn or may_be_outdated or (is_suspect and self._can_afford_probe(delay_s, now)):
             self._ready_loop.probe_disk()
         self._waits_at_sample = timer.finished_waits
         return delay_s
+
+    def _can_afford_probe(self, delay_s: float, now: float) -> bool:
+        """Return whether to probe a suspect disk now. Until it counts as slow, one long sync needs confirming."""
+        if not (self._slow_storage.is_set and self._is_needed_for_a_quorum()):
+            return True
+        return now - self._disk_used_at >= PROBE_GAP_FACTOR * min(delay_s, self._timeout_s)
 
     def _sample_network(self, reports: dict[str, HealthReport], lag_s: float, now: float) -> float:
         """Judge and return the round trip to a majority, beyond the declared distances between zones."""

@@ -421,7 +421,7 @@ class Member:
             return False
         log.warning("resigning as primary", term=state.term, cause="the node is unhealthy")
         # A clean shutdown sends all WAL to the standbys, but it needs the disk.
-        await self._step_down(signal.SIGQUIT if health.has_withdrawn else signal.SIGINT)
+        await self._step_down(signal.SIGQUIT if health.is_stalled else signal.SIGINT)
         return True
 
     async def _check_health(self) -> ReplicationStatus:

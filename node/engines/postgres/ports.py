@@ -140,8 +140,8 @@ class HealthPort(Protocol):
         """Whether this node is unhealthy, and healthy ones can lead instead."""
 
     @property
-    def has_withdrawn(self) -> bool:
-        """Whether that is because its disk hangs or is full."""
+    def is_stalled(self) -> bool:
+        """Whether its disk hangs or is full."""
 
     def watch_disk(self) -> None:
         """Make sure that a disk that hangs is noticed, although the node's own log may be idle."""

@@ -183,6 +183,32 @@ async def test_a_node_that_nobody_can_replace_keeps_leading(cluster):
         assert world.terms() == terms
 
 
+@pytest.mark.parametrize("replicas", [1, 2])
+async def test_a_node_that_a_shard_depends_on_gives_up_only_the_others_and_stays_in_contact(cluster, replicas):
+    async with cluster(replicas=replicas) as (world, client, key):
+        node = world.nodes["n1"]
+        world.sync_s["n1"] = HANGS
+        await asyncio.gather(client.kv.put(key, "stuck", deadline_s=5), return_exceptions=True)
+        assert node.health.should_not_lead and not node.health.has_withdrawn
+        assert not node.health.hang, "it would refuse the files of objects that only it has"
+        assert world.leader(0) not in (None, node) and not node.health.follows_elections(node.shards.meta)
+        peer = world.nodes["n2"]
+        assert peer.ports.clock.monotonic() - peer.peers.last_contact_at("n1") < 0.5
+
+
+async def test_probes_rarely_hold_up_the_only_replica_and_still_notice_its_recovery(cluster):
+    async with cluster(replicas=1) as (world, client, key):
+        timer = world.nodes["n1"].ready_loop.disk_timer
+        world.sync_s["n1"] = 1.3
+        await client.kv.put(key, "slow")
+        await world.advance_time(8)
+        waits = timer.finished_waits
+        await world.advance_time(10)
+        assert timer.finished_waits - waits <= 1
+        world.sync_s["n1"] = 0
+        await world.until(lambda: not world.troubles(), "n1 is healthy", timeout_s=13)
+
+
 async def test_idle_shards_stay_if_all_disks_hang_together(cluster):
     async with cluster() as (world, client, key):
         world.sync_s = dict.fromkeys(world.names, 4)

@@ -551,8 +551,9 @@ class LeaderTable:
         return self.leader(shard) not in ("", self.node_id)
 
     def _informed_replica(self, shard: int) -> Replica | None:
-        """Return the local replica if it follows elections. On a node that has withdrawn, none processes messages."""
-        return None if self.host.node.health.has_withdrawn else self.shards.replicas.get(shard)
+        """Return the local replica if it follows elections."""
+        replica = self.shards.replicas.get(shard)
+        return replica if replica is not None and self.host.node.health.follows_elections(replica) else None
 
     def _leader_hint(self, shard: int) -> str:
         """Return the leader according to the local replica, else the latest report, else the shard's first replica."""
