@@ -142,19 +142,29 @@ class Broker:
         """Return the name of a shard's last known leader, or "" if none can be found quickly.
 
         A node without a replica of the shard must ask, because it hears of no elections and the shard map also lists
-        dead nodes. So must one that has withdrawn, whose replicas process no messages, and one that may have lost its
+        dead nodes. So must one that is stalled, whose replicas process no messages, and one that may have lost its
         leader behind a broken link.
         """
         replica = self.node.shards.replicas.get(shard)
         try:
             async with asyncio.timeout(LEADER_LOOKUP_TIMEOUT_S):
-                is_informed = replica is not None and not self.node.health.has_withdrawn
+                is_informed = replica is not None and self.node.health.follows_elections(replica)
                 hint = replica.leader_hint() if replica is not None else ""
                 if is_informed and (hint or not self._endpoints.detours.nodes()):
                     return hint
                 return await self.stream.leader(shard)
         except (TenfoldError, TimeoutError):
             return ""
+
+    def leader_epoch(self, key: bytes, leader: BrokerId) -> int:
+        """Return the Raft term in which `leader` leads a key's shard, or -1 if the local replica does not know it.
+
+        Clients ignore a leader that comes with an older epoch than they have seen.
+        """
+        replica = self.local_replica(key)
+        if replica is None or not self.node.health.follows_elections(replica):
+            return -1
+        return replica.core.term if leader in (NO_BROKER, broker_id(replica.leader_node())) else -1
 
     def replica_ids(self, key: bytes) -> list[BrokerId]:
         """Return the brokers that have a replica of a key's shard."""

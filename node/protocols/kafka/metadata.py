@@ -166,16 +166,15 @@ class MetadataHandler:
         """Describe a partition. Its leader epoch is the Raft term, and every live replica counts as in sync.
 
         `key` is the partition's key, which decides its shard. `leaders` has the leader of each shard, and `live_ids`
-        the brokers that are up. The leader epoch is -1 if this node has no replica of the shard.
+        the brokers that are up.
         """
-        local_replica = self._broker.local_replica(key)
         replica_ids = self._broker.replica_ids(key)
         leader = leaders[self._broker.shard_of(key)]
         return MetadataResponsePartition(
             partition_index=i32(partition),
             error_code=ErrorCode.leader_not_available if leader == NO_BROKER else ErrorCode.none,
             leader_id=leader,
-            leader_epoch=i32(-1 if local_replica is None else local_replica.core.term),
+            leader_epoch=i32(self._broker.leader_epoch(key, leader)),
             replica_nodes=tuple(replica_ids),
             isr_nodes=tuple(node for node in replica_ids if node in live_ids),
             offline_replicas=tuple(node for node in replica_ids if node not in live_ids),

@@ -48,15 +48,24 @@ async def test_every_broker_learns_the_leaders_and_never_names_a_dead_one(nodes)
                 await world.advance_time(0.001)
 
 
-async def test_a_broker_that_cannot_write_names_the_new_leaders():
+async def test_a_broker_that_cannot_write_names_the_new_leaders_without_their_predecessors_epochs():
     async with ClusterWorld(shards=5) as world, world.client() as client:
         await world.until(lambda: all(map(world.leader, range(6))), "every shard has a leader")
         node = world.nodes["n1"]
         broker = Broker(Mock(node=node, serving_peers=node.peers.up, port=lambda *_: 9092), client.stream)
+
+        async def epochs():
+            leaders = await broker.leaders(KEYS)
+            return {broker.leader_epoch(key, leaders[broker.shard_of(key)]) for key in KEYS}
+
+        await asyncio.gather(*(client.kv.put(key, "value") for key in KEYS))
+        assert min(await epochs()) > 0
+        assert broker.leader_epoch(KEYS[0], broker_id("n9")) == -1, "the replica knows another leader"
         world.disks["n1"].capacity = 0
         await asyncio.gather(*(client.kv.put(key, "value") for key in KEYS))
         assert node.health.has_withdrawn
         assert await broker.leaders(KEYS) == actual_leaders(world)
+        assert await epochs() == {-1}
 
 
 def actual_leaders(world):
