@@ -15,6 +15,10 @@ class EmbeddedClient(Client):
         """Prefer other nodes for a while, because `node` does not respond."""
         self._router.avoid(node, seconds)
 
+    def give_up_requests(self) -> None:
+        """End the pending requests as if their deadlines had passed."""
+        self._batcher.expire_all()
+
     def seek_relay(self, node: str) -> None:
         """Check in the background whether another node can still reach `node`, which this process cannot."""
         self._router.relays.suspect(node)

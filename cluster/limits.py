@@ -167,6 +167,11 @@ class Limits:
         return self.key_bytes_max + 2 if service == "items" else self.key_bytes_max
 
     @property
+    def silence_s(self) -> float:
+        """For how long a node may be silent before protocols react: an election timeout, but at least a second."""
+        return max(1.0, self.tick_ms * self.election_ticks_min / 1000)
+
+    @property
     def large_frame_bytes(self) -> int:
         """The size from which a frame counts as large: on a busy CPU it delays the heartbeats queued behind it."""
         return self.frame_bytes_max // 8

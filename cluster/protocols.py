@@ -100,6 +100,10 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     """Whether its server has users of its own, so that named credentials do not apply."""
     identifies_closed_clients: bool = False
     """Whether its clients may send and close at once, so that its listeners need `closed_clients.delay_closes`."""
+    clients_choose_nodes: bool = False
+    """Whether its clients learn the nodes' own ports, and turn to another node when they lose a connection."""
+    serves_alone: bool = False
+    """Whether it works without the other nodes and without the disk, so that such faults do not release its clients."""
     needs: tuple[str, ...] = ()
     """The optional Python modules that the protocol imports."""
     extra: str = ""

@@ -177,6 +177,11 @@ class Batcher:
             if not request.future.done():
                 request.future.set_result(outcome)
 
+    def expire_all(self) -> None:
+        """Fail all pending requests as if their deadlines had passed. None of them is sent again."""
+        for queue in self._queues.values():
+            queue.expire(math.inf)
+
     def close(self) -> None:
         """Fail all pending requests, and refuse new ones.
 

@@ -143,10 +143,6 @@ class HealthMonitor:
         """Record by how much a timer was late."""
         self._lags_s.append(max(0.0, lag_s))
 
-    def progress_while_waiting(self) -> float | None:
-        """Return the time of the last check if the ready loop waits for the disk. `HangWatchdog`'s thread calls it."""
-        return None if self._ready_loop.disk_timer.waiting_since is None else self._checked_at
-
     def watch_disk(self) -> None:
         """Probe the disk unless the log has used it since the last call. This is for Postgres, which has its own."""
         finished_waits = self._ready_loop.disk_timer.finished_waits

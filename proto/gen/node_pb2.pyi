@@ -518,6 +518,7 @@ class StatusReply(_message.Message):
     MISSING_FILES_FIELD_NUMBER: _builtins.int
     POSTGRES_TROUBLE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
+    LAST_STALL_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -546,6 +547,8 @@ class StatusReply(_message.Message):
     def behind(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """protocols in use that have yet to start or catch up; the node is not ready until then"""
 
+    @_builtins.property
+    def last_stall(self) -> Global___LoopStall: ...
     def __init__(
         self,
         *,
@@ -566,14 +569,50 @@ class StatusReply(_message.Message):
         missing_files: _builtins.int = ...,
         postgres_trouble: _builtins.str = ...,
         trouble: _builtins.str = ...,
+        last_stall: Global___LoopStall | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusReply: _TypeAlias = StatusReply  # noqa: Y015
+
+@_typing.final
+class LoopStall(_message.Message):
+    """A long block of a node's event loop (node/metrics/loop_watchdog.py)."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECONDS_FIELD_NUMBER: _builtins.int
+    TIME_S_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    OPERATION_FIELD_NUMBER: _builtins.int
+    LOCATION_FIELD_NUMBER: _builtins.int
+    seconds: _builtins.float
+    time_s: _builtins.float
+    """when it ended, in Unix time"""
+    service: _builtins.str
+    operation: _builtins.str
+    location: _builtins.str
+    """the module and the function"""
+    def __init__(
+        self,
+        *,
+        seconds: _builtins.float = ...,
+        time_s: _builtins.float = ...,
+        service: _builtins.str = ...,
+        operation: _builtins.str = ...,
+        location: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["location", b"location", "operation", b"operation", "seconds", b"seconds", "service", b"service", "time_s", b"time_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___LoopStall: _TypeAlias = LoopStall  # noqa: Y015
 
 @_typing.final
 class StopRequest(_message.Message):

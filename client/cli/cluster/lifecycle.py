@@ -447,6 +447,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         footer = [
             f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
             *view.moves_text(driver),
+            *view.stalls_text(statuses),
             *view.faults_text(faults),
         ]
         if cluster.is_local and leader_count < shard_count:

@@ -16,6 +16,7 @@ a node's problems.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Mapping, Sequence
 
 from tenfold.client.cli.values import JsonObject
@@ -148,8 +149,24 @@ def node_document(
             "resident_bytes": reply.resident_bytes,
             "cpu_seconds": reply.cpu_seconds,
             "counters": dict(reply.counters),
+            "last_stall": _stall_document(reply.last_stall) if reply.HasField("last_stall") else None,
         }
     return document
+
+
+def _stall_document(stall: node_pb2.LoopStall) -> JsonObject:
+    return {field.name: getattr(stall, field.name) for field in stall.DESCRIPTOR.fields}
+
+
+def stalls_text(statuses: Iterable[NodeStatus]) -> list[str]:
+    """Return a line about the latest long block of each node's event loop, in local time."""
+    stalls = {status.node: status.reply.last_stall for status in statuses if status.reply is not None}
+    return [
+        f"{node} was last blocked at {time.strftime('%F %T', time.localtime(stall.time_s))}, "
+        f"for {stall.seconds:.2f} s, by {stall.service} {stall.operation}"
+        for node, stall in stalls.items()
+        if stall.seconds
+    ]
 
 
 def status_row(

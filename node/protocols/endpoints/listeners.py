@@ -14,6 +14,7 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from functools import cached_property, partial
+from typing import Protocol
 
 from tenfold.cluster.security.closed_clients import delay_closes
 from tenfold.node.protocols.endpoints.connection_limit import ProtocolFactory, RefusingProtocol, with_connection_limit
@@ -23,6 +24,15 @@ from tenfold.node.protocols.endpoints.tls import EndpointTls
 BACKLOG = 1024
 
 Address = tuple[str, int]
+
+
+class Release(Protocol):
+    """The part of the node's `release.ClientRelease` that a server uses."""
+
+    while_cut_off: list[Callable[[], None]]
+
+    async def wait_while_in_doubt(self) -> None:
+        """Wait while this node may be about to release its clients."""
 
 
 class OwnSocket(socket.socket):
@@ -36,6 +46,7 @@ class OwnSocket(socket.socket):
     See `closed_clients.delay_closes`."""
     host_names: frozenset[str] = frozenset()
     """The names by which clients may call the node, besides those of loopback."""
+    release: Release | None = None
 
     @cached_property
     def start_requested(self) -> asyncio.Event:

@@ -60,6 +60,7 @@ from tenfold.node.metrics.requests import RequestCounters
 from tenfold.node.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
+from tenfold.node.protocols.endpoints.release import ClientRelease
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 from tenfold.node.protocols.endpoints.tls import EndpointTls
 from tenfold.node.security.node_security import NodeSecurity
@@ -81,8 +82,6 @@ CLIENT_MODULES = tuple(
 """The client would otherwise import each of its native services on the event loop; see node/late_imports.py."""
 CLIENT_RETRY_S = 0.2
 CONNECT_TIMEOUT_S = 1.0
-SILENT_AFTER_S = 1.0
-"""A peer counts as silent when nothing has arrived from it for this long, which is four heartbeats."""
 DETOURS_MAX = 4
 """With more unreachable peers, the node seeks no detours. Its probes would burden a large cluster that is starting."""
 OPEN_WITHIN_S = 5.0
@@ -138,7 +137,6 @@ class Endpoints:
             return bind_own_port(self.listen_host, previous_ports.get(name, 0), required_ports.get(name, 0))
 
         self._sockets = {name: bind(name) for name in settings.enabled_protocols if name not in self.unavailable}
-        self._configure_sockets()
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
         self._peer_port: PeerPort | None = None
         self.peer_streams: PeerStreams | None = None
@@ -149,6 +147,8 @@ class Endpoints:
         self.is_open = False
         self._starting: set[str] = set()
         self.shared = SharedPorts()
+        self.release = ClientRelease(self.shared, settings, self.ports, is_local_cluster=self.security.is_local_cluster)
+        self._configure_sockets()
         self._reservations: list[socket.socket] = []
         self.requests = RequestCounters()
         self.node: Node  # `open` sets this and `faults`
@@ -175,6 +175,7 @@ class Endpoints:
         context = self.security.server_context()
         for name, sock in self._sockets.items():
             sock.host_names = self.host_names
+            sock.release = self.release
             sock.admits_only_own_user = self.settings.admits_only_own_user
             if context is not None:
                 sock.tls = EndpointTls(name, lambda: context, is_required=not self.security.is_local_cluster)
@@ -238,6 +239,7 @@ class Endpoints:
         self.node = node
         self.faults = node.faults
         self.is_open = True
+        node.reports.counters["release"] = lambda: {"clients_released": self.release.released}
         node.reports.not_ready["protocols"] = self._protocols_not_ready
         # A rolling restart also waits for a protocol that is starting for its first client.
         node.reports.status["protocols"] = lambda: StatusReply(behind=sorted(self._starting))
@@ -292,16 +294,17 @@ class Endpoints:
             raise RuntimeError(f"the protocol {name} is required, but does not run")
 
     async def _watch_peers(self) -> None:
-        """Until the node stops, report silent peers to `shared`, and make the client avoid unresponsive nodes."""
+        """Until the node stops, report silent peers, release clients if necessary, and avoid unresponsive nodes."""
         peers = self.node.peers
         clock = self.node.ports.clock
         while not self.node.stopping:
             await wait_until_due(CHECK_EVERY_S)
             members = peers.members()
-            heard_since = clock.monotonic() - SILENT_AFTER_S
+            heard_since = clock.monotonic() - self.node.limits.silence_s
             silent = [peer for peer in members if peers.last_contact_at(peer) < heard_since]
             self.shared.has_withdrawn = self.node.health.has_withdrawn
             self.shared.set_peers(members, silent, self.node.map.current)
+            self.release.check(self.node, asyncio.get_running_loop().time())
             if self._client is not None:
                 for peer in sorted(self.shared.unresponsive_nodes() - self._client.relays.keys()):
                     self._client.avoid_node(peer, 2 * CHECK_EVERY_S)  # lasts beyond the next check
@@ -312,7 +315,12 @@ class Endpoints:
                         self._client.seek_relay(peer)
 
     def serving_peers(self) -> list[str]:
-        """Return the other nodes that clients may be sent to: the responsive ones, and those behind a relay."""
+        """Return the other nodes that clients may be sent to: the responsive ones, and those behind a relay.
+
+        A node that is cut off names them all. Otherwise its clients would believe that it is the only one left.
+        """
+        if self.release.is_cut_off:
+            return sorted(self.node.peers.members())
         return sorted({*self.responsive_peers(), *self.detours.nodes()})
 
     def responsive_peers(self) -> list[str]:
@@ -397,6 +405,7 @@ class Endpoints:
                     for background in self._backgrounds.values():
                         background.configure_client(client, self.node.config.node)
                     self._client = self.detours.client = client
+                    self.release.on_replaced.append(client.give_up_requests)
                 except TenfoldError:  # the cluster may need a while to answer
                     await asyncio.sleep(CLIENT_RETRY_S)
             return self._client

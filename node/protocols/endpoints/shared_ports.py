@@ -121,6 +121,23 @@ class SharedPorts:
         reports = [self._reports[peer] for peer in self._peers - self._silent if peer in self._reports]
         return self._silent.intersection(*(report.silent for report in reports))
 
+    def has_serving_peer(self) -> bool:
+        """Return whether a sibling node has just reported that it serves. Only an isolated node keeps asking."""
+        oldest_s = time.monotonic() - REPORT_VALID_S
+        return any(report.time_s > oldest_s and self._serves_without_us(report) for report in self._reports.values())
+
+    def ask_for_serving_peer(self) -> bool:
+        """Ask whether a sibling node serves. This blocks, and is for another thread while the event loop is frozen."""
+        own_report = Report(self._name, time.monotonic(), sorted(self._silent), serving=[], wants_sockets=False)
+        siblings = self._siblings
+        return siblings is not None and any(map(self._serves_without_us, siblings.ask_blocking(own_report)))
+
+    def _serves_without_us(self, report: Report) -> bool:
+        """Return whether a report is from a healthy node that hears a majority besides this one."""
+        heard = self._peers.difference(report.silent)
+        is_healthy_node = report.name in self._peers and bool(report.serving or not self._ports)
+        return is_healthy_node and is_majority(heard, [self._name, *self._peers], self._shard_map)
+
     def _check_health(self) -> None:
         """Decide whether this node is isolated, and which addresses a healthy sibling serves. Inform the ports."""
         cannot_hear_us = {name for name, report in self._reports.items() if self._name in report.silent}

@@ -22,7 +22,7 @@ import secrets
 import socket
 import struct
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from pathlib import Path
 from typing import Protocol
 
@@ -186,14 +186,31 @@ class Siblings:
     def _list_sibling_names(self) -> list[str]:
         """Return the names of the siblings' Unix sockets, and remember them."""
         try:
-            table = UNIX_SOCKETS.read_text(errors="replace")
+            self._names = self._read_sibling_names()
         except OSError as error:
             log.warning("cannot find the other nodes of this host to share ports", error=str(error))
             return []
+        return self._names
+
+    def _read_sibling_names(self) -> list[str]:
+        table = UNIX_SOCKETS.read_text(errors="replace")
         # The last column of each line is the path, in which "@" marks an abstract name.
         names = {line.rpartition(" @")[2] for line in table.splitlines() if self._prefix in line}
-        self._names = sorted(name for name in names if name.startswith(self._prefix) and name != self._name)
-        return self._names
+        return sorted(name for name in names if name.startswith(self._prefix) and name != self._name)
+
+    def ask_blocking(self, own_report: Report) -> Iterator[Report]:
+        """Exchange reports with a few siblings without the event loop, and yield theirs. Raises OSError."""
+        names = self._read_sibling_names()
+        for name in random.sample(names, min(len(names), FETCHED_AT_ONCE)):
+            link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+            with link, contextlib.suppress(OSError, msgspec.DecodeError):
+                link.settimeout(EXCHANGE_TIMEOUT_S)
+                link.connect(f"\0{name}")
+                if _is_same_user(link):
+                    link.send(msgspec.json.encode(own_report))
+                    while (message := link.recv(MESSAGE_BYTES_MAX)) == SOCKETS_MESSAGE:
+                        pass  # An older release always sends its sockets, which the kernel discards here.
+                    yield msgspec.json.decode(message, type=Report)
 
     async def _exchange_with(self, name: str, with_sockets: bool) -> None:
         """Exchange with the sibling whose Unix socket has this name. After a failure, `check` repeats that."""

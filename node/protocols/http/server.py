@@ -14,6 +14,7 @@ import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from http import HTTPStatus
 from io import BytesIO
 from urllib.parse import parse_qsl
 
@@ -187,10 +188,15 @@ async def serve(
     `localhost`. The names are taken from the first socket. `tls`, if given, replaces the sockets' TLS configuration.
     """
     host_names = sockets[0].host_names if isinstance(sockets[0], OwnSocket) else frozenset()
+    running: dict[Request, asyncio.Task[object] | None] = {}
+    release = sockets[0].release if isinstance(sockets[0], OwnSocket) else None
+    if release is not None:
+        release.while_cut_off.append(partial(_cancel_abandoned, running))
 
     async def handle(raw_request: web.BaseRequest) -> web.StreamResponse:
         """Answer one request, ignore the errors of a client that has disconnected, and log the request out."""
         request = Request(raw_request)
+        running[request] = asyncio.current_task()
         try:
             return await respond(request, raw_request)
         except ConnectionError as error:
@@ -198,6 +204,7 @@ async def serve(
                 raise
             return web.Response()  # Nobody receives it. An exception would make aiohttp log a traceback.
         finally:
+            del running[request]
             request.log_out()  # Otherwise its credential would keep a listener for every request.
 
     async def respond(request: Request, raw_request: web.BaseRequest) -> web.StreamResponse:
@@ -211,6 +218,8 @@ async def serve(
             if is_foreign(checked_headers.get, {*host_names, local_ip}):
                 return web.Response(status=403, text=FOREIGN_REQUEST)
         response = await handler(request)
+        if response.status == HTTPStatus.SERVICE_UNAVAILABLE and release is not None:
+            await release.wait_while_in_doubt()
         if request.cut_mode and request.connection is not None:
             await _send_first_half(raw_request, response)
             break_off(request.connection, request.cut_mode)
@@ -233,6 +242,14 @@ async def serve(
         await runner.cleanup()
 
     return stop
+
+
+def _cancel_abandoned(running: dict[Request, asyncio.Task[object] | None]) -> None:
+    """Cancel each handler whose client has gone, once. An upload could otherwise overwrite that client's next one."""
+    for request, task in running.items():
+        if task is not None and request.is_disconnected:
+            running[request] = None
+            task.cancel()
 
 
 def ip_address_in(socket_address: Sequence[object] | None) -> str:

@@ -77,6 +77,11 @@ class Broker:
         """Return the Tenfold client through which this node sends requests to the cluster."""
         return await self._endpoints.client()
 
+    @property
+    def is_replaced(self) -> bool:
+        """Whether this node is cut off, and others lead its shards."""
+        return self._endpoints.release.is_replaced
+
     def shard_of(self, key: bytes) -> int:
         return shard_of(key, self.node.shards.data_shards)
 

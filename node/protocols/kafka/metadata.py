@@ -70,6 +70,8 @@ class MetadataHandler:
 
         A missing topic is created if the request, `auto.create.topics.enable` and the client's rights all allow that.
         """
+        if self._broker.is_replaced:  # It knows no leader, and a client asks no other broker while it waits.
+            raise Disconnect
         try:
             catalog = await self._broker.topics.read()
         except TenfoldError:

@@ -129,6 +129,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
     proxy.confirms_commits = not server.is_disposable
     proxy.used_databases = server.used_databases
     proxy.is_isolated = lambda: endpoints.shared.isolated
+    endpoints.release.handed_off = lambda: {session.client_fd for session in proxy.remote_sessions}
     proxy.hook = endpoints.hook("postgres")
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits
     proxy.now = node.ports.clock.monotonic

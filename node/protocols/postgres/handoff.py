@@ -63,7 +63,7 @@ class RemoteSession:
     ) -> None:
         self.server = server
         self._link = link
-        self._client_fd = client_fd
+        self.client_fd = client_fd
         self._on_end = on_end
         self._reply_timer: asyncio.TimerHandle | None = None
         self._watch_task = asyncio.create_task(self._watch_link())
@@ -85,11 +85,11 @@ class RemoteSession:
             with contextlib.suppress(OSError):
                 while await asyncio.get_running_loop().sock_recv(self._link, 1):
                     self._cancel_reply_timer()
-            hang_up(self._client_fd)
+            hang_up(self.client_fd)
         finally:
             self._cancel_reply_timer()
             self._on_end(self)
-            os.close(self._client_fd)
+            os.close(self.client_fd)
             self._link.close()
 
     def _cancel_reply_timer(self) -> None:
@@ -98,7 +98,7 @@ class RemoteSession:
 
     def hang_up(self) -> None:
         """End the client's connection without the help of the other node."""
-        hang_up(self._client_fd)
+        hang_up(self.client_fd)
         self._watch_task.cancel()
 
 

@@ -8,6 +8,7 @@ handlers of internal commands, it receives the `context` of the sending client, 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable, Iterable
 from typing import Protocol
 
 from tenfold.node.engines.cache.commands.glob import compile_glob
@@ -28,11 +29,15 @@ class Subscriber(Protocol):
     def push(self, *parts: bytes | int | None) -> None:
         """Send a message that is not the reply to a command."""
 
+    def close(self) -> None:
+        """Close the connection."""
+
 
 class Channels:
     """The subscribers that are connected to this node."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic: Callable[[], float]) -> None:
+        self._monotonic = monotonic
         self._subscribers: dict[bytes, dict[bytes, dict[Subscriber, None]]] = {
             kind: {} for kind in (CHANNEL, PATTERN, SHARD_CHANNEL)
         }
@@ -40,6 +45,7 @@ class Channels:
         self.subscriptions: dict[Subscriber, dict[Subscription, None]] = {}
         """Each subscriber's subscriptions, as an ordered set. A subscriber without any has no entry."""
         self._shard_channel_counts: Counter[Subscriber] = Counter()
+        self._subscribed_at: dict[Subscriber, float] = {}
 
     def subscriptions_of(self, subscriber: Subscriber) -> dict[Subscription, None]:
         """Return a subscriber's subscriptions as an ordered set, which the caller must not change."""
@@ -61,6 +67,7 @@ class Channels:
             self._shard_channel_counts[subscriber] += 1
         self._subscribers[kind].setdefault(name, {})[subscriber] = None
         self.subscriptions.setdefault(subscriber, {})[kind, name] = None
+        self._subscribed_at.setdefault(subscriber, self._monotonic())
 
     def unsubscribe(self, subscriber: Subscriber, kind: bytes, name: bytes) -> None:
         """End a subscription, if it exists."""
@@ -74,11 +81,31 @@ class Channels:
             del self._subscribers[kind][name]
         if not self.subscriptions[subscriber]:
             del self.subscriptions[subscriber]
+            del self._subscribed_at[subscriber]
             self._shard_channel_counts.pop(subscriber, None)
 
     def unsubscribe_all(self, subscriber: Subscriber) -> None:
         for kind, name in list(self.subscriptions_of(subscriber)):
             self.unsubscribe(subscriber, kind, name)
+
+    def disconnect_all(self) -> None:
+        """Disconnect every subscriber, which is the only way to tell it that it misses messages."""
+        self._disconnect(list(self.subscriptions))
+
+    def _disconnect(self, subscribers: Iterable[Subscriber]) -> None:
+        for subscriber in subscribers:
+            self.unsubscribe_all(subscriber)
+            subscriber.close()
+
+    async def on_missed(self, context: Context, age_ms: bytes, *channels: bytes) -> bytes:
+        """Handle `_MISSED`: disconnect the subscribers that may have missed a message (see missed_messages.py)."""
+        published_at = self._monotonic() - int(age_ms) / 1000
+        concerned = {} if channels else dict.fromkeys(self.subscriptions)
+        for channel in channels:
+            concerned |= {subscriber: None for subscriber, _ in self._receivers(channel)}
+            concerned |= self._subscribers[SHARD_CHANNEL].get(channel, {})
+        self._disconnect([subscriber for subscriber in concerned if self._subscribed_at[subscriber] <= published_at])
+        return OK_REPLY
 
     def _receivers(self, channel: bytes) -> list[tuple[Subscriber, list[bytes]]]:
         """Return each receiver of a channel with the first words of its message.

@@ -21,6 +21,7 @@ from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import memcached, shard_operations, waits
 from tenfold.node.engines.cache.sharding.change_reports import ChangeReports
 from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, TERM_BEFORE, InternalCommand
+from tenfold.node.engines.cache.sharding.missed_messages import MISSED
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
 from tenfold.node.engines.cache.transactions import cross_shard, isolation, locks, multi_exec
@@ -69,6 +70,7 @@ def internal_commands(
         memcached.FLUSH: partial(memcached.on_flush, engine),
         memcached.STATISTICS: partial(memcached.on_statistics, engine),
         memcached.RESET_STATISTICS: partial(memcached.on_reset_statistics, engine),
+        MISSED: channels.on_missed,
         b"_MONITOR": clients.monitors.on_poll,
         b"_NEWS": partial(waits.wait_for_entries, engine),
         b"_NOTIFY": channels.on_notify,
@@ -95,7 +97,7 @@ class RedisServer:
     def __init__(self, host: EngineHost, client: Client) -> None:
         engine = self.engine = CacheEngine(host)
         self.clients = Clients(engine, host.node.request_hook("redis"))
-        self.channels = Channels()
+        self.channels = Channels(engine.monotonic)
         config = SharedConfig(engine, client)
         self._scripts = ScriptCache(engine, config)
         self._invalidations = Invalidations(engine, self.clients)
@@ -132,6 +134,8 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     server = RedisServer(endpoints, await endpoints.client())
     await server.start()
     engine = server.engine
+    endpoints.release.while_cut_off.append(server.channels.disconnect_all)
+    endpoints.release.on_replaced.append(engine.give_up_requests)
     endpoints.serve_peers("redis", lambda: PeerConnection(engine))
     listeners = [await listen(sock, server.accept) for sock in sockets]
 

@@ -154,13 +154,18 @@ class TypedGateway:
         credential = self._admit(action, request, context)
         await self._pipeline.answer(_Call(action, request, partial(asyncio.sleep, 0)), context)
         async with aclosing(implementation(request)) as responses:
-            async for response in responses:
+            while (response := await self._next_response(responses)) is not None:
                 if credential is None:
                     yield response
                     continue
                 authorize(credential, action, request)  # It may have been revoked since.
                 if (visible := redact(credential, response)) is not None:
                     yield visible
+
+    async def _next_response(self, responses: AsyncIterator[Message]) -> Message | None:
+        """Return the next response, or None at the end. A watch must not stay open on a node that misses its events."""
+        async with self._endpoints.release.until_replaced():
+            return await anext(responses, None)
 
     def _refuse_ignorable_fence(self, request: Message) -> None:
         """Raise InvalidArgument for a fenced read that an older node of this cluster would answer without its fence."""

@@ -21,6 +21,7 @@ async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) 
     # The other nodes start too, so that a client which fails over does not spend its session's time on their imports.
     _, client = await asyncio.gather(endpoints.start_on_peers(SERVICE, node.peers.up()), endpoints.client())
     sequencer = Sequencer(client.txn, node.ports.clock.wall_ms)
+    endpoints.release.while_cut_off.append(partial(sequencer.watches.disconnect_all, "this node is cut off"))
     service = Service(endpoints.hook(SERVICE), sequencer)
 
     def outdated_peer() -> str | None:

@@ -2,7 +2,7 @@
 
 import asyncio
 import socket
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -41,6 +41,20 @@ async def test_a_moved_port_is_still_reported_after_a_retry(launcher, taken_port
     monkeypatch.setattr(launcher, "_spawn", spawn)
     await launcher.start(["n1"])
     assert not attempts and launcher.moved == {"redis": taken_port}
+
+
+async def test_commands_change_nothing_in_the_folders_of_other_nodes(tmp_path, monkeypatch):
+    launcher = Launcher(Layout(tmp_path))
+    launcher.layout.create(new_cluster(3, 3, 1, [], free_ports(3)))
+    await launcher.start([])
+    monkeypatch.setattr(launcher, "processes", lambda nodes: {node: Mock() for node in nodes if node == "n1"})
+    monkeypatch.setattr(launcher, "_spawn", AsyncMock(return_value={}))
+    write_node = Mock(wraps=launcher.layout.write_node)
+    monkeypatch.setattr(launcher.layout, "write_node", write_node)
+    await launcher.start(["n3"])
+    await launcher.enlist(1, [], ["n1", "n2", "n3"])
+    await launcher.dismiss("n4")
+    assert [call.args[1].node for call in write_node.call_args_list] == ["n3", "n4"]
 
 
 async def test_a_moved_port_is_not_reported_again_by_the_next_start(launcher, taken_port, monkeypatch):

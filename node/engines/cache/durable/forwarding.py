@@ -80,6 +80,11 @@ class Forwarder:
         self.local_service = local_service
         self._attempts: dict[Attempt, None] = {}
         """An ordered set."""
+        self._given_up_at = float("-inf")
+
+    def give_up_requests(self) -> None:
+        """Make no further attempt for the requests that are in progress."""
+        self._given_up_at = self.table.monotonic()
 
     def tick(self) -> None:
         """Give up on attempts whose node no longer leads, or has not replied within ATTEMPT_S_MAX.
@@ -110,9 +115,12 @@ class Forwarder:
         """
         table = self.table
         shard = table.shard_of_key(context.db, b"")  # All keys of the database are in this shard.
-        deadline = self.table.monotonic() + DEADLINE_S
+        began_at = table.monotonic()
+        deadline = began_at + DEADLINE_S
         may_have_run = False
         while (sent_at := self.table.monotonic()) < deadline and table.is_durable(context.db):
+            if began_at < self._given_up_at:
+                break
             node = table.leader(shard)
             if node == table.node_id:
                 reply = await self._attempt_here(shard, context, request)

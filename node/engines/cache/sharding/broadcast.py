@@ -7,25 +7,30 @@ The `LeaderTable` holds this node's handlers of those commands and its links to 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from itertools import chain
 
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.events import Message
-from tenfold.node.engines.cache.reply import Context, PendingReply
+from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import decode
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.missed_messages import Delivery
 
 LIVENESS_POLL_S = 0.1
 """How often a broadcast checks whether the nodes that it waits for are still responding."""
 
 
-async def broadcast(table: LeaderTable, context: Context, args: list[bytes]) -> list[bytes]:
+async def broadcast(
+    table: LeaderTable, context: Context, args: list[bytes], channels: Sequence[bytes] = ()
+) -> list[bytes]:
     """Send an internal command to all nodes and return their encoded replies, this node's first.
 
     The result has no reply for a node that fails or has stopped responding. The command is not cancelled, so such a
-    node may still run it later.
+    node may still run it later. `channels` are those on which the command publishes.
     """
-    tasks = {table.spawn(_reply_or_none(table, node, context, args)): node for node in table.live_nodes()}
+    nodes = [table.node_id, *_reachable_peers(table, channels)]
+    tasks = {table.spawn(_reply_or_none(table, node, context, args, channels)): node for node in nodes}
     while True:
         pending = [task for task, node in tasks.items() if not task.done() and table.is_responsive(node)]
         if not pending:
@@ -35,17 +40,31 @@ async def broadcast(table: LeaderTable, context: Context, args: list[bytes]) -> 
     return [reply for reply in replies if reply is not None]
 
 
-async def _reply_or_none(table: LeaderTable, node: str, context: Context, args: list[bytes]) -> bytes | None:
+def _reachable_peers(table: LeaderTable, channels: Sequence[bytes]) -> list[str]:
+    """Return the other nodes that are up, and record that the rest misses a message on `channels`."""
+    peers = table.live_peers()
+    if channels:
+        for node in sorted({*table.peers.members()}.difference(peers)):
+            table.missed_messages.note(node, channels, table.monotonic())
+    return peers
+
+
+async def _reply_or_none(
+    table: LeaderTable, node: str, context: Context, args: list[bytes], channels: Sequence[bytes]
+) -> bytes | None:
     """Run an internal command on a node, and return its encoded reply, or None if it fails."""
+    sent_at = table.monotonic()
     try:
         return await table.call_node(node, context, args)
     except (ConnectionError, RedisError):
+        if channels:
+            table.missed_messages.note(node, channels, sent_at)
         return None
 
 
 async def publish(table: LeaderTable, channel: bytes, message: bytes) -> int:
     """Deliver a message to the subscribers on all nodes that respond, and return their number."""
-    return sum(map(decode, await broadcast(table, Context(), [b"_PUBLISH", channel, message])))
+    return sum(map(decode, await broadcast(table, Context(), [b"_PUBLISH", channel, message], [channel])))
 
 
 async def count_subscribers(table: LeaderTable, channel: bytes) -> int:
@@ -54,15 +73,15 @@ async def count_subscribers(table: LeaderTable, channel: bytes) -> int:
 
 
 def publish_notifications(table: LeaderTable, messages: list[Message]) -> None:
-    """Send keyspace notifications to the subscribers on all responsive nodes, in order, without waiting for any."""
+    """Send keyspace notifications to the subscribers on all nodes, in order, without waiting for any."""
     words = list(chain.from_iterable(messages))  # Channels alternate with payloads.
     table.spawn(table.internal_commands[b"_NOTIFY"](Context(), *words))
-    for node in table.live_peers():
-        if table.is_responsive(node):
-            table.link(node).send(Context(), [b"_NOTIFY", *words], PendingReply())
+    channels = words[::2]
+    for node in _reachable_peers(table, channels):  # A node without heartbeats may be busy, or have a full disk.
+        table.link(node).send(Context(), [b"_NOTIFY", *words], Delivery(table.missed_messages, node, channels))
 
 
 async def publish_to_shard_channel(table: LeaderTable, channel: bytes, message: bytes) -> int:
     """Deliver a message to the clients that have used SSUBSCRIBE, and return their number."""
-    replies = await broadcast(table, Context(), [b"_SPUBLISH", channel, message])
+    replies = await broadcast(table, Context(), [b"_SPUBLISH", channel, message], [channel])
     return sum(map(decode, replies))

@@ -48,6 +48,7 @@ from tenfold.node.engines.cache.reply import (
 )
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_directly
+from tenfold.node.engines.cache.sharding.missed_messages import MissedMessages
 from tenfold.node.engines.cache.sharding.shard_state import NO_CURSOR, ShardState
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.placement.leadership_transfer import start_transfer
@@ -132,6 +133,7 @@ class LeaderTable:
         self.shard_states: list[ShardState | None] = [None] * (self.shard_count + 1)
         """By shard number, or None where this node does not serve. Use `leased_state` before serving from one."""
         self.links: dict[str, PeerLink] = {}
+        self.missed_messages = MissedMessages(self.monotonic)
         self.tasks: dict[asyncio.Task[object], None] = {}
         """An ordered set."""
         self.keeps_retired_s = DEADLINE_S
@@ -231,6 +233,7 @@ class LeaderTable:
             if node not in self.links and self.host.port("redis", node):
                 self.link(node)
         for link in list(self.links.values()):
+            self.missed_messages.report(link)
             link.follow_route(close_after_s=DEADLINE_S)
             link.check_liveness(self.monotonic())
         if self.detours.nodes():

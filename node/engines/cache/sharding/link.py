@@ -26,6 +26,7 @@ import structlog
 from hiredis import Reader
 
 from tenfold.client.cache import pack
+from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Connect
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
@@ -39,7 +40,8 @@ SERVICE = "redis"
 SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
 FROZEN_S = 3.0
-"""A link is aborted if the other node owes replies and has sent nothing for this long."""
+"""A link is aborted if the other node owes replies and has sent nothing for this long. That is with an election
+timeout of up to a second, and grows in proportion to a longer one."""
 DEPOSED_S = 1.0
 """A link is aborted after this much silence if it has commands for a shard that another node has taken over."""
 PROBE_AFTER_S = FROZEN_S / 3
@@ -52,6 +54,7 @@ class LinkOwner(Protocol):
     """The part of `LeaderTable`, a node's view of the shards and of the other nodes, that a link uses."""
 
     links: dict[str, PeerLink]
+    limits: Limits
     network: Network
     """Applies injected network faults, such as partitions, to connections."""
     peer_streams: PeerStreams | None
@@ -207,7 +210,7 @@ class PeerLink(asyncio.Protocol):
         The limit is FROZEN_S. It is only DEPOSED_S if the node's heartbeats have stopped too, and another node now
         leads the shard of an unanswered command.
         """
-        if silent_s > FROZEN_S:
+        if silent_s > FROZEN_S * self._owner.limits.silence_s:
             return True
         if silent_s <= DEPOSED_S or self._owner.is_responsive(self.node):
             return False

@@ -481,6 +481,12 @@ class Router(LocalExecutor):
         self._parked[shard].append(routed)
         return routed
 
+    def give_up_parked(self) -> None:
+        """Make the commands that wait for a leader fail instead of being tried again."""
+        for commands in self._parked.values():
+            for routed in commands:
+                routed.deadline_s = self.monotonic()
+
     async def _retry_parked(self, shard: int) -> None:
         """Wait until a shard may have a leader, and serve its parked commands again in order. Overdue ones fail."""
         await self._prompt_leader(shard)

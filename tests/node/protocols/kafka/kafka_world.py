@@ -32,6 +32,7 @@ class Kafka:
         endpoints = SimpleNamespace(node=node, port=lambda *_: 9092, serving_peers=list, client=get_client)
         endpoints.detours = SimpleNamespace(nodes=list)
         endpoints.security = SimpleNamespace(is_local_cluster=True)
+        endpoints.release = SimpleNamespace(is_replaced=False)
         self.broker = Broker(endpoints, client.stream)
         self.coordinator = GroupCoordinator(self.broker)
         self.apis = build_apis(self.broker, self.coordinator)

@@ -1,0 +1,169 @@
+"""When a node lets its clients go, and which ones. The sockets are real, and the test plays the node's condition."""
+
+import asyncio
+import socket
+import time
+from contextlib import ExitStack
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from tenfold.cluster.errors import Code
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.wire.local import socket_name
+from tenfold.node.protocols.endpoints import release as release_module
+from tenfold.node.protocols.endpoints.release import CONFIRMING_CHECKS, ClientRelease
+from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
+from tenfold.node.protocols.endpoints.siblings import Report, cluster_key
+from tests.refused import refused
+
+HOST = "127.0.0.1"
+PROTOCOLS = ("redis", "kafka", "edge")
+PEERS = ["n2", "n3"]
+RELEASED = {"shared redis", "shared kafka", "own kafka"}
+
+
+class Scene:
+    """The node n1, with one client on each of its ports."""
+
+    def __init__(self, stack, is_local_cluster):
+        self.stack = stack
+        names = [f"{kind} {protocol}" for kind in ("own", "shared") for protocol in PROTOCOLS]
+        self.listeners = {name: stack.enter_context(socket.create_server((HOST, 0))) for name in names}
+        self.ports = {name: listener.getsockname()[1] for name, listener in self.listeners.items()}
+        address = f"{HOST}:{self.ports['own redis']}"
+        native = socket.create_server(socket_name(address), family=socket.AF_UNIX)
+        self.listeners["native"] = stack.enter_context(native)
+        self.accepted = {}
+        for name, listener in self.listeners.items():
+            self.connect(name)
+            self.accepted[name] = stack.enter_context(listener.accept()[0])
+            listener.setblocking(False)
+        own, shared = ({name: self.ports[f"{kind} {name}"] for name in PROTOCOLS} for kind in ("own", "shared"))
+        self.shared = SharedPorts()
+        settings = ProtocolSettings([*PROTOCOLS], ports=shared)
+        self.release = ClientRelease(self.shared, settings, own, is_local_cluster=is_local_cluster)
+        self.node = SimpleNamespace(
+            address=address,
+            config=SimpleNamespace(node="n1"),
+            map=SimpleNamespace(current=None),
+            peers=SimpleNamespace(members=lambda: PEERS),
+            health=SimpleNamespace(has_withdrawn=False, is_leading=False, trouble=""),
+        )
+        self.now = 0.0
+
+    def connect(self, name):
+        client = self.stack.enter_context(socket.socket(self.listeners[name].family))
+        client.connect(self.listeners[name].getsockname())
+        return client
+
+    def check(self, times=CONFIRMING_CHECKS, *, silent=PEERS, silent_for_n2=("n1",), every_s=CHECK_EVERY_S):
+        for _ in range(times):
+            self.now += every_s
+            self.shared.receive_report(Report("n2", time.monotonic() + 60, [*silent_for_n2], []))
+            self.shared.set_peers(PEERS, silent)
+            self.release.check(self.node, self.now)
+
+    def ended(self):
+        return {name for name, connection in self.accepted.items() if has_ended(connection)}
+
+
+def has_ended(connection):
+    try:
+        return connection.recv(1, socket.MSG_DONTWAIT) == b""
+    except BlockingIOError:
+        return False
+
+
+@pytest.fixture
+def scene(request):
+    with ExitStack() as stack:
+        yield Scene(stack, is_local_cluster=getattr(request, "param", True))
+
+
+def test_a_node_that_is_cut_off_releases_the_clients_that_can_go_elsewhere(scene):
+    scene.release.on_replaced.append(give_up := Mock())
+    scene.check(CONFIRMING_CHECKS - 1)
+    assert not scene.ended()
+    scene.check(20)
+    assert scene.ended() == RELEASED and give_up.call_count == 1
+    scene.check(1, silent=[])
+    assert not scene.release.is_cut_off
+    scene.check()
+    assert give_up.call_count == 2
+
+
+def test_a_node_that_has_withdrawn_releases_its_clients_but_not_those_that_another_serves(scene):
+    scene.node.health.has_withdrawn = scene.shared.has_withdrawn = True
+    scene.release.handed_off = lambda: [scene.accepted["shared redis"].fileno()]
+    scene.check(silent=[])
+    assert scene.ended() == RELEASED - {"shared redis"} and not scene.release.is_cut_off
+
+
+@pytest.mark.parametrize(
+    "situation",
+    [{"silent": ["n3"]}, {"every_s": 1.5}, {"silent_for_n2": ["n1", "n3"]}],
+    ids=["one broken link", "too busy to hear its peers", "no majority anywhere"],
+)
+def test_a_node_keeps_its_clients(scene, situation):
+    scene.check(20, **situation)
+    assert not scene.ended() and not scene.release.is_cut_off
+
+
+def test_an_only_replica_keeps_its_clients_but_not_its_subscribers(scene):
+    scene.release.while_cut_off.append(disconnect_subscribers := Mock())
+    scene.node.health.is_leading = True
+    scene.check(20)
+    assert not scene.ended() and disconnect_subscribers.called
+
+
+@pytest.mark.parametrize("scene", [False], indirect=True)
+def test_on_several_hosts_own_ports_are_released_too_at_growing_intervals(scene):
+    times = []
+    scene.release.on_replaced.append(lambda: times.append(scene.now))
+    scene.check(60)
+    assert scene.ended() == RELEASED | {"own redis"}
+    assert [time - times[0] for time in times] == [0, 2, 6, 14]
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("silent_s", "held_s"), [(0.25, 0), (0.5, 4.5), (60, 0)])
+async def test_an_error_is_held_back_only_at_the_beginning_of_a_silence(scene, silent_s, held_s):
+    now = asyncio.get_running_loop().time
+    began_at = now()
+    scene.node.limits = DEFAULT
+    scene.node.ports = SimpleNamespace(clock=SimpleNamespace(monotonic=now))
+    scene.node.peers.last_contact_at = lambda _: began_at - silent_s
+    scene.check(1)
+    await scene.release.wait_while_in_doubt()
+    assert held_s <= now() - began_at <= 1.1 * held_s
+
+
+async def test_a_stream_on_the_rpc_port_ends_and_cannot_be_opened_again(scene):
+    asyncio.get_running_loop().call_soon(scene.check)
+    for _ in range(2):
+        with refused(Code.UNAVAILABLE):
+            async with asyncio.timeout(20), scene.release.until_replaced():
+                await asyncio.Event().wait()
+
+
+async def test_a_frozen_node_ends_all_connections_once_another_confirms_that_it_serves(scene, tmp_path, monkeypatch):
+    assert release_module.listening_ports() >= {*scene.ports.values()}
+    monkeypatch.setattr(release_module, "listening_ports", scene.ports.values)  # Other tests may have servers here.
+    sibling = SharedPorts()
+    for name, shared in (("n1", scene.shared), ("n2", sibling)):
+        shared.join(cluster_key(b"cluster", tmp_path), name)
+        shared.set_peers({"n1", *PEERS} - {name}, [])
+        scene.stack.callback(shared.close)
+    own_waiting, shared_waiting = scene.connect("own kafka"), scene.connect("shared kafka")
+
+    scene.release.release_frozen(scene.node)  # The sibling shares this loop, so it is frozen too.
+    assert not scene.ended()
+    async with asyncio.timeout(20):
+        while not scene.ended():
+            await asyncio.to_thread(scene.release.release_frozen, scene.node)
+    assert scene.ended() == scene.accepted.keys()
+    assert has_ended(own_waiting) and not has_ended(shared_waiting)
+    scene.stack.close()  # The siblings need the loop for that.
