@@ -100,8 +100,8 @@ class ProtocolSpec(msgspec.Struct, forbid_unknown_fields=True):
     """Whether its server has users of its own, so that named credentials do not apply."""
     identifies_closed_clients: bool = False
     """Whether its clients may send and close at once, so that its listeners need `closed_clients.delay_closes`."""
-    clients_choose_nodes: bool = False
-    """Whether its clients learn the nodes' own ports, and turn to another node when they lose a connection."""
+    has_stale_reads: bool = False
+    """Whether a node that is cut off answers some reads, and so keeps the local clients that chose its own port."""
     serves_alone: bool = False
     """Whether it works without the other nodes and without the disk, so that such faults do not release its clients."""
     needs: tuple[str, ...] = ()

@@ -7,11 +7,9 @@ To *release* clients is to end their connections, so that their retries reach an
   only replica does, it keeps its clients. Its subscribers are disconnected anyway, because they miss events.
 - Its event loop is *frozen* (node/metrics/loop_watchdog.py). It then serves nothing, and all its connections end.
 
-On one host, the other nodes confirm that they serve. A client of a node's own port has chosen that node, and gets what
-the node can still answer, unless the protocol's clients choose their nodes themselves.
-
-On several hosts, a node that is cut off cannot ask, and assumes that the others serve if they can form a majority.
-A load balancer may send clients back until it notices, so the release is repeated at growing intervals.
+On one host, the other nodes confirm that they serve. On several hosts, a node that is cut off cannot ask, and assumes
+so if they can form a majority. A client may come back, for example through a load balancer that has yet to notice, so
+the release is repeated at growing intervals.
 """
 
 from __future__ import annotations
@@ -89,7 +87,7 @@ class ClientRelease:
             self._release_at = 0.0
             self._repeat_after_s = FIRST_REPEAT_S
         elif now >= self._release_at and not node.health.is_leading:
-            self._release_at = float("inf") if self._is_local_cluster else now + self._repeat_after_s
+            self._release_at = now + self._repeat_after_s
             self._repeat_after_s *= 2
             self._release(node.health.trouble or "it has no contact with a majority")
 
@@ -116,7 +114,9 @@ class ClientRelease:
                 continue
             if shared_port := self._settings.ports.get(name):
                 ports |= {shared_port, *self._settings.further_ports_of(name)}
-            if PROTOCOLS[name].clients_choose_nodes or not self._is_local_cluster:
+            # A node that has withdrawn still forwards requests, and its peers fetch its cache through its own port.
+            is_useful = not self.is_replaced or PROTOCOLS[name].has_stale_reads
+            if not (is_useful and self._is_local_cluster):
                 ports.add(own_port)
         return ports
 

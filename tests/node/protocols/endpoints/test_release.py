@@ -20,9 +20,9 @@ from tenfold.node.protocols.endpoints.siblings import Report, cluster_key
 from tests.refused import refused
 
 HOST = "127.0.0.1"
-PROTOCOLS = ("redis", "kafka", "edge")
+PROTOCOLS = ("redis", "cassandra", "edge")
 PEERS = ["n2", "n3"]
-RELEASED = {"shared redis", "shared kafka", "own kafka"}
+RELEASED = {"shared redis", "shared cassandra", "own redis"}
 
 
 class Scene:
@@ -87,7 +87,7 @@ def test_a_node_that_is_cut_off_releases_the_clients_that_can_go_elsewhere(scene
     scene.release.on_replaced.append(give_up := Mock())
     scene.check(CONFIRMING_CHECKS - 1)
     assert not scene.ended()
-    scene.check(20)
+    scene.check()
     assert scene.ended() == RELEASED and give_up.call_count == 1
     scene.check(1, silent=[])
     assert not scene.release.is_cut_off
@@ -99,7 +99,7 @@ def test_a_node_that_has_withdrawn_releases_its_clients_but_not_those_that_anoth
     scene.node.health.has_withdrawn = scene.shared.has_withdrawn = True
     scene.release.handed_off = lambda: [scene.accepted["shared redis"].fileno()]
     scene.check(silent=[])
-    assert scene.ended() == RELEASED - {"shared redis"} and not scene.release.is_cut_off
+    assert scene.ended() == {"shared cassandra"} and not scene.release.is_cut_off
 
 
 @pytest.mark.parametrize(
@@ -120,11 +120,11 @@ def test_an_only_replica_keeps_its_clients_but_not_its_subscribers(scene):
 
 
 @pytest.mark.parametrize("scene", [False], indirect=True)
-def test_on_several_hosts_own_ports_are_released_too_at_growing_intervals(scene):
+def test_on_several_hosts_all_own_ports_are_released_at_growing_intervals(scene):
     times = []
     scene.release.on_replaced.append(lambda: times.append(scene.now))
     scene.check(60)
-    assert scene.ended() == RELEASED | {"own redis"}
+    assert scene.ended() == RELEASED | {"own cassandra"}
     assert [time - times[0] for time in times] == [0, 2, 6, 14]
 
 
@@ -157,7 +157,7 @@ async def test_a_frozen_node_ends_all_connections_once_another_confirms_that_it_
         shared.join(cluster_key(b"cluster", tmp_path), name)
         shared.set_peers({"n1", *PEERS} - {name}, [])
         scene.stack.callback(shared.close)
-    own_waiting, shared_waiting = scene.connect("own kafka"), scene.connect("shared kafka")
+    own_waiting, shared_waiting = scene.connect("own cassandra"), scene.connect("shared cassandra")
 
     scene.release.release_frozen(scene.node)  # The sibling shares this loop, so it is frozen too.
     assert not scene.ended()
