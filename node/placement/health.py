@@ -207,7 +207,9 @@ class HealthMonitor:
     @property
     def is_leading(self) -> bool:
         """Whether this node leads any shard. A leader that has lost its quorum soon does not."""
-        return any(replica.core.role is Role.LEADER for replica in self._shards.replicas.values())
+        return any(
+            replica.leading and not replica.has_unhandled_step_down for replica in self._shards.replicas.values()
+        )
 
     def _is_needed_for_a_quorum(self) -> bool:
         """Return whether a shard has so few voters that the others are no majority, even if all are healthy."""

@@ -34,3 +34,10 @@ class CacheEngine(Router):
         super().tick()
         self.durable.tick()
         self.forwarder.tick()
+
+    def give_up_requests(self) -> None:
+        """Make sure that no command that waits for another node runs later, when its client has long moved on."""
+        for link in list(self.links.values()):
+            link.give_up()
+        self.give_up_parked()
+        self.forwarder.give_up_requests()

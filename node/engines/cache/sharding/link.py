@@ -31,6 +31,7 @@ from tenfold.cluster.ports import Connect
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
+from tenfold.node.faults.broken_connections import reset_on_close
 from tenfold.node.faults.connections import with_network_faults
 from tenfold.node.faults.network import Network
 from tenfold.node.transport.detours import Detours
@@ -99,6 +100,7 @@ class PeerLink(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.unsent: list[bytes] = [pack((b"PEER", owner.secret))] if owner.peer_streams is None else []
         self._owner = owner
+        self._is_given_up = False
         self._reader = Reader()
         self._context: Context | None = None
         """The context that the latest `_FOR` has named."""
@@ -120,6 +122,8 @@ class PeerLink(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
+        if self._is_given_up:
+            transport.close()
         self.flush()
 
     def connection_lost(self, error: Exception | None) -> None:
@@ -187,6 +191,15 @@ class PeerLink(asyncio.Protocol):
         elif not self.unanswered():
             del self._owner.links[self.node]
             asyncio.get_running_loop().call_later(close_after_s, self.transport.close)
+
+    def give_up(self) -> None:
+        """Fail the unanswered commands, and discard those that are still on their way, even in the kernel."""
+        if self.transport is None:
+            self._is_given_up = True
+            self._fail_all(OUTCOME_UNKNOWN)
+        elif self.unanswered() and not self.transport.is_closing():
+            reset_on_close(self.transport, "reset")
+            self.transport.abort()
 
     def check_liveness(self, now_s: float) -> None:
         """Abort the link if the other node is frozen: it keeps its connections open and answers nothing.
