@@ -93,7 +93,14 @@ async def _peek_partition(requests: QueueRequests, queue: str, key: bytes, peek:
     if not answer.HasField("peeked"):
         message = f"the leader of queue {queue!r} runs a release that cannot peek; run `tenfold restart --rolling`"
         raise TenfoldError(Code.UNKNOWN_CAPABILITY, message)
-    return answer.peeked
+    page = answer.peeked
+    while page.more and len(page.messages) < peek.count:  # The leader reads only a few large messages at a time.
+        last = page.messages[-1]
+        rest = QueuePeek(count=peek.count - len(page.messages), after_due=last.due, after_id=last.id)
+        continuation = (await requests.ask(requests.query(key, queue=queue, peek=rest))).peeked
+        page.messages.extend(continuation.messages)
+        page.more = continuation.more
+    return page
 
 
 def _to_message(message: QueuePeeked.Message) -> PeekedMessage:

@@ -85,7 +85,7 @@ class QueueRequests(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]
                 if not has_more:
                     break
                 # `id` is the newest message to include, so messages that are sent meanwhile stay.
-                step = build_queue_op(kind, queue, key=key, id=result.id, other=destination)
+                step = build_queue_op(kind, queue, key=key, id=result.id, after_id=result.after_id, other=destination)
         return moved
 
     async def ack_batch(self, messages: Sequence[Message]) -> None:

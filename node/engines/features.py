@@ -11,6 +11,7 @@ from tenfold.node.engines.cache.machine import (
     FEATURE_REDIS_7,
     FEATURE_TRACKING,
 )
+from tenfold.node.engines.database.batched_migrations import FEATURE_BATCHED_MIGRATIONS
 from tenfold.node.engines.database.deltas import FEATURE_LZ4_DELTAS, FEATURE_PIECE_DELTAS
 from tenfold.node.engines.stream.catalog import FEATURE_SETTINGS_VERSIONS
 
@@ -79,6 +80,7 @@ FEATURES = (
     FEATURE_CLOSED_PARTITIONS,
     FEATURE_PIECE_DELTAS,
     FEATURE_LZ4_DELTAS,
+    FEATURE_BATCHED_MIGRATIONS,
     FEATURE_READ_LEASES,
     FEATURE_INDEX_OPTIONS,
     FEATURE_LOG_SEARCH,

@@ -48,6 +48,8 @@ class QueueOp(_message.Message):
         """send `bodies`, without group, `once` or priority; their ids are consecutive"""
         DELETE_ALL: QueueOp._Kind.ValueType  # 9
         """acknowledge `ids`, which all have the receive count `receives`"""
+        EXPIRE: QueueOp._Kind.ValueType  # 10
+        """delete a batch of expired messages; the shard's leader sends this to itself"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     SEND: QueueOp.Kind.ValueType  # 0
@@ -69,6 +71,8 @@ class QueueOp(_message.Message):
     """send `bodies`, without group, `once` or priority; their ids are consecutive"""
     DELETE_ALL: QueueOp.Kind.ValueType  # 9
     """acknowledge `ids`, which all have the receive count `receives`"""
+    EXPIRE: QueueOp.Kind.ValueType  # 10
+    """delete a batch of expired messages; the shard's leader sends this to itself"""
 
     KIND_FIELD_NUMBER: _builtins.int
     QUEUE_FIELD_NUMBER: _builtins.int
@@ -103,6 +107,7 @@ class QueueOp(_message.Message):
     FALLBACK_QUEUE_FIELD_NUMBER: _builtins.int
     NEWEST_FIRST_FIELD_NUMBER: _builtins.int
     WRITABLE_PREFIXES_FIELD_NUMBER: _builtins.int
+    AFTER_ID_FIELD_NUMBER: _builtins.int
     kind: Global___QueueOp.Kind.ValueType
     queue: _builtins.str
     body: _builtins.bytes
@@ -158,6 +163,8 @@ class QueueOp(_message.Message):
     fallback_queue: _builtins.str
     newest_first: _builtins.bool
     """RECEIVE from a standard queue under a reorder fault"""
+    after_id: _builtins.int
+    """REDRIVE: the `after_id` of the previous batch's result"""
     @_builtins.property
     def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -206,10 +213,11 @@ class QueueOp(_message.Message):
         fallback_queue: _builtins.str = ...,
         newest_first: _builtins.bool = ...,
         writable_prefixes: _abc.Iterable[_builtins.str] | None = ...,
+        after_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "expected", b"expected", "history", b"history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "fallback_queue", b"fallback_queue", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "newest_first", b"newest_first", "once", b"once", "only_if_created", b"only_if_created", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole", "writable_prefixes", b"writable_prefixes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "after_id", b"after_id", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "fallback_queue", b"fallback_queue", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "newest_first", b"newest_first", "once", b"once", "only_if_created", b"only_if_created", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole", "writable_prefixes", b"writable_prefixes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015
@@ -380,6 +388,7 @@ class QueueOpResult(_message.Message):
     COUNT_FIELD_NUMBER: _builtins.int
     PARTITIONS_FIELD_NUMBER: _builtins.int
     TOO_LONG_FIELD_NUMBER: _builtins.int
+    AFTER_ID_FIELD_NUMBER: _builtins.int
     found: _builtins.bool
     """DELETE, CHANGE: the receipt was valid; SEND: the message is a duplicate"""
     id: _builtins.int
@@ -396,6 +405,8 @@ class QueueOpResult(_message.Message):
     """the queue's current number of partitions"""
     too_long: _builtins.bool
     """CHANGE: refused because of `hidden_ms_max`"""
+    after_id: _builtins.int
+    """REDRIVE: the next batch need not skip the messages up to this one again"""
     @_builtins.property
     def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueMessage]: ...
     def __init__(
@@ -410,10 +421,11 @@ class QueueOpResult(_message.Message):
         count: _builtins.int = ...,
         partitions: _builtins.int = ...,
         too_long: _builtins.bool = ...,
+        after_id: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["count", b"count", "found", b"found", "id", b"id", "left", b"left", "messages", b"messages", "partitions", b"partitions", "put_off", b"put_off", "too_long", b"too_long", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after_id", b"after_id", "count", b"count", "found", b"found", "id", b"id", "left", b"left", "messages", b"messages", "partitions", b"partitions", "put_off", b"put_off", "too_long", b"too_long", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

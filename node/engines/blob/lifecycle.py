@@ -46,6 +46,19 @@ def expired_versions(rules: Sequence[BlobRule], versions: Sequence[BlobObject], 
             yield version
 
 
+def next_covered_key(rules: Iterable[BlobRule], after: str) -> bytes | None:
+    """Return the lowest key above `after` whose versions a rule may expire, or None if there is no such key."""
+    successor = after.encode() + b"\0"
+    prefixes = [
+        rule.prefix.encode()
+        for rule in rules
+        if not rule.off and (rule.gone_ms or rule.gone_at_ms or rule.markers_gone or rule.older_gone_ms)
+    ]
+    if successor.startswith(tuple(prefixes)):
+        return successor
+    return min((prefix for prefix in prefixes if prefix > successor), default=None)
+
+
 def object_expiration(rules: Iterable[BlobRule], latest: BlobObject) -> Expiration | None:
     """Return the earliest expiration of an object's current version, or None if no rule applies."""
     return min(_current_expirations(rules, latest), default=None)

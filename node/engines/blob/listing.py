@@ -17,6 +17,8 @@ Entry = TypeVar("Entry")
 
 AFTER_ALL_KEYS = b"\xff"
 """This byte does not occur in UTF-8, so a prefix followed by it sorts after all keys with that prefix."""
+PAGE_BYTES_MAX = 16 << 20
+"""A page ends early once its rows have this size. The row of an object lists its parts, which may be 10,000."""
 
 
 def read_page(
@@ -48,10 +50,12 @@ def read_page(
     is_first_page = after < prefix  # The cursor lies before every key with the prefix.
     rows = select(prefix, before_first, end_key) if is_first_page else select(after, resume_after, end_key)
     entries: list[Entry] = []
-    for _ in range(query.count):
+    page_bytes = 0
+    while len(entries) < query.count and page_bytes < PAGE_BYTES_MAX:
         row = next(rows, None)
         if row is None:
             return entries, False
+        page_bytes += sum(len(column) for column in row if isinstance(column, bytes))
         key = row[0]
         common_prefix = _common_prefix(key, prefix, delimiter)
         if common_prefix:

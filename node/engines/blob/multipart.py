@@ -11,14 +11,16 @@ In SQL and in the messages, `made` is the start time, and `about` is the future 
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Sequence
 from hashlib import md5
 from typing import NamedTuple
 
 from tenfold.node.engines.blob import object_lock
+from tenfold.node.engines.blob.indexes import UPLOAD_STATES
 from tenfold.node.engines.blob.lifecycle import upload_expiration
 from tenfold.node.engines.blob.listing import read_page
-from tenfold.node.engines.blob.references import s3_error
+from tenfold.node.engines.blob.references import JSON_LIST, s3_error
 from tenfold.node.engines.blob.versions import ObjectVersions
 from tenfold.node.engines.database.base import CallContext
 from tenfold.proto.gen.blob_pb2 import (
@@ -38,6 +40,9 @@ PART_BYTES_MIN = 5 * 1024 * 1024
 """S3's minimum for every part except the last."""
 AFTER_ALL_UPLOAD_IDS = "~"
 """Upload ids are hexadecimal, so this sorts after all of them."""
+UPLOADS_PER_STEP = 100
+PARTS_PER_STEP = 1000
+"""One EXPIRE operation examines no further upload once it has reached either number."""
 NO_LIMIT = -1
 """SQLite ignores a negative LIMIT."""
 
@@ -54,7 +59,7 @@ class MultipartUploads(ObjectVersions):
     """The part of the blob store that handles multipart uploads. Each public method handles one kind of request.
 
     The steps on buckets, objects and bodies are inherited (see versions.py). The subclass `Store` (store.py) also calls
-    `_expire_uploads` and `_delete_upload`.
+    `_expire_uploads` and `_delete_uploads`.
     """
 
     def begin(self, op: BlobOp, call: CallContext) -> BlobResult:
@@ -110,7 +115,9 @@ class MultipartUploads(ObjectVersions):
         `query.upload` is empty.
         """
         self._require_bucket(query.bucket)
-        statement = """SELECT key, id, made, about FROM upload
+        is_indexed = UPLOAD_STATES.is_complete(self._sql)
+        tables = "open_upload CROSS JOIN upload USING(bucket, key, id)" if is_indexed else "upload"
+        statement = f"""SELECT key, id, made, about FROM {tables}
                        WHERE bucket=? AND done IS NULL AND (key, id)>(?, ?) AND key<? ORDER BY key, id"""
         uploads, more = read_page(
             query,
@@ -158,19 +165,31 @@ class MultipartUploads(ObjectVersions):
     def abort(self, op: BlobOp, call: CallContext) -> BlobResult:
         """Delete an unfinished upload and its parts."""
         self._check_in_progress(op)
-        self._delete_upload(op.upload, call)
+        self._delete_uploads([op.upload], call)
         return BlobResult()
 
-    def _expire_uploads(self, op: BlobOp, settings: BlobSettings, call: CallContext) -> None:
-        """Delete the uploads of the bucket that its lifecycle rules have expired by `op.ms`, completed or not."""
-        statement = """SELECT key, id, made, about,
-                              (SELECT coalesce(sum(size), 0) FROM part WHERE part.upload=upload.id)
-                       FROM upload WHERE bucket=?"""
-        for key, upload_id, made_ms, description, size in self._sql(statement, (op.bucket,)).fetchall():
-            upload = _upload_message(key, upload_id, made_ms, description)
-            expiration = upload_expiration(settings.rules, upload, size)
+    def _expire_uploads(self, op: BlobOp, settings: BlobSettings, call: CallContext) -> str:
+        """Examine a batch of uploads, and delete those that the lifecycle rules have expired by `op.ms`.
+
+        The batch follows the cursor `op.upload`, which has the form ID/KEY. Return the next cursor, or "" at the end.
+        """
+        if not any(rule.upload_gone_ms and not rule.off for rule in settings.rules):
+            return ""
+        after_id, _, after_key = op.upload.partition("/")
+        statement = """SELECT key, id, made, about FROM upload INDEXED BY upload_key
+                       WHERE bucket=? AND (key, id)>(?, ?) ORDER BY key, id LIMIT ?"""
+        rows = self._sql(statement, (op.bucket, after_key.encode(), after_id, UPLOADS_PER_STEP)).fetchall()
+        examined_parts = 0
+        for examined_uploads, row in enumerate(rows, start=1):
+            upload = _upload_message(*row)
+            parts, size = self._sql("SELECT count(*), sum(size) FROM part WHERE upload=?", (upload.id,)).get
+            expiration = upload_expiration(settings.rules, upload, size or 0)
             if expiration is not None and expiration.time_ms <= op.ms:
-                self._delete_upload(upload.id, call)
+                self._delete_uploads([upload.id], call)
+            examined_parts += parts
+            if examined_uploads == UPLOADS_PER_STEP or examined_parts >= PARTS_PER_STEP:
+                return f"{upload.id}/{upload.key}"
+        return ""
 
     def _require_upload(self, request: BlobOp | BlobQuery) -> UploadRow:
         """Return the upload that a request names. Raises NoSuchUpload."""
@@ -191,11 +210,12 @@ class MultipartUploads(ObjectVersions):
         statement = "SELECT part FROM part WHERE upload=? AND number>? ORDER BY number LIMIT ?"
         return [BlobPart.FromString(part) for (part,) in self._sql(statement, (upload_id, after_number, limit))]
 
-    def _delete_upload(self, upload_id: str, call: CallContext) -> None:
-        """Delete an upload with its parts, and drop their references."""
-        self.drop_references(_bodies_of(self._read_parts(upload_id)), call.now_ms)
-        self._sql("DELETE FROM part WHERE upload=?", (upload_id,))
-        self._sql("DELETE FROM upload WHERE id=?", (upload_id,))
+    def _delete_uploads(self, upload_ids: Sequence[str], call: CallContext) -> None:
+        """Delete uploads with their parts, and drop their references."""
+        ids = json.dumps(upload_ids)
+        rows = self._sql(f"DELETE FROM part WHERE upload IN {JSON_LIST} RETURNING part", (ids,))
+        self.drop_references(_bodies_of(BlobPart.FromString(part) for (part,) in rows), call.now_ms)
+        self._sql(f"DELETE FROM upload WHERE id IN {JSON_LIST}", (ids,))
 
 
 def _select_parts(

@@ -35,11 +35,14 @@ from typing import Any
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import start_ms_of_body
+from tenfold.node.engines.blob.indexes import UPLOAD_STATES
 from tenfold.node.engines.database.base import CallContext
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
 
 PRUNED_ROWS_MAX = 1000
 """How many rows of a table one FLOOR operation deletes."""
+FAR_FUTURE_MS = 86_400_000
+"""A body that was started this long after the floor has a wrong time, and pruning must not wait for it."""
 JSON_LIST = "(SELECT value FROM json_each(?))"
 """A list of names as one SQL parameter. An object may have 10,000 bodies, and a statement for each would be slow."""
 
@@ -160,11 +163,16 @@ class BodyReferences:
     def _prune_zero_counts(self, floor_ms: int) -> int:
         """Delete a batch of the zero counts of bodies that were started before the floor, and return how many.
 
-        Such a body is still garbage without its count.
+        Such a body is still garbage without its count. Only the counts that reached zero first are examined. If those
+        are too young, the later ones wait until the floor has passed them.
         """
         unreferenced = self._sql("SELECT body FROM need WHERE uses=0 ORDER BY dropped")
-        below_floor = (body for (body,) in unreferenced if start_ms_of_body(body) < floor_ms)
-        batch = list(islice(below_floor, PRUNED_ROWS_MAX))
+        candidates = (body for (body,) in unreferenced if start_ms_of_body(body) < floor_ms + FAR_FUTURE_MS)
+        batch: list[str] = []
+        for body in islice(candidates, 2 * PRUNED_ROWS_MAX):
+            if start_ms_of_body(body) < floor_ms and len(batch) < PRUNED_ROWS_MAX:
+                batch.append(body)
+        unreferenced.close()
         for body in batch:
             self._sql("DELETE FROM need WHERE body=?", (body,))
         return len(batch)
@@ -174,7 +182,10 @@ class BodyReferences:
 
         The row of a completed upload is kept only to answer a client that retries the completion.
         """
-        completed = "SELECT id FROM upload WHERE done IS NOT NULL AND made<? LIMIT ?"
+        if UPLOAD_STATES.is_complete(self._sql):
+            completed = "SELECT id FROM completed_upload WHERE made<? LIMIT ?"
+        else:
+            completed = "SELECT id FROM upload WHERE done IS NOT NULL AND made<? LIMIT ?"
         deleted = self._sql(f"DELETE FROM upload WHERE id IN ({completed}) RETURNING 1", (floor_ms, PRUNED_ROWS_MAX))
         return len(deleted.fetchall())
 
@@ -195,7 +206,8 @@ class BodyReferences:
 
     def sealed(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
         """Return up to `query.count` keys that are sealed with a master key other than `query.master`."""
-        rows = self._sql("SELECT body, key, master FROM secret WHERE master<>? LIMIT ?", (query.master, query.count))
+        select = "SELECT body, key, master FROM secret WHERE master"  # SQLite uses no index for `<>`.
+        rows = self._sql(f"{select}<?1 UNION ALL {select}>?1 LIMIT ?2", (query.master, query.count))
         return BlobAnswer(sealed=[BlobBody(name=body, key=key, master=master) for body, key, master in rows])
 
     def seal(self, op: BlobOp, call: CallContext) -> BlobResult:

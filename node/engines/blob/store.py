@@ -26,7 +26,8 @@ from tenfold.cluster.errors import invalid
 from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.events import send_test_events
 from tenfold.node.engines.blob.generations import check_conditions
-from tenfold.node.engines.blob.lifecycle import expired_versions
+from tenfold.node.engines.blob.indexes import CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES
+from tenfold.node.engines.blob.lifecycle import expired_versions, next_covered_key
 from tenfold.node.engines.blob.listing import Row, read_page
 from tenfold.node.engines.blob.multipart import MultipartUploads
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
@@ -81,6 +82,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         {BodyReferences.schema}"""
     changes = ("CREATE INDEX upload_key ON upload(bucket, key)",)
     """The schema migrations."""
+    batched_migrations = (CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES)
     kept_tables = ("need", "retired", "floor")
     """The tables that a reset, which deletes all stored data, does not empty. `need` holds the reference counts."""
     restored_tables = ("need",)
@@ -150,8 +152,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         select_object = "SELECT 1 FROM object WHERE bucket=? AND NOT (marker AND ?) LIMIT 1"
         if self._sql(select_object, (op.bucket, op.drop_markers)).fetchone():
             raise s3_error("BucketNotEmpty", f"bucket {op.bucket!r} still has objects, or versions of them")
-        for (upload_id,) in self._sql("SELECT id FROM upload WHERE bucket=?", (op.bucket,)).fetchall():
-            self._delete_upload(upload_id, call)
+        uploads = self._sql("SELECT id FROM upload WHERE bucket=?", (op.bucket,))
+        self._delete_uploads([upload_id for (upload_id,) in uploads], call)
         self._sql("DELETE FROM object WHERE bucket=?", (op.bucket,))  # Only delete markers can be left.
         self._sql("DELETE FROM bucket WHERE name=?", (op.bucket,))
         return BlobResult()
@@ -265,13 +267,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         description only with `query.described`.
         """
         self._require_bucket(query.bucket)
-        is_latest = "age=(SELECT min(age) FROM object WHERE bucket=listed.bucket AND key=listed.key)"
-        rest = "rest" if query.described else "x''"  # SQL's empty blob, which parses as no description.
-        is_listed = "TRUE" if query.versions else "latest AND NOT marker"
-        statement = f"""SELECT key, age, version, size, etag, made, marker, {rest}, {is_latest} AS latest
-                        FROM object AS listed
-                        WHERE bucket=? AND (key, age)>(?, ?) AND key<? AND {is_listed}
-                        ORDER BY key, age"""
+        statement = self._listing_statement(query)
         objects, more = read_page(
             query,
             lambda *bounds: self._sql(statement, (query.bucket, *bounds)),
@@ -282,6 +278,18 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         )
         return BlobAnswer(objects=objects, more=more)
 
+    def _listing_statement(self, query: BlobQuery) -> str:
+        """Return the SQL for the rows of a bucket that follow a key and an age, and precede another key."""
+        rest = "rest" if query.described else "x''"  # SQL's empty blob, which parses as no description.
+        columns = f"key, age, version, size, etag, made, marker, {rest}"
+        if not query.versions and CURRENT_OBJECTS.is_complete(self._sql):
+            return f"""SELECT {columns}, TRUE FROM current_object CROSS JOIN object USING(bucket, key, age)
+                       WHERE bucket=?1 AND key>=?2 AND (key>?2 OR age>?3) AND key<?4 ORDER BY key"""
+        is_latest = "age=(SELECT min(age) FROM object WHERE bucket=listed.bucket AND key=listed.key)"
+        is_listed = "TRUE" if query.versions else "latest AND NOT marker"
+        return f"""SELECT {columns}, {is_latest} AS latest FROM object AS listed
+                   WHERE bucket=? AND (key, age)>(?, ?) AND key<? AND {is_listed} ORDER BY key, age"""
+
     # -- lifecycle rules -----------------------------------------------------------------------------------------------
 
     def expire(self, op: BlobOp, call: CallContext) -> BlobResult:
@@ -289,12 +297,16 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
 
         The caller starts without a key, and continues with `result.after` while `result.left` is set. Versions that
         Object Lock protects are not deleted.
+
+        If more uploads remain, `result.upload` is a cursor. A step with it as `op.upload` continues only with those.
         """
         settings = self._bucket_settings(op.bucket)
-        if not op.key:
-            self._expire_uploads(op, settings, call)
-        batch, has_more = self._read_expiration_batch(op.bucket, op.key)
-        result = BlobResult(left=has_more, after=max(batch).decode() if has_more else "")
+        upload_cursor = "" if op.key else self._expire_uploads(op, settings, call)
+        first_key = next_covered_key(settings.rules, op.key)
+        if op.upload or first_key is None:
+            return BlobResult(upload=upload_cursor)
+        batch, has_more = self._read_expiration_batch(op.bucket, first_key)
+        result = BlobResult(upload=upload_cursor, left=has_more, after=max(batch).decode() if has_more else "")
         for versions in batch.values():
             notified = self._expire_versions(op, versions, settings, call)
             if notified:
@@ -324,14 +336,14 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
                 notified = True
         return notified
 
-    def _read_expiration_batch(self, bucket: str, after_key: str) -> tuple[VersionsByKey, bool]:
-        """Return the versions of the keys after `after_key`, newest first, and whether more keys may follow.
+    def _read_expiration_batch(self, bucket: str, first_key: bytes) -> tuple[VersionsByKey, bool]:
+        """Return the versions of the keys from `first_key` on, newest first, and whether more keys may follow.
 
         A batch has about VERSIONS_PER_STEP versions. If one key has more, only its newest version and its oldest ones
         are returned.
         """
-        statement = f"{SELECT_VERSIONS} AND key>? ORDER BY key, age LIMIT ?"
-        rows = self._sql(statement, (bucket, after_key.encode(), VERSIONS_PER_STEP)).fetchall()
+        statement = f"{SELECT_VERSIONS} AND key>=? ORDER BY key, age LIMIT ?"
+        rows = self._sql(statement, (bucket, first_key, VERSIONS_PER_STEP)).fetchall()
         rows_by_key = groupby(rows, itemgetter(0))  # The key is the first column.
         batch = {key: [object_from_row(row) for row in key_rows] for key, key_rows in rows_by_key}
         if len(rows) < VERSIONS_PER_STEP:

@@ -12,11 +12,12 @@ or empty if it was never enabled.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.events import notify
 from tenfold.node.engines.blob.generations import FIRST_GENERATION, generation_of
+from tenfold.node.engines.blob.indexes import NULL_VERSIONS
 from tenfold.node.engines.blob.listing import Row
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.database.base import CallContext
@@ -24,6 +25,7 @@ from tenfold.proto.gen.blob_pb2 import BlobBody, BlobObject, BlobOp, BlobResult,
 
 AGE_MIN = -(1 << 62)
 """Lower than the age of any version."""
+FIRST_AGE = -1
 NULL_VERSION = "null"
 """S3's version id for an object that was written while versioning was off."""
 ANY_ETAG = "*"
@@ -55,19 +57,52 @@ class ObjectVersions(BodyReferences):
     def _find_version(self, bucket: str, key: str, version: str = "") -> BlobObject | None:
         """Return a version of a key, by default the newest, or None if there is none. It may be a delete marker."""
         if version:
-            statement = f"{SELECT_VERSIONS} AND key=? AND version=? ORDER BY age LIMIT 1"
-            row = self._sql(statement, (bucket, key.encode(), version)).fetchone()
+            age = self._age_of_null_version(bucket, key) if version == NULL_VERSION else age_of(version)
+            statement = f"{SELECT_VERSIONS} AND key=? AND age=? AND version=?"
+            row = self._sql(statement, (bucket, key.encode(), age, version)).fetchone()
         else:
             row = self._sql(f"{SELECT_VERSIONS} AND key=? ORDER BY age LIMIT 1", (bucket, key.encode())).fetchone()
         return object_from_row(row) if row is not None else None
 
+    def _age_of_null_version(self, bucket: str, key: str) -> int:
+        """Return the only age at which a key may have a null version."""
+        if NULL_VERSIONS.is_complete(self._sql):
+            statement = "SELECT age FROM null_version WHERE bucket=? AND key=?"
+        else:
+            statement = f"SELECT age FROM object WHERE bucket=? AND key=? AND version='{NULL_VERSION}' LIMIT 1"
+        return self._sql(statement, (bucket, key.encode())).get or FIRST_AGE
+
     def _version_of_generation(self, bucket: str, key: str, generation: int) -> str:
         """Return the id of the version that has a generation. Raises NoSuchVersion."""
-        for row in self._sql(f"{SELECT_VERSIONS} AND key=? AND NOT marker ORDER BY age", (bucket, key.encode())):
-            stored = object_from_row(row)
-            if generation_of(stored) == generation:
+        for stored in self._search_generation(bucket, key, generation):
+            if generation_of(stored) == generation and not stored.marker:
                 return stored.version
         raise s3_error("NoSuchVersion", f"bucket {bucket!r} has no generation {generation} of {key!r}")
+
+    def _search_generation(self, bucket: str, key: str, generation: int) -> Iterator[BlobObject]:
+        """Yield the versions that a binary search over the ages visits. A newer version has a higher generation.
+
+        Versions from before generations were stored have no such order. If the search meets one, it visits all.
+        """
+        statement = f"{SELECT_VERSIONS} AND key=? AND age BETWEEN ? AND ? ORDER BY age"
+        newest = self._find_version(bucket, key)
+        low = 0 if newest is None else newest.age
+        high = FIRST_AGE
+        while low <= high:
+            middle = (low + high) // 2
+            row = self._sql(statement, (bucket, key.encode(), middle, high)).fetchone()
+            if row is None:
+                high = middle - 1
+                continue
+            stored = object_from_row(row)
+            if not stored.generation:
+                yield from map(object_from_row, self._sql(statement, (bucket, key.encode(), AGE_MIN, FIRST_AGE)))
+                return
+            yield stored
+            if stored.generation > generation:
+                low = stored.age + 1
+            else:
+                high = middle - 1
 
     def _assign_generation(self, new: BlobObject, previous: BlobObject | None, now_ms: int) -> None:
         """Give a new version its generation. It follows shard time, which never goes back, not even in a failover."""

@@ -6,6 +6,7 @@ on them. The *outbox* holds operations that are waiting to be delivered to other
 base.py        `BaseStore`, the class that a service extends to get tables
 database.py    routes operations and queries to the stores, and holds the outbox
 migrations.py  creates the tables of a store and upgrades them
+batched_migrations.py  builds new indexes in batches; background.py drives that in idle shards
 machine.py     the Raft state machine: runs commands on the leader, applies deltas and answers queries on every replica
 leader.py      runs a batch of commands and isolates the operations that fail
 connection.py  an SQLite connection with a time limit

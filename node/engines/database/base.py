@@ -27,6 +27,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster import field_limits
 from tenfold.cluster.errors import invalid
+from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.database import Database, Execute
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -91,6 +92,8 @@ class BaseStore(Generic[Op, Query]):
     """The SQL that creates the store's tables. It never changes after a release."""
     changes: tuple[str, ...] = ()
     """The migrations that later releases have appended."""
+    batched_migrations: tuple[BatchedMigration, ...] = ()
+    """The migrations that visit every stored row, such as a new index."""
     kept_tables: tuple[str, ...] = ()
     """The tables that a reset does not empty."""
     restored_tables: tuple[str, ...] = ()

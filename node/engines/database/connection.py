@@ -47,6 +47,9 @@ class Application(Protocol):
     def unusable(self) -> str:
         """A message that names the services that cannot be used, with the reasons. Empty if there are none."""
 
+    def advance_migrations(self) -> None:
+        """Run a batch of the migrations that are too large for one commit, if there are any."""
+
     def run(self, txn: Txn, now_ms: int) -> TxnResult:
         """Run one operation of a command. A TenfoldError is a definite rejection, and its writes are rolled back."""
 

@@ -21,6 +21,7 @@ import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node import engines
+from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.node.engines.database.migrations import CREATE_VERSION_TABLE, list_tables, migrate
 from tenfold.node.engines.database.wipe import SELECT_TABLES, delete_rows
 from tenfold.proto.gen.txn_pb2 import Txn, TxnAnswer, TxnOp, TxnQuery
@@ -49,6 +50,8 @@ class StoreProtocol(Protocol):
     """The SQL that creates the store's tables. It never changes after a release."""
     changes: tuple[str, ...]
     """Migrations that later releases have appended. A database runs the ones it lacks, once and in order."""
+    batched_migrations: tuple[BatchedMigration, ...]
+    """The migrations that visit every stored row. The store must also work while they are incomplete."""
     kept_tables: tuple[str, ...]
     """The tables that a reset does not empty, but leaves to `wipe_kept_tables`."""
     restored_tables: tuple[str, ...]
@@ -113,6 +116,7 @@ class Database:
         """The bytes of large rows written since the last dry run began. Stores add theirs."""
         self.stores: dict[str, StoreProtocol] = {}
         self._unusable_reasons: dict[str, str] = {}
+        self._may_need_migration = True
         self.sql(CREATE_VERSION_TABLE)
         migrate(connection, "txn", (self.schema,))  # "txn" is the stored name of this class's own schema.
         self._open_stores(connection)
@@ -142,6 +146,20 @@ class Database:
         """The stores that could not be opened, with the reasons. Empty if there are none."""
         reasons = self._unusable_reasons.items()
         return "; ".join(f"service {name!r} cannot be used: {reason}" for name, reason in reasons)
+
+    def incomplete_migrations(self) -> list[BatchedMigration]:
+        migrations = (migration for store in self.stores.values() for migration in store.batched_migrations)
+        return [migration for migration in migrations if not migration.is_complete(self.sql)]
+
+    def advance_migrations(self) -> None:
+        """Run a batch of the incomplete migrations. Call this first in a transaction."""
+        if not self._may_need_migration:
+            return
+        migrations = self.incomplete_migrations()
+        self._may_need_migration = bool(migrations)  # The batch may still be rolled back, so the next call looks again.
+        for migration in migrations:
+            if not migration.advance(self.sql):
+                break
 
     # -- operations ----------------------------------------------------------------------------------------------------
 
@@ -236,6 +254,9 @@ class Database:
         """Let the stores adjust the rows of a snapshot, and discard what they have cached."""
         for store in self.stores.values():
             store.finish_restore()
+            for migration in store.batched_migrations:
+                migration.restart(self.sql)  # The snapshot may be older than the migration.
+        self._may_need_migration = True
         self._open_stores(self._connection)
 
     # -- the outbox ----------------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ import structlog
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Clock, Random, ReadView, View
+from tenfold.node.engines.database.batched_migrations import FEATURE_BATCHED_MIGRATIONS
 from tenfold.node.engines.database.connection import Application, ApplicationFactory, Connection
 from tenfold.node.engines.database.deltas import FEATURE_LZ4_DELTAS, PAGE_BYTES
 from tenfold.node.engines.database.errors import TIME_LIMIT_S, error_for_caller
@@ -134,7 +135,8 @@ class SqlMachine:
             leader.pages.replicas_support_lz4 = supports_lz4
             leader.close()  # The connection's locking mode depends on it.
         self._record_shard_time(now_ms)
-        outcomes, delta = leader.run(Batch(commands, now_ms, until, bytes_max))
+        may_migrate = self._all_support(FEATURE_BATCHED_MIGRATIONS)
+        outcomes, delta = leader.run(Batch(commands, now_ms, until, bytes_max, may_migrate))
         self.puts = leader.puts
         if delta is not None:
             self._pending_wakeups.append(leader.changed_keys)

@@ -9,6 +9,11 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
+from tenfold.node.engines.queue.retention import (
+    earliest_retained_send_ms,
+    may_have_expired,
+    retained_ranges,
+)
 from tenfold.node.engines.queue.tables import Sql
 from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, lowest_retained_id
 from tenfold.proto.gen.queue_pb2 import QueueState
@@ -42,8 +47,8 @@ def fill_counts(sql: Sql, state: QueueState, now_ms: int) -> None:
     Hidden messages are usually the smaller part, so they are counted and subtracted from the queue's length. Visible
     messages are counted only if there are too many hidden ones, or if some messages may have expired.
 
-    The counts are estimates if the queue has `COUNTED_MESSAGES_MAX` or more hidden messages, or as many visible ones of
-    which some have expired.
+    The counts are estimates if the queue has `COUNTED_MESSAGES_MAX` or more hidden messages, or as many ready ones
+    beside expired ones that are not deleted yet.
     """
     queue = state.queue
     lowest_id = lowest_retained_id(state.settings, now_ms)
@@ -52,19 +57,25 @@ def fill_counts(sql: Sql, state: QueueState, now_ms: int) -> None:
     state.received = hidden.received
     state.delayed = hidden.retained - hidden.received
 
-    (first_id,) = sql("SELECT min(id) FROM message").fetchone()  # Of all queues, which takes a single index lookup.
-    may_have_expired = first_id is not None and first_id < lowest_id
-    if hidden.total == COUNTED_MESSAGES_MAX or may_have_expired:
+    state.ready = uncounted
+    if hidden.total == COUNTED_MESSAGES_MAX or may_have_expired(sql, lowest_id):
         visible = _count_by_due(sql, queue, "<=", now_ms, lowest_id)
         if visible.total < COUNTED_MESSAGES_MAX:  # This count is exact, so all other messages are hidden.
             state.delayed += uncounted - visible.total
             state.ready = visible.retained
-        else:
-            known_expired = visible.total - visible.retained
-            state.ready = uncounted - known_expired
-    else:
-        state.ready = uncounted
-    state.oldest_ms = oldest_ready_age_ms(sql, queue, now_ms) if state.ready else 0
+        elif known_expired := visible.total - visible.retained:
+            ready = count_ready(sql, queue, now_ms, lowest_id, COUNTED_MESSAGES_MAX)
+            state.ready = ready if ready < COUNTED_MESSAGES_MAX else uncounted - known_expired
+    state.oldest_ms = oldest_ready_age_ms(sql, queue, now_ms, lowest_id) if state.ready else 0
+
+
+def count_ready(sql: Sql, queue: str, now_ms: int, lowest_id: int, limit: int) -> int:
+    """Count the ready messages, up to `limit`."""
+    statement = "SELECT count(*) FROM (SELECT 1 FROM message WHERE queue=? AND due BETWEEN ? AND ? AND id>=? LIMIT ?)"
+    count = 0
+    for due_range in retained_ranges(sql, queue, lowest_id, now_ms):
+        count += sql(statement, (queue, *due_range, lowest_id, limit - count)).get
+    return count
 
 
 def _count_by_due(sql: Sql, queue: str, comparison: Literal[">", "<="], now_ms: int, lowest_id: int) -> _Counts:
@@ -78,17 +89,18 @@ def _count_by_due(sql: Sql, queue: str, comparison: Literal[">", "<="], now_ms: 
     return _Counts(*row)
 
 
-def oldest_ready_age_ms(sql: Sql, queue: str, now_ms: int) -> int:
+def oldest_ready_age_ms(sql: Sql, queue: str, now_ms: int, lowest_id: int = 0) -> int:
     """Return how long the oldest ready message has been ready, or 0 if there is none.
 
     A visible message's `due` is lowered by `PRIORITY_STEP_MS` per priority level, so each priority has its own range of
-    `due` to search. An expired message that has not been deleted yet counts as ready here.
+    `due` to search.
     """
     ready_since_ms = now_ms
     for priority in range(PRIORITY_MAX + 1):
         offset_ms = priority * PRIORITY_STEP_MS
         (due_ms,) = sql(
-            "SELECT min(due) FROM message WHERE queue=? AND due>? AND due<=?", (queue, -offset_ms, now_ms - offset_ms)
+            "SELECT min(due) FROM message WHERE queue=? AND due BETWEEN ? AND ? AND id>=?",
+            (queue, earliest_retained_send_ms(lowest_id) - offset_ms, now_ms - offset_ms, lowest_id),
         ).fetchone()
         if due_ms is not None:
             ready_since_ms = min(ready_since_ms, due_ms + offset_ms)

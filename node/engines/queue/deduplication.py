@@ -18,8 +18,7 @@ DEDUPLICATION_WINDOW_MS = 300_000
 EXPIRED_ROWS_PER_SEND = 4
 """More than a send adds, so that expired rows are deleted faster than new ones arrive."""
 DELETE_EXPIRED_ROWS = f"""
-    DELETE FROM sent_once WHERE (queue, name) IN (
-        SELECT queue, name FROM sent_once WHERE id<? LIMIT {EXPIRED_ROWS_PER_SEND})"""
+    DELETE FROM sent_once WHERE id IN (SELECT id FROM sent_once WHERE id<? ORDER BY id LIMIT {EXPIRED_ROWS_PER_SEND})"""
 
 
 def deduplication_key(op: QueueOp, settings: QueueSettings) -> str:
@@ -62,6 +61,6 @@ class DeduplicationTable:
     def delete_batch(self, queue: str, before_id: int, limit: int) -> bool:
         """Delete up to `limit` keys of messages with ids below `before_id`. Return whether there may be more."""
         # The unary plus keeps SQLite from preferring the index on `id` to the primary key.
-        batch = "SELECT queue, name FROM sent_once WHERE queue=? AND +id<? LIMIT ?"
-        self._sql(f"DELETE FROM sent_once WHERE (queue, name) IN ({batch})", (queue, before_id, limit))
+        batch = "SELECT name FROM sent_once WHERE queue=?1 AND +id<?2 LIMIT ?3"
+        self._sql(f"DELETE FROM sent_once WHERE queue=?1 AND name IN ({batch})", (queue, before_id, limit))
         return self._count_changed_rows() == limit

@@ -7,6 +7,10 @@ from a receive until it is acknowledged or visible again.
 SQS clients, whose receives take several groups, get the behaviour of SQS instead: a visible head is delivered even
 while later messages of its group are in flight. That can happen only after a single message's visibility was changed.
 
+Groups are taken in the order of their heads' ids, or for SQS of the times at which those became visible. The table
+`group_head` finds the available groups without visiting the busy ones. If there are very many, only those that have
+been available longest are compared.
+
 In the SQL, `grp` is the group, `due` is when a message becomes visible, and `about` is its metadata. The condition
 `grp<>''` lets SQLite use the partial indexes of tables.py. Messages with ids below `lowest_id` have expired.
 """
@@ -14,13 +18,17 @@ In the SQL, `grp` is the group, `due` is when a message becomes visible, and `ab
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain, islice
 from typing import NamedTuple
 
-from tenfold.node.engines.queue.tables import NOT_LOCKED, MessageRow, Sql
+from tenfold.node.engines.queue.tables import GROUP_HEADS, NOT_LOCKED, MessageRow, Sql
 
-SCANNED_MESSAGES_MAX = 1000
-"""How many of the oldest messages are scanned for an available group before the search goes group by group."""
+SCANNED_MESSAGES_MAX = 32
+"""How many of the oldest messages are scanned for an available group before `group_head` is searched."""
+SCANNED_WITHOUT_INDEX_MAX = 1000
+"""The same while `group_head` is incomplete, and the search has to continue group by group."""
+COMPARED_GROUPS_MAX = 100
 
 
 class GroupHead(NamedTuple):
@@ -32,39 +40,24 @@ class GroupHead(NamedTuple):
     group: str
 
 
-def select_ready_in_groups(
-    sql: Sql, queue: str, now_ms: int, lowest_id: int, limit: int, *, several_groups: bool
-) -> list[MessageRow]:
-    """Return up to `limit` messages of the oldest available group, in the order in which they were sent.
+def ready_in_groups(
+    sql: Sql, queue: str, now_ms: int, lowest_id: int, *, several_groups: bool
+) -> Generator[MessageRow, None, None]:
+    """Yield the ready messages of the oldest available group, in the order in which they were sent.
 
-    With `several_groups`, the rules of SQS apply: further groups are read until `limit` is reached, and the groups
-    are taken in the order of `_longest_waiting_first`.
+    With `several_groups`, the rules of SQS apply: further groups follow, the longest waiting first.
     """
-    if not several_groups:
-        oldest = next(_available_heads(sql, queue, now_ms, lowest_id, is_exclusive=True), None)
-        return [] if oldest is None else _select_from_group(sql, queue, oldest.group, now_ms, lowest_id, limit)
-    ready: list[MessageRow] = []
-    for head in _longest_waiting_first(_available_heads(sql, queue, now_ms, lowest_id, is_exclusive=False)):
-        ready += _select_from_group(sql, queue, head.group, now_ms, lowest_id, limit - len(ready))
-        if len(ready) == limit:
-            break
-    return ready
-
-
-def _select_from_group(sql: Sql, queue: str, group: str, now_ms: int, lowest_id: int, limit: int) -> list[MessageRow]:
-    """Return up to `limit` of a group's oldest messages, and stop before the first that is hidden or locked."""
-    rows = sql(
-        f"""SELECT id, receives, body, about, due, due<=? AND {NOT_LOCKED}
-            FROM message m INDEXED BY message_group
-            WHERE queue=? AND grp=? AND grp<>'' AND id>=? ORDER BY id LIMIT ?""",
-        (now_ms, queue, group, lowest_id, limit),
-    ).fetchall()
-    ready: list[MessageRow] = []
-    for message_id, receives, body, metadata, due_ms, is_ready in rows:
-        if not is_ready:  # It holds back the later messages of its group.
-            break
-        ready.append((message_id, receives, body, metadata, group, due_ms))
-    return ready
+    search = _GroupSearch(sql, queue, now_ms, lowest_id, is_exclusive=not several_groups)
+    for head in search.by_waiting_time() if several_groups else islice(search.by_age(), 1):
+        rows = sql(
+            f"""SELECT id, receives, body, about, due, due<=? AND {NOT_LOCKED} FROM message m INDEXED BY message_group
+                WHERE queue=? AND grp=? AND grp<>'' AND id>=? ORDER BY id""",
+            (now_ms, queue, head.group, head.id),
+        )
+        for message_id, receives, body, metadata, due_ms, is_ready in rows:
+            if not is_ready:  # It holds back the later messages of its group.
+                break
+            yield message_id, receives, body, metadata, head.group, due_ms
 
 
 def _longest_waiting_first(heads: Iterable[GroupHead]) -> Iterator[GroupHead]:
@@ -83,61 +76,72 @@ def _longest_waiting_first(heads: Iterable[GroupHead]) -> Iterator[GroupHead]:
     yield from sorted(retried)
 
 
-def _available_heads(sql: Sql, queue: str, now_ms: int, lowest_id: int, *, is_exclusive: bool) -> Iterator[GroupHead]:
-    """Yield the first message of each available group, oldest first.
+class _GroupSearch:
+    """One search for the heads of available groups, which reads only as far as its caller does.
 
     Without `is_exclusive`, a group counts as available even while some of its later messages are in flight.
-
-    The oldest messages usually include one of an available group. If they all belong to a few busy groups, visiting
-    each group once is cheaper than scanning the rest of the backlog.
     """
-    oldest_messages = sql(
-        "SELECT id, grp FROM message INDEXED BY message_order WHERE queue=? AND grp<>'' AND id>=? ORDER BY id LIMIT ?",
-        (queue, lowest_id, SCANNED_MESSAGES_MAX),
-    ).fetchall()
-    checked_groups: set[str] = set()
-    for message_id, group in oldest_messages:
-        if group in checked_groups:
-            continue
-        checked_groups.add(group)
-        if head := _read_head(sql, queue, message_id, now_ms, is_exclusive):
-            yield head
-    if len(oldest_messages) < SCANNED_MESSAGES_MAX:  # The scan has covered the whole queue.
-        return
-    for first_id, group in sorted(_group_heads(sql, queue, lowest_id)):
-        if group not in checked_groups and (head := _read_head(sql, queue, first_id, now_ms, is_exclusive)):
-            yield head
 
+    def __init__(self, sql: Sql, queue: str, now_ms: int, lowest_id: int, *, is_exclusive: bool) -> None:
+        self._sql = sql
+        self._parameters = {"queue": queue, "now": now_ms, "lowest_id": lowest_id, "exclusive": is_exclusive}
+        self._has_index = GROUP_HEADS.is_complete(sql)
+        self._checked_groups: set[str] = set()
+        self._has_scanned_all = False
 
-def _group_heads(sql: Sql, queue: str, lowest_id: int) -> Iterator[tuple[int, str]]:
-    """Yield the id of each group's first retained message and the group's name, using a loose index scan."""
-    group = ""
-    while True:
-        row = sql(
-            "SELECT grp FROM message INDEXED BY message_group WHERE queue=? AND grp>? AND grp<>'' ORDER BY grp LIMIT 1",
-            (queue, group),
-        ).fetchone()
-        if row is None:
+    def by_age(self) -> Iterator[GroupHead]:
+        yield from self._available(self._groups_of_oldest_messages())
+        if not self._has_scanned_all:
+            yield from self._available(self._free_groups() if self._has_index else self._all_groups())
+
+    def by_waiting_time(self) -> Iterator[GroupHead]:
+        if not self._has_index:
+            yield from _longest_waiting_first(self.by_age())
             return
-        (group,) = row
-        (first_id,) = sql(
-            "SELECT min(id) FROM message INDEXED BY message_group WHERE queue=? AND grp=? AND grp<>'' AND id>=?",
-            (queue, group, lowest_id),
-        ).fetchone()
-        if first_id is not None:
-            yield first_id, group
+        expired = (
+            "SELECT 1 FROM message INDEXED BY message_order WHERE queue=:queue AND grp<>'' AND id<:lowest_id LIMIT 1"
+        )
+        if self._sql(expired, self._parameters).get:  # Until they are deleted, their groups lead the index.
+            yield from _longest_waiting_first(self._available(self._groups_of_oldest_messages()))
+        if not self._has_scanned_all:
+            visible = "SELECT grp FROM group_head WHERE queue=:queue AND due<=:now ORDER BY due, retried, id"
+            yield from self._available(group for (group,) in self._sql(visible, self._parameters))
 
+    def _groups_of_oldest_messages(self) -> list[str]:
+        limit = SCANNED_MESSAGES_MAX if self._has_index else SCANNED_WITHOUT_INDEX_MAX
+        rows = self._sql(
+            f"""SELECT grp FROM message INDEXED BY message_order
+                WHERE queue=:queue AND grp<>'' AND id>=:lowest_id ORDER BY id LIMIT {limit}""",
+            self._parameters,
+        ).fetchall()
+        self._has_scanned_all = len(rows) < limit
+        return [group for (group,) in rows]
 
-def _read_head(sql: Sql, queue: str, first_id: int, now_ms: int, is_exclusive: bool) -> GroupHead | None:
-    """Return a group's first message if it is visible and not locked by a transaction.
+    def _free_groups(self) -> Iterator[str]:
+        statement = "SELECT id, grp FROM group_head WHERE queue=:queue AND free<=:now ORDER BY free, id"
+        rows = self._sql(statement, self._parameters)
+        return (group for _, group in chain(sorted(islice(rows, COMPARED_GROUPS_MAX)), rows))
 
-    With `is_exclusive`, return None also if any message of the group is in flight.
-    """
-    in_flight = """SELECT 1 FROM message INDEXED BY message_taken
-        WHERE queue=:queue AND grp=m.grp AND due>:now AND grp<>'' AND receives>0"""
-    row = sql(
-        f"""SELECT due, id, receives, grp FROM message m
-            WHERE id=:id AND due<=:now AND {NOT_LOCKED} AND NOT (:exclusive AND EXISTS ({in_flight}))""",
-        {"id": first_id, "now": now_ms, "queue": queue, "exclusive": is_exclusive},
-    ).fetchone()
-    return GroupHead(*row) if row is not None else None
+    def _all_groups(self) -> list[str]:
+        """Return the groups in the order of their first retained messages, using a loose index scan."""
+        statement = """SELECT id, grp FROM message INDEXED BY message_group
+                       WHERE queue=:queue AND grp>:group AND grp<>'' AND id>=:lowest_id ORDER BY grp, id LIMIT 1"""
+        heads = []
+        group = ""
+        while head := self._sql(statement, self._parameters | {"group": group}).get:
+            heads.append(head)
+            _, group = head
+        return [group for _, group in sorted(heads)]
+
+    def _available(self, groups: Iterable[str]) -> Iterator[GroupHead]:
+        """Yield the head of each of `groups` that is available, and that this search has not checked before."""
+        of_group = "queue=:queue AND grp=:group AND grp<>''"
+        first_id = f"SELECT min(id) FROM message INDEXED BY message_group WHERE {of_group} AND id>=:lowest_id"
+        in_flight = f"SELECT 1 FROM message INDEXED BY message_taken WHERE {of_group} AND due>:now AND receives>0"
+        statement = f"""SELECT due, id, receives, :group FROM message m
+            WHERE id=({first_id}) AND due<=:now AND {NOT_LOCKED} AND NOT (:exclusive AND EXISTS ({in_flight}))"""
+        for group in groups:
+            if group not in self._checked_groups:
+                self._checked_groups.add(group)
+                if row := self._sql(statement, self._parameters | {"group": group}).get:
+                    yield GroupHead(*row)

@@ -12,13 +12,20 @@ visible message is lowered by `PRIORITY_STEP_MS` per priority level, so that hig
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
+from contextlib import closing
+from itertools import islice
 from typing import NamedTuple
 
 from tenfold.node.engines.database.base import CallContext, integer_array
-from tenfold.node.engines.queue.groups import select_ready_in_groups
+from tenfold.node.engines.queue.counts import count_ready
+from tenfold.node.engines.queue.groups import ready_in_groups
+from tenfold.node.engines.queue.retention import (
+    retained_ranges,
+    select_expired,
+)
 from tenfold.node.engines.queue.tables import NOT_LOCKED, MessageRow, Sql
-from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, lowest_retained_id
+from tenfold.node.engines.queue.timing import PRIORITY_STEP_MS, lowest_retained_id
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -30,8 +37,6 @@ MESSAGE_OVERHEAD_BYTES = 4000
 """What each message counts towards `READ_BATCH_BYTES` in addition to its body and metadata."""
 RESTORED_PRIORITIES_MAX = 100
 """The maximum number of messages whose priority one operation restores."""
-EXPIRY_BATCH_MAX = 50
-"""The maximum number of messages that one call of `delete_expired` examines."""
 
 
 class RedriveRow(NamedTuple):
@@ -66,53 +71,77 @@ class MessageTable:
         """Return up to `limit` messages that can be received now, in delivery order.
 
         In a FIFO queue they all belong to one group, unless `several_groups` is set. `newest_first` reverses the
-        order of a standard queue.
+        order of a standard queue. The list ends with the first message that exceeds `READ_BATCH_BYTES`.
         """
         lowest_id = lowest_retained_id(settings, now_ms)
         if settings.fifo:
-            return select_ready_in_groups(self._sql, queue, now_ms, lowest_id, limit, several_groups=several_groups)
+            rows = ready_in_groups(self._sql, queue, now_ms, lowest_id, several_groups=several_groups)
+        else:
+            rows = self._ready_by_due(queue, now_ms, lowest_id, newest_first)
+        batch = []
+        batch_bytes = 0
+        with closing(rows):
+            for row in islice(rows, limit):
+                batch.append(row)
+                _, _, body, metadata, _, _ = row
+                batch_bytes += len(body) + len(metadata or b"") + MESSAGE_OVERHEAD_BYTES
+                if batch_bytes > READ_BATCH_BYTES:
+                    break
+        return batch
+
+    def _ready_by_due(
+        self, queue: str, now_ms: int, lowest_id: int, newest_first: bool
+    ) -> Generator[MessageRow, None, None]:
         order = "due DESC, id DESC" if newest_first else "due, id"
-        rows: list[MessageRow] = self._sql(
-            f"""SELECT id, receives, body, about, grp, due FROM message m
-                WHERE queue=? AND due<=? AND id>=? AND {NOT_LOCKED} ORDER BY {order} LIMIT ?""",
-            (queue, now_ms, lowest_id, limit),
-        ).fetchall()
-        return rows
+        for due_range in sorted(retained_ranges(self._sql, queue, lowest_id, now_ms), reverse=newest_first):
+            yield from self._sql(
+                f"""SELECT id, receives, body, about, grp, due FROM message m
+                    WHERE queue=? AND due BETWEEN ? AND ? AND id>=? AND {NOT_LOCKED} ORDER BY {order}""",
+                (queue, *due_range, lowest_id),
+            )
 
     def count_visible(self, queue: str, now_ms: int, limit: int, settings: QueueSettings) -> int:
         """Count the visible messages of a standard (not FIFO) queue, up to `limit`, without reading their bodies."""
-        (count,) = self._sql(
-            "SELECT count(*) FROM (SELECT 1 FROM message WHERE queue=? AND due<=? AND id>=? LIMIT ?)",
-            (queue, now_ms, lowest_retained_id(settings, now_ms), limit),
-        ).fetchone()
-        return int(count)
+        return count_ready(self._sql, queue, now_ms, lowest_retained_id(settings, now_ms), limit)
 
     def source_queues(self, queue: str) -> list[str]:
         """Return the queues from which the dead letters in `queue` came."""
-        rows = self._sql(
-            "SELECT DISTINCT d.other FROM dead_letter d CROSS JOIN message m ON d.id=m.id WHERE d.queue=?", (queue,)
-        )
-        return [source for (source,) in rows]
+        return [source for (source,) in self._sql("SELECT DISTINCT other FROM dead_letter WHERE queue=?", (queue,))]
 
     def select_for_redrive(
-        self, queue: str, now_ms: int, last_id: int, limit: int, *, only_dead_letters: bool
-    ) -> list[RedriveRow]:
-        """Return the oldest visible messages with ids up to `last_id`, except those that a transaction has locked.
+        self,
+        queue: str,
+        now_ms: int,
+        after_id: int,
+        last_id: int,
+        limit: int,
+        *,
+        is_fifo: bool,
+        only_dead_letters: bool,
+    ) -> list[int]:
+        """Return the ids of the oldest visible messages up to `last_id`, except those that a transaction has locked.
 
         At most `limit` are returned. `only_dead_letters` leaves out the messages whose source queue is not known.
+        A search in the order of ids resumes after `after_id`, and so passes each hidden message only once.
         """
+        id_column = "d.id" if only_dead_letters else "m.id"
         if only_dead_letters:  # CROSS JOIN makes SQLite scan `dead_letter` first.
-            tables = "dead_letter d CROSS JOIN message m ON d.id=m.id"
-            queue_column = "d.queue"
-        else:
-            tables = "message m LEFT JOIN dead_letter d ON d.id=m.id"
-            queue_column = "m.queue"
+            source, order = "dead_letter d CROSS JOIN message m ON d.id=m.id WHERE d.queue=?", "d.id"
+        elif is_fifo:
+            source, order = "message m INDEXED BY message_order WHERE grp<>'' AND queue=?", "id"
+        else:  # A standard queue has no index by id, so each batch has the messages that a receive would take next.
+            source, order = "message m INDEXED BY message_due WHERE queue=?", "due, id"
+            after_id = 0
         rows = self._sql(
-            f"""SELECT m.id, m.body, m.about, m.grp, m.due, d.other FROM {tables}
-                WHERE {queue_column}=? AND m.due<=? AND m.id<=? AND {NOT_LOCKED} ORDER BY m.id LIMIT ?""",
-            (queue, now_ms, last_id, limit),
+            f"""SELECT m.id FROM {source} AND m.due<=? AND {id_column}>? AND {id_column}<=? AND {NOT_LOCKED}
+                ORDER BY {order} LIMIT ?""",
+            (queue, now_ms, after_id, last_id, limit),
         )
-        return [RedriveRow(*row) for row in rows]
+        return sorted(message_id for (message_id,) in rows)
+
+    def read_for_redrive(self, message_id: int) -> RedriveRow:
+        statement = "SELECT id, body, about, grp, due, other FROM message LEFT JOIN dead_letter USING(id) WHERE id=?"
+        return RedriveRow(*self._sql(statement, (message_id,)).get)
 
     def next_due_in_ms(self, queue: str, now_ms: int) -> int:
         """Return the time until the next hidden message becomes visible, or 0 if none is hidden."""
@@ -165,40 +194,30 @@ class MessageTable:
 
     # -- removing messages ---------------------------------------------------------------------------------------------
 
-    def delete_expired(self, queue: str, settings: QueueSettings, now_ms: int, priority: int = PRIORITY_MAX) -> None:
-        """Delete the expired messages among the first `EXPIRY_BATCH_MAX` whose priority is at most `priority`.
-
-        Within a priority the oldest messages are due first, so only the first few need to be examined.
-        """
-        retention_ms = settings.kept_ms
-        if not retention_ms:
-            return
-        lowest_due = -priority * PRIORITY_STEP_MS  # The messages of higher priorities have a lower `due`.
-        first_due = f"SELECT id FROM message WHERE queue=? AND due>=? ORDER BY due LIMIT {EXPIRY_BATCH_MAX}"
-        self._sql(
-            f"DELETE FROM message WHERE id IN (SELECT id FROM ({first_due}) WHERE id<?)",
-            (queue, lowest_due, lowest_retained_id(settings, now_ms)),
-        )
+    def delete_expired(self, queue: str, settings: QueueSettings, now_ms: int, limit: int) -> bool:
+        """Delete up to `limit` expired messages. Return whether there may be more."""
+        return self._delete(select_expired(self._sql, queue, settings, now_ms, limit), limit)
 
     def delete_batch(self, queue: str, before_id: int, limit: int) -> bool:
-        """Delete up to `limit` messages with ids below `before_id`. Return whether there may be more.
+        """Delete up to `limit` messages with ids below `before_id`. Return whether there may be more."""
+        rows = self._sql("SELECT id FROM message WHERE queue=? AND id<? LIMIT ?", (queue, before_id, limit))
+        return self._delete([message_id for (message_id,) in rows], limit)
 
-        The batch also ends once it has reached DELETE_BATCH_BYTES.
-        """
-        rows = self._sql(
-            "SELECT id, length(body)+coalesce(length(about), 0) FROM message WHERE queue=? AND id<? LIMIT ?",
-            (queue, before_id, limit),
-        ).fetchall()
-        message_ids = []
+    def _delete(self, message_ids: Sequence[int], limit: int) -> bool:
+        """Delete messages until DELETE_BATCH_BYTES is reached. Return whether that or `limit` has ended the batch."""
+        if not message_ids:
+            return False
+        statement = "SELECT id, length(body)+coalesce(length(about), 0) FROM message WHERE id IN carray(?)"
+        batch = []
         batch_bytes = 0
-        for message_id, size in rows:
-            if batch_bytes >= DELETE_BATCH_BYTES:
-                break
-            message_ids.append(message_id)
-            batch_bytes += size
-        if message_ids:
-            self._sql("DELETE FROM message WHERE id IN carray(?)", (integer_array(message_ids),))
-        return len(message_ids) == limit or batch_bytes >= DELETE_BATCH_BYTES
+        with closing(self._sql(statement, (integer_array(message_ids),))) as rows:
+            for message_id, size in rows:
+                batch.append(message_id)
+                batch_bytes += size
+                if batch_bytes >= DELETE_BATCH_BYTES:
+                    break
+        self._sql("DELETE FROM message WHERE id IN carray(?)", (integer_array(batch),))
+        return len(batch) == limit or batch_bytes >= DELETE_BATCH_BYTES
 
     def move(self, message_id: int, send: QueueOp, call: CallContext) -> None:
         """Delete a message and, in the same commit, put the operation that sends it to another queue into the outbox.

@@ -2,13 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from itertools import islice
+
+from tenfold.node.engines.queue.retention import (
+    retained_ranges,
+)
 from tenfold.node.engines.queue.tables import Sql
-from tenfold.node.engines.queue.timing import ID_COUNTER_BITS, lowest_retained_id
+from tenfold.node.engines.queue.timing import HIGHEST_DUE, ID_COUNTER_BITS, LOWEST_DUE, lowest_retained_id
 from tenfold.proto.gen.queue_pb2 import QueuePeek, QueuePeeked, QueueSettings
 
 BODY_BYTES_MAX = 4096
 """The part of a body that a peek returns, so that a page of large messages stays small."""
-BEFORE_ALL_DUE_TIMES = -(1 << 62)
+READ_BYTES_MAX = 4 << 20
+"""A page ends early at this size of whole bodies, because SQLite reads a body in order to cut it."""
 
 
 def peek_messages(sql: Sql, queue: str, peek: QueuePeek, settings: QueueSettings, now_ms: int) -> QueuePeeked:
@@ -20,15 +27,21 @@ def peek_messages(sql: Sql, queue: str, peek: QueuePeek, settings: QueueSettings
     In the SQL, `due` is when a message becomes visible, `grp` is its FIFO group, and `other` is the queue that a dead
     letter came from. The high bits of a message's id hold the time of its send.
     """
-    after_due = peek.after_due if peek.after_id else BEFORE_ALL_DUE_TIMES
-    rows = sql(
-        f"""SELECT m.id, m.due, m.receives, substr(m.body, 1, {BODY_BYTES_MAX}), length(m.body), m.grp, d.other
-            FROM message m INDEXED BY message_due LEFT JOIN dead_letter d ON d.id=m.id
-            WHERE m.queue=? AND (m.due, m.id)>(?, ?) AND m.id>=? ORDER BY m.due, m.id LIMIT ?""",
-        (queue, after_due, peek.after_id, lowest_retained_id(settings, now_ms), peek.count + 1),
-    ).fetchall()
-    page = QueuePeeked(more=len(rows) > peek.count)
-    for message_id, due_ms, receives, body, body_bytes, group, source in rows[: peek.count]:
+    message_ids = list(
+        islice(_ids_after_cursor(sql, queue, peek, lowest_retained_id(settings, now_ms)), peek.count + 1)
+    )
+    page = QueuePeeked()
+    read_bytes = 0
+    for message_id in message_ids:
+        if len(page.messages) == peek.count or read_bytes >= READ_BYTES_MAX:
+            page.more = True
+            break
+        due_ms, receives, body, body_bytes, group, source = sql(
+            f"""SELECT due, receives, substr(body, 1, {BODY_BYTES_MAX}), length(body), grp, other
+                FROM message LEFT JOIN dead_letter USING(id) WHERE id=?""",
+            (message_id,),
+        ).get
+        read_bytes += body_bytes
         page.messages.add(
             id=message_id,
             due=due_ms,
@@ -41,3 +54,18 @@ def peek_messages(sql: Sql, queue: str, peek: QueuePeek, settings: QueueSettings
             source=source,
         )
     return page
+
+
+def _ids_after_cursor(sql: Sql, queue: str, peek: QueuePeek, lowest_id: int) -> Iterator[int]:
+    """Yield the ids of the retained messages from the start of the page on."""
+    select = "SELECT id FROM message INDEXED BY message_due WHERE queue=? AND id>?"
+    next_due = LOWEST_DUE
+    if peek.after_id:  # Given the row value (due, id), SQLite would read all messages that have the cursor's `due`.
+        rows = sql(f"{select} AND due=? ORDER BY id", (queue, max(peek.after_id, lowest_id - 1), peek.after_due))
+        yield from (message_id for (message_id,) in rows)
+        next_due = peek.after_due + 1
+    for first_due, last_due in retained_ranges(sql, queue, lowest_id, HIGHEST_DUE):
+        if next_due <= last_due:
+            parameters = queue, lowest_id - 1, max(first_due, next_due), last_due
+            rows = sql(f"{select} AND due BETWEEN ? AND ? ORDER BY due, id", parameters)
+            yield from (message_id for (message_id,) in rows)

@@ -37,8 +37,11 @@ from tenfold.node.engines.queue.history import HistoryTable
 from tenfold.node.engines.queue.messages import MESSAGE_OVERHEAD_BYTES, READ_BATCH_BYTES, MessageTable
 from tenfold.node.engines.queue.peek import peek_messages
 from tenfold.node.engines.queue.receive import ReceiveOperation
-from tenfold.node.engines.queue.tables import CHANGES, SCHEMA
-from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, backoff_ms, lowest_id_at, priority_of
+from tenfold.node.engines.queue.retention import (
+    EXAMINED_MESSAGES_MAX,
+)
+from tenfold.node.engines.queue.tables import CHANGES, GROUP_HEADS, NO_ZERO_LENGTHS, SCHEMA
+from tenfold.node.engines.queue.timing import PRIORITY_STEP_MS, backoff_ms, lowest_id_at, priority_of
 from tenfold.node.engines.queue.validation import check_new_settings, check_send
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -47,7 +50,7 @@ DEFAULT_SETTINGS = QueueSettings(visibility_ms=30_000)
 DEFAULT_GROUP = "-"
 """The group of a message that is sent to a FIFO queue without one. SQS clients always name a group."""
 DELETE_BATCH_MAX = 1000
-"""Rows that one PURGE or DROP deletes."""
+"""Rows that one PURGE, DROP or EXPIRE deletes."""
 REDRIVE_BATCH_MAX = 100
 """Messages that one REDRIVE moves."""
 RETRY_AFTER_MS_MIN = 10
@@ -65,6 +68,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
 
     schema = SCHEMA
     changes = CHANGES
+    batched_migrations = (GROUP_HEADS, NO_ZERO_LENGTHS)
 
     def __init__(self, database: apsw.Connection) -> None:
         super().__init__(database)
@@ -208,8 +212,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         limit = max(1, settings.length_max // max(1, settings.partitions))
         if queue_length(self._sql, queue) + count <= limit:
             return
-        for priority in range(PRIORITY_MAX + 1):
-            self._messages.delete_expired(queue, settings, now_ms, priority)
+        self._messages.delete_expired(queue, settings, now_ms, max(count, EXAMINED_MESSAGES_MAX))
         length = queue_length(self._sql, queue)
         if length + count > limit:
             wait_ms = self._estimate_retry_after_ms(queue, length, now_ms)
@@ -243,7 +246,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
             self._entry_payload_bytes = 0
         if self._entry_payload_bytes >= READ_BATCH_BYTES and not call.database.must_apply:
             return QueueOpResult(left=True, partitions=settings.partitions)
-        self._messages.delete_expired(op.queue, settings, call.now_ms)
+        self._messages.delete_expired(op.queue, settings, call.now_ms, EXAMINED_MESSAGES_MAX)
         self._messages.restore_priorities(op.queue, call.now_ms)
         call.database.consumed_keys.append(("queue", call.key))
         operation = ReceiveOperation(self._messages, self._histories, op, call, settings)
@@ -378,6 +381,13 @@ class Store(BaseStore[QueueOp, QueueQuery]):
             self._sql("DELETE FROM queue_length WHERE name=?", (op.queue,))
         return QueueOpResult(found=True, left=has_more)
 
+    def expire(self, op: QueueOp, call: CallContext) -> QueueOpResult:
+        """Delete one batch of expired messages."""
+        settings = self._resolve_settings(op, call)
+        if settings.fifo:
+            call.database.changed_keys.add(("queue", call.key))  # An expired message may have blocked its group.
+        return QueueOpResult(left=self._messages.delete_expired(op.queue, settings, call.now_ms, DELETE_BATCH_MAX))
+
     def _delete_batch(self, queue: str, before_id: int) -> bool:
         """Delete a batch of messages, and once none is left, a batch of deduplication ids.
 
@@ -393,25 +403,25 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         If `op.other` names a destination, all messages move there, including those without a known source. Messages in
         flight stay. The client repeats this with the returned id, which spares newer messages.
         """
-        self._resolve_settings(op, call)  # Only for its checks.
+        settings = self._resolve_settings(op, call)
         last_id = op.id or self._last_id
         limit = min(op.count or REDRIVE_BATCH_MAX, REDRIVE_BATCH_MAX)
         destination = op.other
-        rows = self._messages.select_for_redrive(
-            op.queue, call.now_ms, last_id, limit, only_dead_letters=not destination
+        message_ids = self._messages.select_for_redrive(
+            op.queue, call.now_ms, op.after_id, last_id, limit, is_fifo=settings.fifo, only_dead_letters=not destination
         )
-        if op.writable_prefixes and not destination:
+        if op.writable_prefixes and not destination and not op.id:
             # The first batch checks all dead letters, so that a refused redrive has moved nothing.
-            sources = [source for *_, source in rows] if op.id else self._messages.source_queues(op.queue)
-            for name in sources:
-                if name and not name.startswith(tuple(op.writable_prefixes)):
-                    raise TenfoldError(Code.PERMISSION_DENIED, f"the redrive needs the right write on queue {name!r}")
+            for name in self._messages.source_queues(op.queue):
+                _check_right_to_redrive(op, name)
         moved = 0
         batch_bytes = 0
-        for message_id, body, metadata, group, due_ms, source in rows:
+        for message_id, body, metadata, group, due_ms, source in map(self._messages.read_for_redrive, message_ids):
             batch_bytes += len(body) + len(metadata or b"") + MESSAGE_OVERHEAD_BYTES
             if moved and batch_bytes > READ_BATCH_BYTES:
                 break
+            if not destination:
+                _check_right_to_redrive(op, source)
             target_queue = destination or source
             assert target_queue is not None, "without a destination, only dead letters are selected"
             send = QueueOp(
@@ -420,8 +430,9 @@ class Store(BaseStore[QueueOp, QueueQuery]):
             send.history.redriven = True
             self._messages.move(message_id, send, call)
             moved += 1
-        has_more = moved < len(rows) or len(rows) == limit
-        return QueueOpResult(found=True, id=last_id, count=moved, put_off=moved > 0, left=has_more)
+        has_more = moved < len(message_ids) or len(message_ids) == limit
+        after_id = message_ids[moved - 1] if has_more else 0
+        return QueueOpResult(found=True, id=last_id, after_id=after_id, count=moved, put_off=moved > 0, left=has_more)
 
     # -- queries, which any replica can answer -------------------------------------------------------------------------
 
@@ -456,8 +467,10 @@ class Store(BaseStore[QueueOp, QueueQuery]):
 
     def _list_queues(self, prefix: str) -> list[str]:
         """Return the names with this prefix of the queues that were created or contain messages."""
-        rows = self._sql("SELECT name FROM queue UNION SELECT name FROM queue_length WHERE length>0 ORDER BY name")
-        return [name for (name,) in rows if name.startswith(prefix)]
+        has_prefix = "name>=?1 AND name<?1 || x'ff'"  # That byte does not occur in UTF-8.
+        statement = f"""SELECT name FROM queue WHERE {has_prefix}
+                        UNION SELECT name FROM queue_length WHERE {has_prefix} AND length>0 ORDER BY name"""
+        return [name for (name,) in self._sql(statement, (prefix,))]
 
     def count_available(self, query: TxnOp, now_ms: int, waiter_count: int) -> tuple[int, int]:
         """Return how many of the waiting long polls to wake, and the milliseconds until the next message is due.
@@ -476,6 +489,12 @@ class Store(BaseStore[QueueOp, QueueQuery]):
 def _delivery_delay_ms(send: QueueOp, settings: QueueSettings) -> int:
     """Return how long a new message stays hidden: the send's `delay_ms`, or the queue's setting if that is negative."""
     return settings.delay_ms if send.delay_ms < 0 else send.delay_ms
+
+
+def _check_right_to_redrive(op: QueueOp, source: str | None) -> None:
+    """Raise PERMISSION_DENIED if the sender of a REDRIVE may not write to a dead letter's source queue."""
+    if op.writable_prefixes and source and not source.startswith(tuple(op.writable_prefixes)):
+        raise TenfoldError(Code.PERMISSION_DENIED, f"the redrive needs the right write on queue {source!r}")
 
 
 def _forward_to_fallback_queue(op: QueueOp, call: CallContext) -> bool:

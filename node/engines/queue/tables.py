@@ -9,10 +9,14 @@
 - `queue_length`: the number of messages in each queue, maintained by triggers.
 - `untried`: the receives that do not count as attempts, because the consumer released the message unprocessed.
 - `message_history`: what SQS reports about a message's past, such as its first receive (see history.py).
+- `group_head`: the first message of each group, maintained by triggers. `retried` says whether it has been received,
+  and `free` is when it is visible and no other message of its group is in flight.
 """
 
 from collections.abc import Callable
 from typing import Any
+
+from tenfold.node.engines.database.batched_migrations import BatchedMigration
 
 Sql = Callable[..., Any]
 """The `execute` method of the shard's SQLite connection. Its rows are untyped."""
@@ -62,6 +66,52 @@ CHANGES = (
     END""",
 )
 """The migrations that follow `SCHEMA`, oldest first."""
+
+
+def _insert_group_head(queue: str, group: str) -> str:
+    of_group = f"queue={queue} AND grp={group} AND grp<>''"
+    last_timeout = f"SELECT max(due) FROM message WHERE {of_group} AND receives>0"
+    return f"""INSERT OR REPLACE INTO group_head
+        SELECT {queue}, {group}, id, due, receives>0, max(due, coalesce(({last_timeout}), due))
+        FROM message INDEXED BY message_group WHERE {of_group} ORDER BY id LIMIT 1"""
+
+
+GROUP_HEADS = BatchedMigration(
+    name="queue.group_head",
+    script=f"""
+    CREATE TABLE group_head(
+        queue TEXT, grp TEXT, id INTEGER, due INTEGER, retried INTEGER, free INTEGER, PRIMARY KEY(queue, grp)
+    ) WITHOUT ROWID;
+    CREATE INDEX group_head_due ON group_head(queue, due, retried, id);
+    CREATE INDEX group_head_free ON group_head(queue, free, id);
+    CREATE TRIGGER group_head_insert AFTER INSERT ON message
+    WHEN new.grp<>'' AND NOT EXISTS (SELECT 1 FROM group_head WHERE queue=new.queue AND grp=new.grp) BEGIN
+        {_insert_group_head("new.queue", "new.grp")};
+    END;
+    CREATE TRIGGER group_head_update AFTER UPDATE ON message WHEN new.grp<>'' BEGIN
+        DELETE FROM group_head WHERE queue=old.queue AND grp=old.grp;
+        {_insert_group_head("new.queue", "new.grp")};
+    END;
+    CREATE TRIGGER group_head_delete AFTER DELETE ON message WHEN old.grp<>'' BEGIN
+        DELETE FROM group_head WHERE queue=old.queue AND grp=old.grp;
+        {_insert_group_head("old.queue", "old.grp")};
+    END""",
+    select_keys="""SELECT queue, grp FROM message INDEXED BY message_group
+                   WHERE grp<>'' AND (queue, grp)>=(?, ? || char(0)) ORDER BY queue, grp""",
+    before_first_key=("", ""),
+    backfill=_insert_group_head("?1", "?2"),
+)
+"""A message changes its group only together with all others of its queue, so the old group needs no new head."""
+NO_ZERO_LENGTHS = BatchedMigration(
+    name="queue.no_zero_lengths",
+    script="""CREATE TRIGGER queue_length_zero AFTER UPDATE ON queue_length WHEN new.length=0 BEGIN
+        DELETE FROM queue_length WHERE name=new.name;
+    END""",
+    select_keys="SELECT name FROM queue_length WHERE name>? ORDER BY name",
+    before_first_key=("",),
+    backfill="DELETE FROM queue_length WHERE name=? AND length=0",
+)
+"""Otherwise each queue that was ever used, such as one for a single reply, leaves a row that listings must skip."""
 
 NOT_LOCKED = "NOT EXISTS (SELECT 1 FROM lock WHERE key=CAST('queue' || char(0) || m.id AS BLOB))"
 """An SQL condition: no prepared transaction holds a lock on the message `m`.

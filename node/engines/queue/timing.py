@@ -16,6 +16,8 @@ ID_COUNTER_BITS = 16
 PRIORITY_MAX = 9
 PRIORITY_STEP_MS = 1 << 48
 """This exceeds any shard time, so a visible message has a negative `due` exactly if it has a priority."""
+LOWEST_DUE = -PRIORITY_MAX * PRIORITY_STEP_MS
+HIGHEST_DUE = (1 << 63) - 1
 BACKOFF_DOUBLINGS_MAX = 40
 """Keeps the intermediate value small. The backoff has reached its maximum long before."""
 

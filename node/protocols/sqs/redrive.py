@@ -7,7 +7,7 @@ The progress of a task is stored in the settings of the dead-letter queue. The n
 task, in a background coroutine called its *runner*. Every node that has started, cancelled or listed the task waits for
 that lock, so the task continues if the node that started it dies.
 
-A task is stored in SQS's own JSON form, with the internal fields `id`, `last`, the highest message id to move, and
+A task is stored in SQS's own JSON form, with the internal fields `id`, `after` and `last`, the ids to move, and
 `writable`, the prefixes of the queues to which the credential that started it may write.
 
 In a QueueState, `made` means that the queue exists, `received` counts its messages in flight, and `settings.dead` is
@@ -208,6 +208,7 @@ class MoveTasks:
             queue,
             other=destination,
             id=last_id,
+            after_id=task.get("after", 0),
             count=limit,
             known=True,
             writable_prefixes=task.get("writable", ()),
@@ -217,7 +218,7 @@ class MoveTasks:
         except PermissionDenied:
             return {"Status": "FAILED", "FailureReason": "AccessDenied"}
         moved = task["ApproximateNumberOfMessagesMoved"] + result.count
-        progress: Json = {"last": result.id, "ApproximateNumberOfMessagesMoved": moved}
+        progress: Json = {"last": result.id, "after": result.after_id, "ApproximateNumberOfMessagesMoved": moved}
         has_more = result.left
         if not has_more:
             progress["Status"] = "COMPLETED"

@@ -374,3 +374,35 @@ def test_a_key_that_is_recreated_in_one_commit_gets_a_higher_generation():
     first, second = (BlobResult.FromString(result).object.generation for result in results[1::3])
     of_earlier_release = BlobObject(made_ms=1_800_000_000_000, age=-1)
     assert 0 < generation_of(of_earlier_release) < first < second < 2**53
+
+
+def test_uploads_expire_in_batches(monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.blob.multipart.UPLOADS_PER_STEP", 2)
+    bucket = Bucket(rules=[{"prefix": "b/", "upload_gone_ms": 1}])
+    for key in ("a", "a", "a", "b/", "b/", "b/c", "c"):
+        bucket.op(BlobOp.BEGIN, key=key)
+    bucket.ms += HOUR_MS
+    cursor = ""
+    for has_more in (True, True, True, False):
+        cursor = bucket.op(BlobOp.EXPIRE, upload=cursor).upload
+        assert bool(cursor) == has_more
+    assert [upload.key for upload in bucket.ask(BlobQuery.UPLOADS, count=9).uploads] == [*"aaac"]
+
+
+def test_expiration_skips_to_each_prefix_that_has_a_rule(monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.blob.store.VERSIONS_PER_STEP", 2)
+    bucket = Bucket(rules=[{"prefix": prefix, "gone_ms": 1} for prefix in "db"])
+    for key in ("a", "b", "b1", "b2", "c", "c1", "c2", "d", "e"):
+        bucket.put(key)
+    bucket.ms += HOUR_MS
+    bucket.expire()
+    assert bucket.keys() == ["a", "c", "c1", "c2", "e"]
+
+
+def test_a_page_of_large_rows_ends_early(monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.blob.listing.PAGE_BYTES_MAX", 1)
+    bucket = Bucket()
+    bucket.put("a")
+    bucket.put("b")
+    assert bucket.ask(BlobQuery.LIST, count=9).more
+    assert (bucket.keys(), bucket.keys(after="a")) == (["a"], ["b"])

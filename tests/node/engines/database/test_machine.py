@@ -30,6 +30,9 @@ class Notes:
         self.sql = database.execute
         self.sql("CREATE TABLE IF NOT EXISTS note(text BLOB)")
 
+    def advance_migrations(self):
+        """There are none."""
+
     def run(self, op, now_ms):
         self.sql("INSERT INTO note VALUES(?)", (op.token,))
         return BEHAVIOURS.get(op.token, lambda sql: TxnResult())(self.sql)

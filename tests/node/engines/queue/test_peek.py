@@ -65,3 +65,12 @@ async def test_a_long_body_is_cut_and_an_empty_one_is_shown(client):
 async def test_bad_arguments_are_named(client, arguments):
     with pytest.raises(InvalidArgument, match=next(iter(arguments))):
         await client.queue.peek("q", **arguments)
+
+
+async def test_a_page_of_large_messages_is_read_in_several_queries(client, monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.queue.peek.READ_BYTES_MAX", 2)
+    queue = client.queue
+    for body in "abcdef":
+        await queue.send("q", body)
+    page = await queue.peek("q", count=5)
+    assert b"".join(message.body for message in page.messages) == b"abcde" and page.cursor

@@ -11,6 +11,7 @@ from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
+from tests.node.engines.database.skewed_shard import Shard
 from tests.node.engines.database.store_world import StoreWorld
 
 
@@ -432,3 +433,41 @@ def test_a_message_is_accepted_only_if_a_receive_fits_into_a_log_entry(world, ra
         assert result.code == Code.INVALID_ARGUMENT and "at most 2097152" in result.message
         assert world.run(QueueOp(kind=QueueOp.SEND_ALL, queue="q", bodies=[b"a", body])).code == Code.INVALID_ARGUMENT
         assert not receive(world)
+
+
+@pytest.mark.parametrize("is_fifo", [False, True])
+def test_large_messages_are_read_only_as_far_as_they_are_returned(is_fifo):
+    shard = Shard()
+    shard.create_queue("q", fifo=is_fifo)
+    body = bytes(256_000)
+    shard.queue("SEND_ALL", "q", bodies=[body] * 20)
+    rows = []
+    shard.connection.row_trace = lambda _, row: rows.append(row) or row
+    assert len(shard.receive("q", count=1000)) == 4
+    assert sum(body in row for row in rows) == 5
+
+
+@pytest.mark.parametrize("is_fifo", [False, True])
+def test_a_redrive_in_batches_moves_all_but_the_messages_in_flight(is_fifo):
+    shard = Shard()
+    shard.create_queue("q", fifo=is_fifo)
+    for number in range(8):
+        shard.queue("SEND", "q", priority=0 if is_fifo else number)
+    assert shard.receive("q")
+    step = QueueOpResult(left=True)
+    while step.left:
+        step = shard.queue("REDRIVE", "q", other="destination", count=2, id=step.id, after_id=step.after_id)
+    (state,) = shard.ask_queue("q").queues
+    assert (state.ready, state.received) == (0, 1)
+
+
+def test_an_expired_backlog_is_neither_counted_nor_in_the_way(world, monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.queue.counts.COUNTED_MESSAGES_MAX", 10)
+    create_queue(world, kept_ms=1000)
+    run_ops(world, *(send(b"old", priority=number % 3) for number in range(200)))
+    world.now_ms += 1
+    run_ops(world, send(b"low"), send(b"high", priority=1))
+    world.now_ms += 1001  # their last millisecond
+    assert counts(world, "q") == (2, 0, 0)
+    assert [message.body for message in states(world, peek={"count": 9}).peeked.messages] == [b"high", b"low"]
+    assert [message.body for message in receive(world, count=9)] == [b"high", b"low"]
