@@ -14,4 +14,6 @@ class Situation(StrEnum):
     CRASH_IN_SNAPSHOT = "crashes_in_snapshot"
     PARTITION_IN_MOVE = "partitions_in_move"
     WATCHER_BEHIND_FEED = "watchers_behind_feed"
+    CACHE_EVICTION = "cache_evictions"
+    CACHE_WRITE_BACK = "cache_write_backs"
     IDLE_FAULT = "faults_while_idle"

@@ -17,6 +17,8 @@ LABELS = {
     Situation.CRASH_IN_SNAPSHOT: "crashes in a snapshot",
     Situation.PARTITION_IN_MOVE: "partitions in a move",
     Situation.WATCHER_BEHIND_FEED: "watchers left behind",
+    Situation.CACHE_EVICTION: "cache evictions",
+    Situation.CACHE_WRITE_BACK: "cache write-backs",
     Situation.IDLE_FAULT: "faults while idle",
 }
 ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)

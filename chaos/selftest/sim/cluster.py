@@ -14,9 +14,11 @@ from __future__ import annotations
 
 import asyncio
 import random
+import ssl
 import traceback
 from collections.abc import Callable, Coroutine, Sequence
 from enum import StrEnum
+from functools import partial
 from itertools import cycle
 from typing import Any, NamedTuple, Protocol
 
@@ -30,6 +32,7 @@ from tenfold.chaos.selftest.sim.runtime.clock import BusyClock, HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.network import Network
 from tenfold.chaos.selftest.sim.runtime.server import SimServer
+from tenfold.chaos.selftest.sim.runtime.sockets import connect_socket
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, TenfoldError
@@ -49,6 +52,9 @@ from tenfold.proto.gen.meta_pb2 import Replica as ReplicaRow
 
 CLUSTER_ID = bytes(range(16))
 FIRST_PORT = 7400
+REDIS_PORT = 6379
+SHARED_HOST = "cluster"
+"""Stands for the ports that all nodes of a real local cluster share."""
 RESTART_DELAY_S = 0.3
 """How long a supervisor waits before it restarts a node that has exited."""
 DISK_REPLACEMENT_S = 2.0
@@ -144,6 +150,8 @@ class SimCluster:
         """Create the sidecars of each new node process. Workloads add the ones that they need."""
         self.background_writers: list[asyncio.Task[Any] | None] = []
         """Sidecar tasks that never stop writing. They are cancelled before the final states are compared."""
+        self.defaults = 0
+        """The version of the defaults with which the cluster is created. Only the cache depends on it."""
         self._seed = seed
         self.lost_nodes: set[str] = set()
         """Members whose machines were taken away without being drained, so that their replicas are lost."""
@@ -268,6 +276,7 @@ class SimCluster:
                 "shards": self.shards,
                 "replication_factor": self.founding_replicas,
                 "members": self.members,
+                "defaults": self.defaults,
             }
         else:
             membership = {"join": [other.address for other in self.hosts.values() if other is not host]}
@@ -297,6 +306,7 @@ class SimCluster:
             open_state=lambda: host.storage.attach_state(now),
             dial=lambda address: SimChannel(self.network, address),
             serve=lambda handlers, address: self._serve([*handlers, *sidecar_handlers], address),
+            connect=partial(connect_socket, self.network),
             clock=clock,
             random=random.Random(host.rng.random()),
             spawn=self.spawn,
@@ -371,7 +381,7 @@ class SimCluster:
         """Make the node's next process listen on another port."""
         host = self.hosts[name]
         host.address_changes += 1
-        host.address = f"{host.address.partition(':')[0]}:{FIRST_PORT + host.address_changes}"
+        host.address = f"{host.ip}:{FIRST_PORT + host.address_changes}"
 
     def publish_addresses(self) -> None:
         """Write the current addresses into every configuration file and into the simulated DNS.
@@ -524,9 +534,22 @@ class SimCluster:
             options["limits"] = (
                 draw_limits(rng, prefix="client_", limits=self.limits) if self._has_drawn_limits else DEFAULT
             )
-        return Client(
+        client = Client(
             addresses, dial=lambda address: SimChannel(self.network, address), clock=clock, random=rng, **options
         )
+        client._context.remote_variables = lambda: {"REDIS_URL": f"redis://{SHARED_HOST}:{REDIS_PORT}"}
+        client._context.connect = partial(self._connect_client, rng)
+        return client
+
+    async def _connect_client(
+        self, rng: random.Random, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
+    ) -> asyncio.Transport:
+        """Open a client's TCP connection. On a shared port, any node accepts it that listens and is not paused."""
+        if host == SHARED_HOST:
+            listeners = {machine.ip: self.network.server_at(f"{machine.ip}:{port}") for machine in self.hosts.values()}
+            accepting = [ip for ip, listener in listeners.items() if listener and not listener.process.paused]
+            host = rng.choice(accepting or [*listeners])
+        return await connect_socket(self.network, protocol, host, port, tls)
 
     async def close(self) -> None:
         """Close the clients, kill the nodes, and wait for their tasks to end. Raw processes have no client to close."""

@@ -52,3 +52,7 @@ class Host:
         """
         self.sidecar_voters: Callable[[], set[str]] = set
         """Returns the nodes from whose copies that sidecar forms its majority. Without a sidecar there are none."""
+
+    @property
+    def ip(self) -> str:
+        return self.address.partition(":")[0]

@@ -1,4 +1,4 @@
-"""Planted bugs of the Redis databases. The simulator serves no Redis, so only `chaos run --bug` can show them."""
+"""Planted bugs of the Redis databases. Those that need a probe show only under `chaos run --bug`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from tenfold.node.engines.cache.durable.receipts import Receipts
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
 
+ORIGINAL_FLUSH = PersistedKeyspace.flush
+ORIGINAL_INVALIDATE = PersistedKeyspace._invalidate_if_stale
 ORIGINAL_RUN_TRANSACTION = Database._run_transaction
 ORIGINAL_VOLATILE_PUT = Keyspace.put
 ORIGINAL_PUT = DurableKeyspace.put
@@ -69,6 +72,33 @@ def cache_keeps_stale_copies(keyspace: PersistedKeyspace, key: bytes, index: int
 @plant_in_cache(PersistedKeyspace, "load")
 def cache_misses_the_store(keyspace: PersistedKeyspace, key: bytes) -> None:
     """A write-through database has only the keys in its leader's memory."""
+
+
+@plant_in_cache(Keyspace, "overwrite")
+def cache_ignores_overwrites(keyspace: Keyspace, key: bytes, value: bytes) -> bool:
+    """A plain SET of a key that is in memory is acknowledged without being stored."""
+    return key in keyspace.data
+
+
+@plant_in_cache(PersistedKeyspace, "flush")
+def cache_never_writes_back(keyspace: PersistedKeyspace) -> None:
+    """A write-back database keeps its writes in memory."""
+    if not keyspace.is_write_back:
+        ORIGINAL_FLUSH(keyspace)
+
+
+@plant(PersistedKeyspace, "_invalidate_if_stale", workload="cache")
+def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int) -> None:
+    """A write to the store leaves the cached copy if an earlier write of the cache is in flight."""
+    if keyspace._latest_flush_of([key]) is None:
+        ORIGINAL_INVALIDATE(keyspace, key, index)
+
+
+@plant(LeaderTable, "_term_before_unserved", workload="cache")
+def cache_values_return(table: LeaderTable, shard: int, term: int) -> int:
+    """A leader that has discarded its keys answers as if it had never served, so an older leader's keys return."""
+    replica = table.shards.replicas.get(shard)
+    return 0 if replica is None else replica.previous_terms.get(term, 0)
 
 
 BUGS = collect_bugs(vars())

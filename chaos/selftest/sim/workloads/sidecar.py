@@ -1,6 +1,6 @@
 """The base class of sidecars, which are services that a simulated workload runs inside each node's process.
 
-A real node serves protocols such as S3 or Kafka on sockets, which the simulator does not have. A workload that tests
+A real node serves protocols such as S3 or Kafka on its endpoints, which the simulator lacks. A workload that tests
 such a service runs the service's logic in a sidecar instead.
 """
 

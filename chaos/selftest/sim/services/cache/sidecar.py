@@ -1,0 +1,65 @@
+"""Runs the production Redis server of a node, with its cache engine, on simulated sockets.
+
+Nodes take no detours here, so a command cannot cross a broken link between two of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import cast
+
+from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SimCluster
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.sockets import SimListener
+from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
+from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.types import DEFAULTS_NEWEST
+from tenfold.node.engines.cache.scripting import runner
+from tenfold.node.engines.cache.sharding import shard_state
+from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S
+from tenfold.node.engines.host import EngineHost, Parts
+from tenfold.node.engines.reset.hook import ResetHook
+from tenfold.node.protocols.redis.endpoint import RedisServer
+from tenfold.node.transport.detours import Detours
+
+CACHE_PATCHES = (
+    Patch(runner, "INLINE_S", 3600.0),  # The loop blocks while a script's thread runs, so their order is fixed.
+    Patch(shard_state, "PAGE_BYTES", 1024),  # A handover takes several pages, between which it can fail.
+)
+"""A run that has a `CacheSidecar` must apply these."""
+KEEPS_RETIRED_S = (0.05, DEADLINE_S)
+"""Each process draws one of these. With the first, a short outage outlasts a former leader's keys."""
+
+
+class CacheSidecar(Sidecar):
+    """Serves Redis on a simulated node. It has the part of `EngineHost` that the cache uses."""
+
+    service = "cache"
+    peer_streams = None
+
+    def __init__(self, cluster: SimCluster, host: Host) -> None:
+        super().__init__(cluster, host)
+        cluster.defaults = DEFAULTS_NEWEST
+        self.settings = ProtocolSettings()
+        self.detours = Detours(lambda peer: True)
+        self.ports = {"redis": REDIS_PORT}
+        self.parts = Parts()
+        self.reset_hooks: dict[str, ResetHook] = {}
+
+    def port(self, name: str, node: str) -> int:
+        return self.ports[name]
+
+    async def run(self) -> None:
+        process = self.host.process
+        assert process is not None
+        # A durable database deletes its receipts long after the last request.
+        self.cluster.background_writers.append(asyncio.current_task())
+        server = RedisServer(cast("EngineHost", self), await self.client())
+        server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
+        try:
+            await server.start()
+            self.cluster.network.listening[f"{self.host.ip}:{REDIS_PORT}"] = SimListener(process, server.accept)
+            await asyncio.Event().wait()
+        finally:
+            server.close()

@@ -1,0 +1,30 @@
+"""The `cache` workload of the simulator: racing writers on every kind of database."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
+from tenfold.chaos.selftest.workloads.cache.races.clients import RacingWriters
+from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
+
+
+class SimulatedCacheWorkload(SimulatedWorkload):
+    """The racing writers, with a CacheSidecar on every node."""
+
+    name = "cache"
+    adapter = WorkloadSpec(partial(RacingWriters, databases=DATABASES), check_races, guarantees=GUARANTEES)
+    rate_per_s = 100
+    scale_down_patches = CACHE_PATCHES
+
+    def __init__(self, cluster: SimCluster, *args: Any, **kwargs: Any) -> None:
+        super().__init__(cluster, *args, **kwargs)
+        cluster.sidecar_factories.append(CacheSidecar)
+
+
+SIMULATED_WORKLOAD = SimulatedCacheWorkload

@@ -1,0 +1,48 @@
+"""The databases on which writers race, and the names of their operations in the history."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from tenfold.client.cache.settings import Write
+
+CACHE_GET = "cache-get"
+CACHE_PUT = "cache-put"
+CACHE_DELETE = "cache-delete"
+STORE_GET = "store-get"
+STORE_PUT = "store-put"
+STORE_DELETE = "store-delete"
+READS = (CACHE_GET, STORE_GET)
+PUTS = (CACHE_PUT, STORE_PUT)
+DELETES = (CACHE_DELETE, STORE_DELETE)
+STORE_WRITES = (STORE_PUT, STORE_DELETE)
+OPERATIONS = (*READS, *PUTS, *DELETES)
+
+WRITE_BACK_S_MAX = 10.0
+"""A healed cluster has this long to write a value back."""
+SMALL_MEMORY_BYTES = 2048
+"""Too little for the keys of one shard, so that some are evicted."""
+
+
+class Database(NamedTuple):
+    """A Redis database and its settings."""
+
+    number: int
+    write: Write
+    store: str = ""
+    max_memory: int | None = SMALL_MEMORY_BYTES
+
+
+WRITE_THROUGH = Database(9, "through", "cached/", max_memory=None)
+DATABASES = (
+    WRITE_THROUGH,
+    Database(10, "none"),
+    Database(11, "around", "cached-around/"),
+    Database(12, "back", "cached-back/"),
+    Database(13, "durable"),
+)
+
+
+def mode_of(key: str) -> str:
+    """Return the persistence mode of a key's database, with which its name begins."""
+    return key.partition("/")[0]

@@ -1,0 +1,48 @@
+"""The production cache and Tenfold's own cache client, in the simulator."""
+
+import asyncio
+
+import pytest
+
+from tenfold.chaos.selftest.checkers.situations import count_situations
+from tenfold.chaos.selftest.sim.run import Options, Run
+
+
+def test_a_short_run_evicts_writes_back_and_exercises_every_guarantee():
+    run = Run(Options(1, 4.0, nodes=3, shards=1, workload="cache", kinds=("kill",), assesses_guarantees=True))
+    result = run.execute()
+    assert result.verdict == "ok", result.reasons
+    held = {row.name for row in result.guarantees if row.result == "held"}
+    assert held >= {"cache-current", "cache-coherent", "cache-writes-back"}
+    situations = count_situations(run.workload.history())
+    assert situations["cache_evictions"] and situations["cache_write_backs"]
+
+
+async def use_time_randomness_and_scripts(cache, db):
+    await cache.put("short", "lived", ttl=1, db=db)
+    assert await cache.run("BLPOP", "empty", "1.5", db=db) is None
+    assert await cache.get("short", db=db) is None
+    assert await cache.load("loaded", lambda: "value", db=db) == b"value"
+    await cache.run("EVAL", "for i = 1, 99 do redis.call('HSET', KEYS[1], i, i) end", "1", "hash", db=db)
+    commands = ("HRANDFIELD hash 5", "TIME", "XADD stream * field 1", "RANDOMKEY", "CLIENT ID")
+    return [await cache.run(*command.split(), db=db) for command in commands]
+
+
+@pytest.mark.long
+def test_time_randomness_and_scripts_follow_the_seed():
+    def simulate():
+        run = Run(Options(1, 0.1, nodes=3, shards=2, workload="cache", kinds=()))
+        replies = []
+
+        async def use_each_kind_of_database():
+            cache = run.cluster.clients[0].cache
+            replies.extend(await asyncio.gather(*(use_time_randomness_and_scripts(cache, db) for db in (0, 1, 15))))
+
+        run.workload.read_back = lambda: run.loop.start(
+            run.cluster.client_processes[0], use_each_kind_of_database(), "user"
+        )
+        result = run.execute()
+        assert result.verdict == "ok", result.reasons
+        return replies, result.trace_hash
+
+    assert simulate() == simulate()
