@@ -509,8 +509,12 @@ class LeaderTable:
         return 0.0 if silent_s >= SILENT_S and self.detours.relay_to(node) else silent_s
 
     def redis_address(self, node: str) -> tuple[str, int]:
-        """Return the host and port of a node's Redis endpoint."""
-        return self.peers.address_of(node).rpartition(":")[0], self.host.port("redis", node)
+        """Return the host and port of a node's Redis endpoint. Raises OSError unless the node is a peer."""
+        try:
+            address = self.peers.address_of(node)
+        except KeyError:  # It was removed, or it is the empty name of a leader that has just fallen silent.
+            raise ConnectionRefusedError(f"{node!r} is not a peer") from None
+        return address.rpartition(":")[0], self.host.port("redis", node)
 
     def link(self, node: str) -> PeerLink:
         """Return the link to a node, and open it if necessary."""

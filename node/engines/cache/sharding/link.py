@@ -71,7 +71,7 @@ class LinkOwner(Protocol):
         """Return the node's monotonic time in seconds."""
 
     def redis_address(self, node: str) -> tuple[str, int]:
-        """Return the host and port of a node's Redis endpoint."""
+        """Return the host and port of a node's Redis endpoint. Raises OSError unless the node is a peer."""
 
     def is_responsive(self, node: str) -> bool:
         """Return whether a node's heartbeats are arriving."""
@@ -84,10 +84,10 @@ async def connect_directly(owner: LinkOwner, node: str, protocol: asyncio.Protoc
     """Open a connection for a link to `node`, under the injected network faults. Raises OSError."""
     route = owner.network.route(node)
     await route.wait_until_connectable()
+    host, port = owner.redis_address(node)
     if owner.peer_streams is not None:
         await owner.peer_streams.connect(node, SERVICE, with_network_faults(route, protocol))
     else:
-        host, port = owner.redis_address(node)
         await owner.connect(with_network_faults(route, protocol), host, port)
 
 

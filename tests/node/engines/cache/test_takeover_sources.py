@@ -1,8 +1,13 @@
 """Which nodes a new leader asks for the keys that are only in memory."""
 
+import asyncio
 from random import Random
 from unittest.mock import AsyncMock, MagicMock
 
+import pytest
+
+from tenfold.node.engines.cache.errors import RedisError
+from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.sharding import leader_table
 
 
@@ -21,3 +26,17 @@ async def test_a_stopping_node_is_asked_although_its_raft_stream_has_ended(monke
     table._takeovers[1] = table.spawn(table._take_over(1, replica))
     await table._takeovers[1]
     assert [call.args[0] for call in table._fetch_keys.call_args_list] == ["n1", "n2", "n3"]
+
+
+async def test_a_link_to_an_unknown_node_refuses_its_commands_and_ends():
+    host = MagicMock(peer_streams=None)
+    host.settings.secret = ""
+    host.detours.relay_to.return_value = ""
+    host.node.ports.random = Random(1)
+    host.node.shards.data_shards = 1
+    host.node.faults.network.route.return_value = AsyncMock()
+    host.node.peers.address_of.side_effect = KeyError
+    table = leader_table.LeaderTable(host)
+    with pytest.raises(RedisError, match="TRYAGAIN"):
+        await asyncio.wait_for(table.call_node("removed", Context(), [b"_LEADS"]), 10)
+    assert table.links == {}
