@@ -75,8 +75,8 @@ Faults = Annotated[
 Workload = Annotated[
     str,
     typer.Option(
-        help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, append, bank, blob, items, "
-        "kafka, lock, queue, search, sql, stream or all."
+        help="Run your own workload file, FILE.py, or these comma-separated workloads: kv, append, bank, blob, cache, "
+        "items, kafka, lock, queue, search, sql, stream or all."
     ),
 ]
 Nodes = Annotated[

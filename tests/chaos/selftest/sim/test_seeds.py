@@ -68,6 +68,7 @@ def extended(*values):
         *(extended("kv", seed) for seed in range(PROFILE_CYCLE + 1, 41)),
         long("lock", 8),
         long("stream", 5),
+        *(long("cache", seed) for seed in (1, 4, 7)),
         *(long("kafka", seed) for seed in (5, 8)),
         *(long("sql", seed) for seed in (2, 5, 6)),
         *(extended("sql", seed) for seed in (3, 4, *range(7, PROFILE_CYCLE + 1))),

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from functools import partial
+from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
-from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
-from tenfold.chaos.selftest.workloads.cache.races.clients import RacingWriters
+from tenfold.chaos.selftest.workloads.cache.races.clients import VALUE_BYTES, RacingWriters
 from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 
@@ -20,6 +21,7 @@ class SimulatedCacheWorkload(SimulatedWorkload):
     name = "cache"
     adapter = WorkloadSpec(partial(RacingWriters, databases=DATABASES), check_races, guarantees=GUARANTEES)
     rate_per_s = 100
+    ranges = MappingProxyType({**DATABASE_RANGES, "value_bytes_max": (VALUE_BYTES, 1 << 20)})
     scale_down_patches = CACHE_PATCHES
 
     def __init__(self, cluster: SimCluster, *args: Any, **kwargs: Any) -> None:

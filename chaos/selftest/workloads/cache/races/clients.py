@@ -48,6 +48,8 @@ RECONNECT_SHARE = 0.1
 HEAD_STARTS_S = (0.0, 0.0, 0.001, 0.003)
 """The first writer of a round begins this much earlier than the second."""
 DEADLINE_S = 8.0
+SIMULATED_DEADLINE_S = 1.0
+"""Simulated faults follow each other quickly. A patient caller would miss whole terms."""
 POLL_S = 0.1
 STATISTICS_EVERY_S = 1.0
 FINAL_ATTEMPTS = 3
@@ -130,8 +132,9 @@ class _Lane:
         self._new_keys = keys_in_shard(shard or 1, context.shards, f"{database.write}/{run}")
         self._keys = list(islice(self._new_keys, KEYS_PER_LANE))
         self._values = (f"v{number}" for number in count(1))
-        self._first = _Caller(owner, slot.client, database, shard)
-        self._second = _Caller(owner, slot.client, database, shard)
+        deadline_s = SIMULATED_DEADLINE_S if context.processes is None else DEADLINE_S
+        self._first = _Caller(owner, slot.client, database, shard, deadline_s)
+        self._second = _Caller(owner, slot.client, database, shard, deadline_s)
         self._unseen_in_store: set[str] = set()
         """The values that were written to the cache, and have not been read from the store."""
 
@@ -204,7 +207,10 @@ class _Lane:
 class _Caller:
     """One client of the history, with a connection of its own."""
 
-    def __init__(self, owner: BaseWorkload, client: Client, database: Database, shard: int | None) -> None:
+    def __init__(
+        self, owner: BaseWorkload, client: Client, database: Database, shard: int | None, deadline_s: float
+    ) -> None:
+        self._deadline_s = deadline_s
         self._process = LogicalProcess(owner)
         self._client = client
         self._database = database
@@ -228,10 +234,10 @@ class _Caller:
         elif f == CACHE_DELETE:
             await self._send((b"DEL", key.encode()), is_write=True)
         elif f == STORE_PUT:
-            await kv.put(stored_key, value, deadline_s=DEADLINE_S)
+            await kv.put(stored_key, value, deadline_s=self._deadline_s)
         elif f == STORE_DELETE:
-            await kv.delete(stored_key, deadline_s=DEADLINE_S)
-        elif entry := await kv.get(stored_key, deadline_s=DEADLINE_S):
+            await kv.delete(stored_key, deadline_s=self._deadline_s)
+        elif entry := await kv.get(stored_key, deadline_s=self._deadline_s):
             found = entry.value
         return {"value": None if found is None else found.decode(errors="replace").rstrip()}
 
@@ -239,7 +245,7 @@ class _Caller:
         """Return a command's reply. Connecting and reading are retried. Raises TenfoldError."""
         may_have_written = False
         with suppress(TimeoutError):
-            async with asyncio.timeout(DEADLINE_S):
+            async with asyncio.timeout(self._deadline_s):
                 while not may_have_written:
                     try:
                         connection = await self._connect()
