@@ -10,11 +10,7 @@ coroutine. After a simulated crash, the ports that the node held before it have 
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Collection, Coroutine, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, runtime_checkable
-
-if TYPE_CHECKING:
-    import asyncio
-    import ssl
+from typing import Any, Protocol, TypeVar, runtime_checkable
 
 T = TypeVar("T")
 
@@ -265,14 +261,6 @@ class Channel(Protocol):
         """Open a bidirectional stream."""
 
     async def close(self) -> None: ...
-
-
-class Connect(Protocol):
-    """Opens a TCP connection for a protocol other than gRPC, and attaches `protocol` to it. Raises OSError."""
-
-    async def __call__(
-        self, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
-    ) -> asyncio.Transport: ...
 
 
 Dial = Callable[[str], Channel]

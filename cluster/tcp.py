@@ -1,9 +1,18 @@
-"""The real implementation of `ports.Connect`."""
+"""The port for plain TCP, and its real implementation. `ports.py` has the others, and must not import asyncio."""
 
 from __future__ import annotations
 
 import asyncio
 import ssl
+from typing import Protocol
+
+
+class Connect(Protocol):
+    """Opens a TCP connection for a protocol other than gRPC, and attaches `protocol` to it. Raises OSError."""
+
+    async def __call__(
+        self, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
+    ) -> asyncio.Transport: ...
 
 
 async def connect_tcp(

@@ -10,8 +10,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from tenfold.cluster.ports import Connect, Dial, Disk, Handlers, PreciseClock, Random, Spawn, State
-from tenfold.cluster.tcp import connect_tcp
+from tenfold.cluster.ports import Dial, Disk, Handlers, PreciseClock, Random, Spawn, State
+from tenfold.cluster.tcp import Connect, connect_tcp
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.metrics.events import RecentEvents
 from tenfold.node.metrics.requests import RequestCounters

@@ -23,8 +23,8 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.layout import Layout
-from tenfold.cluster.ports import Connect, Random
-from tenfold.cluster.tcp import connect_tcp
+from tenfold.cluster.ports import Random
+from tenfold.cluster.tcp import Connect, connect_tcp
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 

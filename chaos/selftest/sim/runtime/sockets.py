@@ -28,7 +28,7 @@ class SimListener(NamedTuple):
 async def connect_socket(
     network: Network, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
 ) -> asyncio.Transport:
-    """Connect the current process to a `SimListener`. With `network` bound, this is a `ports.Connect`."""
+    """Connect the current process to a `SimListener`. With `network` bound, this is a `tcp.Connect`."""
     process = PROCESS.get()
     assert process is not None and tls is None, "a socket belongs to a process, and has no TLS"
     address = f"{host}:{port}"

@@ -27,7 +27,7 @@ from hiredis import Reader
 
 from tenfold.client.cache import pack
 from tenfold.cluster.limits import Limits
-from tenfold.cluster.ports import Connect
+from tenfold.cluster.tcp import Connect
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
