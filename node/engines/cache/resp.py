@@ -14,6 +14,7 @@ from typing import Any
 from hiredis import Reader, pack_command
 
 from tenfold.node.engines.cache.errors import RedisError, printable
+from tenfold.node.engines.cache.set_order import in_order
 
 Result = Any
 """What a command returns and `decode` yields: bytes, a number, None, or any nesting of collections of these.
@@ -104,8 +105,8 @@ def _encode_collection(value: Result, proto: int) -> bytes:
         return encode(Pairs([(member, score) for score, member in value]), proto)
     if isinstance(value, set | frozenset):
         if proto == RESP2:
-            return encode(list(value), RESP2)
-        return b"~%d\r\n%b" % (len(value), b"".join([encode(member, RESP3) for member in value]))
+            return encode(list(in_order(value)), RESP2)
+        return b"~%d\r\n%b" % (len(value), b"".join([encode(member, RESP3) for member in in_order(value)]))
     is_nested = (isinstance(value, Pairs) and proto == RESP3) or (isinstance(value, PairMap) and proto == RESP2)
     if is_nested:  # An array with one array for each pair.
         return encode(list(value), proto)
@@ -146,7 +147,7 @@ def encode_in_slices(value: Result, proto: int) -> Coroutine[object, None, bytes
     The collection is copied at once. It may be a stored container, which can change before the coroutine starts.
     """
     kind = type(value)
-    copy = list(value.items() if isinstance(value, dict) else value)
+    copy = list(value.items() if isinstance(value, dict) else in_order(value))
 
     async def encode_copy() -> bytes:
         """Encode the copied collection one slice at a time, yielding to the event loop after each."""

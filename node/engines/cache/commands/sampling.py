@@ -8,6 +8,7 @@ from random import Random
 
 from tenfold.node.engines.cache.commands.arguments import integer
 from tenfold.node.engines.cache.errors import error, syntax_error
+from tenfold.node.engines.cache.set_order import in_order
 
 SAMPLE_MAX = 1_000_000
 """The most members that a sample with repeats may have. The container's size does not limit such a reply."""
@@ -30,7 +31,7 @@ def parse_sample(words: Sequence[bytes], flag: bytes | None = None) -> tuple[int
 
 def random_member(random: Random, members: Collection[bytes]) -> bytes | None:
     """Return one member at random, or None if there is none."""
-    return next(islice(members, random.randrange(len(members)), None)) if members else None
+    return next(islice(in_order(members), random.randrange(len(members)), None)) if members else None
 
 
 def sample(random: Random, members: Collection[bytes], count: int) -> list[bytes]:
@@ -39,5 +40,5 @@ def sample(random: Random, members: Collection[bytes], count: int) -> list[bytes
     The result is always empty if there are no members.
     """
     if count < 0:
-        return random.choices(list(members), k=-count) if members else []
-    return random.sample(list(members), min(count, len(members)))
+        return random.choices(list(in_order(members)), k=-count) if members else []
+    return random.sample(list(in_order(members)), min(count, len(members)))

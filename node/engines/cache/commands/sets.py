@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from tenfold.node.engines.cache import set_order
 from tenfold.node.engines.cache.commands.arguments import Options, at_least, non_negative, scan_cursor, scan_options
 from tenfold.node.engines.cache.commands.generic import store
 from tenfold.node.engines.cache.commands.sampling import parse_sample, random_member, sample
@@ -12,6 +13,7 @@ from tenfold.node.engines.cache.commands.spec import ALL_KEYS, TWO_KEYS, Counted
 from tenfold.node.engines.cache.errors import error, syntax_error
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.resp import SLICE_ELEMENTS
+from tenfold.node.engines.cache.set_order import in_order
 
 
 def _members(space: Keyspace, key: bytes) -> set[bytes]:
@@ -78,7 +80,7 @@ def spop(space: Keyspace, key: bytes, *words: bytes) -> bytes | set[bytes] | Non
         raise syntax_error()
     count = non_negative(words[0]) if words else 1
     members = _members(space, key)
-    if len(members) <= SLICE_ELEMENTS:
+    if len(members) <= SLICE_ELEMENTS or set_order.IS_REPEATABLE:
         removed = set(sample(space.memory.random, members, count))
     else:
         # `sample` would copy a large set on every call. `pop` takes members in hash order, which is random enough.
@@ -178,4 +180,4 @@ def sscan(space: Keyspace, key: bytes, cursor: bytes, *words: bytes) -> tuple[by
     members = _members(space, key)
     # As in Redis, the options are not validated if the key is missing.
     options = scan_options(words if members else ())
-    return b"0", [member for member in members if options.matches(member)]
+    return b"0", [member for member in in_order(members) if options.matches(member)]

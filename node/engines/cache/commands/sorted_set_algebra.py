@@ -20,6 +20,7 @@ from tenfold.node.engines.cache.errors import error, syntax_error
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import SortedSet
 from tenfold.node.engines.cache.resp import ScoredMembers
+from tenfold.node.engines.cache.set_order import in_order
 
 # Where a request has its keys. The number is the position of `numkeys`, which the source keys follow.
 SOURCES = CountedKeys(1)
@@ -115,7 +116,7 @@ def _scores(space: Keyspace, key: bytes) -> Mapping[bytes, float]:
     """
     value = space.find(key)
     if isinstance(value, set):
-        return dict.fromkeys(value, 1.0)
+        return dict.fromkeys(in_order(value), 1.0)
     return space.find(key, SortedSet) or {}
 
 

@@ -12,6 +12,7 @@ from collections.abc import Collection, Iterable, Iterator
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.stream import GroupPart, Stream
 from tenfold.node.engines.cache.memory.values import Container, Element, ElementId, elements
+from tenfold.node.engines.cache.set_order import in_order
 
 FIRST_LIST_POSITION = 1 << 62
 """The position of the first element of a new list, which can grow in both directions."""
@@ -82,7 +83,7 @@ class ElementChanges:
         if isinstance(self.value, deque):
             yield from enumerate(self.value, self.first)
         elif isinstance(self.value, set):
-            yield from ((member, member) for member in self.value)
+            yield from ((member, member) for member in in_order(self.value))
         else:
             yield from ((element[0], element) for element in elements(self.value))
         if isinstance(self.value, Stream):
@@ -97,7 +98,7 @@ class ElementChanges:
         value = self.value
         changed = self.changed
         self.changed = set()
-        for identifier in changed:
+        for identifier in in_order(changed):
             if isinstance(value, deque):
                 is_in_list = self.first <= identifier < self.last
                 yield identifier, (value[identifier - self.first] if is_in_list else None)

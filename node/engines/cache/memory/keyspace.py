@@ -96,6 +96,7 @@ class Keyspace:
         """Free the memory of all keys, and remove this keyspace from its pool."""
         self.memory.release(self)
         self.data = {}
+        self.size_estimates = {}
         self._key_index = None
         self.expiries = {}
         self._expiring_hashes = {}

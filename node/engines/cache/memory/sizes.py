@@ -71,11 +71,11 @@ def estimate_bytes(key: bytes, value: Value, payload: int | None = None) -> int:
 class PayloadEstimate:
     """A running upper bound of `payload_bytes` for a large container, so that a change costs the same at any size."""
 
-    __slots__ = ("_error_bytes", "_length", "_payload_bytes", "_value_id")
+    __slots__ = ("_error_bytes", "_length", "_payload_bytes", "_value")
 
     def __init__(self) -> None:
-        self._value_id = 0
-        """The `id` of the container at the last update. It differs once the key holds another container."""
+        self._value: Container | None = None
+        """The container at the last update. It differs once the key holds another container."""
         self._length = 0
         """The number of elements at the last update."""
         self._payload_bytes = 0
@@ -98,9 +98,9 @@ class PayloadEstimate:
         self._error_bytes += added_bytes
         self._payload_bytes += added_bytes
         is_too_imprecise = self._error_bytes * RECOUNT_DIVISOR > self._payload_bytes + OBJECT_OVERHEAD_BYTES * length
-        if is_too_imprecise or self._value_id != id(value):
+        if is_too_imprecise or self._value is not value:
             self._payload_bytes = payload_bytes(value)
             self._error_bytes = 0
-        self._value_id = id(value)
+        self._value = value
         self._length = length
         return self._payload_bytes

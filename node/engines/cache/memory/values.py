@@ -16,6 +16,7 @@ from msgspec import MsgspecError, convert, msgpack
 
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.stream import Record, Stream, StreamCounters, StreamId
+from tenfold.node.engines.cache.set_order import in_order
 
 MAGIC = b"\0resp\0"
 """Starts every serialized value that is not a plain string."""
@@ -83,7 +84,7 @@ def elements(value: Container) -> Iterable[Element]:
     """Return a container's elements in the form that its constructor accepts."""
     if isinstance(value, ExpiringHash):
         return map(value.element, value)
-    return value.items() if isinstance(value, dict) else value
+    return value.items() if isinstance(value, dict) else in_order(value)
 
 
 def from_elements(type_name: str, content: Iterable[Element]) -> Any:

@@ -1,11 +1,14 @@
 """The production cache and Tenfold's own cache client, in the simulator."""
 
 import asyncio
+from itertools import islice
 
 import pytest
 
 from tenfold.chaos.selftest.checkers.situations import count_situations
+from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
 from tenfold.chaos.selftest.sim.run import Options, Run
+from tests.chaos.selftest.sim.seeds import find_bug
 
 
 def test_a_short_run_evicts_writes_back_and_exercises_every_guarantee():
@@ -24,7 +27,10 @@ async def use_time_randomness_and_scripts(cache, db):
     assert await cache.get("short", db=db) is None
     assert await cache.load("loaded", lambda: "value", db=db) == b"value"
     await cache.run("EVAL", "for i = 1, 99 do redis.call('HSET', KEYS[1], i, i) end", "1", "hash", db=db)
-    commands = ("HRANDFIELD hash 5", "TIME", "XADD stream * field 1", "RANDOMKEY", "CLIENT ID")
+    members = [f"{number:03}" for number in range(99)]
+    await cache.run("SADD", "set", *members, db=db)
+    assert await cache.run("SMEMBERS", "set", db=db) == [*map(str.encode, members)], "whatever the hashes are"
+    commands = ("SPOP set 3", "HRANDFIELD hash 5", "TIME", "XADD stream * field 1", "RANDOMKEY", "CLIENT ID")
     return [await cache.run(*command.split(), db=db) for command in commands]
 
 
@@ -46,3 +52,13 @@ def test_time_randomness_and_scripts_follow_the_seed():
         return replies, result.trace_hash
 
     assert simulate() == simulate()
+
+
+@pytest.mark.long
+def test_seeds_find_a_missed_invalidation():
+    find_bug("cache-invalidation-race", 4.0, range(1, 33), because="although")
+
+
+@pytest.mark.extended
+def test_seeds_find_values_that_return():
+    find_bug("cache-values-return", 30.0, islice(seeds_in_search_order("old leaders"), 60), because="none/")

@@ -15,6 +15,7 @@ from tenfold.chaos.selftest.sim.runtime.sockets import SimListener
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.types import DEFAULTS_NEWEST
+from tenfold.node.engines.cache import set_order
 from tenfold.node.engines.cache.scripting import runner
 from tenfold.node.engines.cache.sharding import shard_state
 from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S
@@ -24,12 +25,13 @@ from tenfold.node.protocols.redis.endpoint import RedisServer
 from tenfold.node.transport.detours import Detours
 
 CACHE_PATCHES = (
+    Patch(set_order, "IS_REPEATABLE", True),
     Patch(runner, "INLINE_S", 3600.0),  # The loop blocks while a script's thread runs, so their order is fixed.
     Patch(shard_state, "PAGE_BYTES", 1024),  # A handover takes several pages, between which it can fail.
 )
 """A run that has a `CacheSidecar` must apply these."""
-KEEPS_RETIRED_S = (0.05, DEADLINE_S)
-"""Each process draws one of these. With the first, a short outage outlasts a former leader's keys."""
+KEEPS_RETIRED_S = (0.0, 0.0, DEADLINE_S, 6 * DEADLINE_S)
+"""Each process draws one of these. With 0, a short outage outlasts a former leader's keys, as a long one does."""
 
 
 class CacheSidecar(Sidecar):
