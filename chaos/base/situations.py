@@ -1,4 +1,4 @@
-"""The situations that put a node's recovery to the test. Faults are aimed at them, and a run counts them."""
+"""The situations that put a node's recovery or its background work to the test. A run counts them."""
 
 from enum import StrEnum
 
@@ -17,3 +17,8 @@ class Situation(StrEnum):
     CACHE_EVICTION = "cache_evictions"
     CACHE_WRITE_BACK = "cache_write_backs"
     IDLE_FAULT = "faults_while_idle"
+    KEY_SWEEP = "key_sweeps"
+    LEASE_EXPIRED = "leases_expired"
+    QUEUE_RETENTION = "queue_retentions"
+    STREAM_RETENTION = "stream_retentions"
+    STREAM_COMPACTION = "stream_compactions"

@@ -33,6 +33,7 @@ from tenfold.chaos.selftest.verdict import (
     guarantees_of,
     probes_by_workload,
     unmet_requirements,
+    workload_names,
 )
 
 GROUPS = "groups"
@@ -142,7 +143,7 @@ def _combine_groups(header: Header, path: Path, checks: dict[str, CheckResult]) 
     violations = [f"{line} (group {name})" for name, check in checks.items() for line in check.violations]
     undecided = [f"{line} (group {name})" for name, check in checks.items() for line in check.undecided]
     undecided += [f"the group {name} did not run" for name in header.options[GROUPS] if name not in checks]
-    undecided += unmet_requirements(guarantees, header.options.get("require", ()))
+    undecided += unmet_requirements(guarantees, header.options.get("require", ()), workload_names(header))
     result = msgspec.structs.replace(
         combine_results(results),
         verdict=verdict_for(violations, undecided),

@@ -10,6 +10,7 @@ rolling restarts caused no errors.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -107,7 +108,9 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
     timeline = find_timed_faults(history, entries)
     undecided += describe_ineffective(entries, timeline).values()
     undecided += unexplained_errors(history)
-    undecided += unmet_requirements(check.guarantees, history.header.options.get("require", ()))
+    undecided += unmet_requirements(
+        check.guarantees, history.header.options.get("require", ()), workload_names(history.header)
+    )
     verdict = worst_verdict([check.result.verdict, verdict_for(violations, undecided)])
     return replace(
         check,
@@ -166,9 +169,13 @@ def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
     return {name: [probe for probe, owner in owners.items() if owner == name] for name in workloads}
 
 
-def unmet_requirements(rows: Iterable[Assessment], required: Collection[str]) -> list[str]:
+def unmet_requirements(
+    rows: Iterable[Assessment], required: Collection[str], workloads: Iterable[str] = ()
+) -> list[str]:
     """Return a line for each guarantee that `--require` names, and that neither held nor was violated."""
     unproven = (GuaranteeResult.NOT_EXERCISED, GuaranteeResult.UNDECIDED)
+    only_by_name = {name for name, guarantee in guarantees_of(workloads).items() if not guarantee.is_in_all}
+    rows = (row for row in rows if row.name in required or row.name not in only_by_name)
     return [
         f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"
         for row in rows
@@ -297,6 +304,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         witnesses=witnesses,
         lost_writes=[write for check in checks.values() for write in check.lost_writes],
         guarantees=list(assessments_by_name.values()),
+        situations=sum((Counter(check.situations) for check in checks.values()), Counter()),
     )
 
 

@@ -94,7 +94,7 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
         rows = [msgspec.structs.replace(row, evidence="the history has no observations of the nodes") for row in rows]
     if violations or not_compared:
         check = check.with_findings(violations, not_compared, lost=0)
-    situations = count_situations(history)
+    situations = {name: count + check.situations.get(name, 0) for name, count in count_situations(history).items()}
     return replace(
         check,
         guarantees=[*check.guarantees, *rows],

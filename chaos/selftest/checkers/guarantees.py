@@ -76,6 +76,8 @@ class Guarantee(NamedTuple):
     """A value of `--faults` with which a run of 15 s has the occasion, and catches that bug."""
     service: str = ""
     """Replaces the workload in the full name, if the guarantee is the same for all workloads of a service."""
+    is_in_all: bool = True
+    """False if `--require all` leaves it out, because runs and histories of earlier releases must keep passing."""
 
     def full_name(self, workload: str) -> str:
         return f"{self.service or workload}-{self.name}"

@@ -21,6 +21,14 @@ LABELS = {
     Situation.CACHE_WRITE_BACK: "cache write-backs",
     Situation.IDLE_FAULT: "faults while idle",
 }
+BACKGROUND_LABELS = {
+    Situation.KEY_SWEEP: "sweeps of expired keys",
+    Situation.LEASE_EXPIRED: "expiries of leases",
+    Situation.QUEUE_RETENTION: "queue retentions",
+    Situation.STREAM_RETENTION: "stream retentions",
+    Situation.STREAM_COMPACTION: "stream compactions",
+}
+"""These are counted but not drawn, because they go on all the time."""
 ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)
 
 
@@ -40,4 +48,5 @@ def count_situations(history: History) -> dict[Situation, int]:
 
 
 def situation_figures(counts: Mapping[Situation, int]) -> list[tuple[str, object]]:
-    return [(LABELS[situation], count) for situation, count in counts.items() if count or situation in ALWAYS_SHOWN]
+    labels = LABELS | BACKGROUND_LABELS
+    return [(labels[situation], count) for situation, count in counts.items() if count or situation in ALWAYS_SHOWN]

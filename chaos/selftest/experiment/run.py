@@ -260,6 +260,8 @@ class _Experiment:
         """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""
         options = self._options
         probes = [probe for group in probes_by_workload(options.workloads).values() for probe in group]
+        # With the shipped limits, a run would have to wait for background work.
+        probes = [probe for probe in probes if options.small_limits or not probe.background]
         if not probes:
             return None
         if options.is_crowded:  # On a saturated host, most probes miss their occasion.
@@ -268,7 +270,7 @@ class _Experiment:
                 recorder.record(PROBE, "info", probe.name, note=advice)
             return None
         if options.timeline and not options.faults:  # This is shown if the timeline gives a probe no occasion.
-            for probe in probes:
+            for probe in (probe for probe in probes if not probe.background):
                 advice = f"needs a staged failover; add `faults: [{probe.guarantee.faults}]`"
                 recorder.record(PROBE, "info", probe.name, note=advice)
         new_client = partial(create_client, self._cluster, deadline_s=CALL_DEADLINE_S)

@@ -119,3 +119,8 @@ def test_a_node_that_would_outlive_its_parent_refuses_a_planted_bug(tmp_path):
 )
 def test_only_an_outage_excuses_the_error_of_a_probe(code, message, is_excused):
     assert is_outage(TenfoldError(code, message)) == is_excused
+
+
+def test_background_work_is_required_only_by_its_name(check):
+    staged = [("ok", probe.name, {}) for probe in probes_by_workload(["kv"])["kv"] if not probe.background]
+    assert [check("--require", name, probes=staged)[0] for name in ("all", "kv-swept")] == [0, 2]

@@ -1,4 +1,4 @@
-"""Planted bugs of deletes and abandoned writes, which the `kv` workload has on real processes."""
+"""Planted bugs of deletes, expiry and abandoned writes, which the `kv` workload has on real processes."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from tenfold.client.kv import Kv
 from tenfold.client.kv.results import BatchResult
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import View
-from tenfold.node.engines.kv.machine import KvMachine
+from tenfold.node.engines.kv.machine import _EXPIRY_PREFIX, KvMachine, _expiry_key
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.kv_pb2 import KvOp, KvOpResult
 
 ORIGINAL_APPLY_OP = KvMachine._apply_op
+ORIGINAL_PULSE = KvMachine.pulse
 ORIGINAL_WRITE = Kv._write
 
 
@@ -34,6 +35,14 @@ async def abandoned_writes_count_as_failed(
         return await ORIGINAL_WRITE(kv, op, if_fence, deadline_s)
     except asyncio.CancelledError:
         raise TenfoldError(Code.DEADLINE_PASSED) from None
+
+
+@plant(KvMachine, "pulse", simulated=False)
+def sweeps_stop_after_one_entry(machine: KvMachine, stamp: Stamp, view: View) -> None:
+    """The expired keys that do not fit into one log entry are never deleted."""
+    ORIGINAL_PULSE(machine, stamp, view)
+    for expiry_key, _ in list(view.scan(_EXPIRY_PREFIX, _expiry_key(stamp.time_ms + 1))):
+        view.delete(expiry_key)
 
 
 BUGS = collect_bugs(vars())

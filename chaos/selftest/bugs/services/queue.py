@@ -122,4 +122,15 @@ def late_acks_write_results(store: Store, op: TxnOp, now_ms: int, database: Data
     return _run_modified(store, op, queue_op, now_ms, database)
 
 
+@plant(Store, "run", workload="queue", simulated=False)
+def queues_expire_early(store: Store, op: TxnOp, now_ms: int, database: Database) -> bytes:
+    """A queue's retention is taken for microseconds."""
+    queue_op = QueueOp.FromString(op.body)
+    if queue_op.kind == QueueOp.SET:
+        settings = QueueSettings.FromString(queue_op.about)
+        settings.kept_ms //= 1000
+        queue_op.about = settings.SerializeToString()
+    return _run_modified(store, op, queue_op, now_ms, database)
+
+
 BUGS = collect_bugs(vars())

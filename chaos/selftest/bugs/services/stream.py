@@ -18,16 +18,20 @@ from tenfold.client.stream import Stream
 from tenfold.cluster.formats.record_batches import HEADER, Record, read_header
 from tenfold.cluster.ports import View
 from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.stream import partition as partitions
+from tenfold.node.engines.stream.compaction import CompactionConfig
 from tenfold.node.engines.stream.machine import StreamMachine
 from tenfold.node.engines.stream.store import Store
 from tenfold.node.replication.state_machine.interface import Stamp
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupResult
-from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult, StreamPartition, StreamSettings
 
 M = TypeVar("M", bound=Message)
 
 ORIGINAL_READ = Stream.read
 ORIGINAL_APPLY_OP = StreamMachine._apply_op
+ORIGINAL_RETENTION_LIMITS = partitions.retention_limits
+ORIGINAL_COMPACTION_CONFIG = CompactionConfig.from_settings
 ORIGINAL_BEAT = Store.beat
 ORIGINAL_COMMIT = Store.commit
 ORIGINAL_COMMIT_OFFSET = Store._commit_offset
@@ -113,6 +117,19 @@ async def streams_read_backwards(stream: Stream, *arguments: Any, **options: Any
 @plant(Store, "_write_rows", workload="stream", simulated=False)
 def windows_lose_their_rows(store: Store, part: GroupPart, call: CallContext) -> None:
     """A worker's offset is committed without the state of its windows."""
+
+
+@plant(partitions, "retention_limits", workload="stream", simulated=False)
+def retention_halves_its_limits(row: StreamPartition) -> partitions.RetentionLimits | None:
+    """Records are deleted at half of a topic's age and size."""
+    limits = ORIGINAL_RETENTION_LIMITS(row)
+    return limits and limits._replace(age_ms=limits.age_ms // 2, size_bytes=limits.size_bytes // 2)
+
+
+@plant(CompactionConfig, "from_settings", workload="stream", simulated=False)
+def compaction_drops_tombstones(settings: StreamSettings) -> CompactionConfig:
+    """A tombstone is deleted at once, so a consumer that is behind keeps the deleted key."""
+    return ORIGINAL_COMPACTION_CONFIG(settings)._replace(tombstone_ms=0)
 
 
 BUGS = collect_bugs(vars())

@@ -12,6 +12,7 @@ from functools import partial
 
 from tenfold.chaos.selftest.checkers import register
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.workloads.kv.background import BACKGROUND_PROBES
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES, CLOCK_RATIO, TIMING_SLACK_S
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
@@ -238,4 +239,5 @@ PROBES = (
     Probe(ATOMIC, write_pairs, "no pair of keys was half written"),
     Probe(EXPIRES, expire_keys, "keys expired, and none early"),
     Probe(WATCHED, watch_through_failover, "an open and a resumed watch saw each change once"),
+    *BACKGROUND_PROBES,
 )

@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
@@ -131,6 +132,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
         page_sections=partial(draw_locks, findings, history),
         witnesses=lambda: [*witnesses, *(witness._replace(guarantee=FENCED.name) for witness in registers.witnesses())],
         guarantees=_assess(findings, [*witnesses, *register_violations], questions),
+        situations={Situation.LEASE_EXPIRED: len(findings.expiries)},
     )
 
 

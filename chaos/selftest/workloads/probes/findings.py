@@ -18,6 +18,7 @@ import msgspec
 from tenfold.chaos.base.report.clock import shown_s
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.occasions import NodeFaults
 from tenfold.chaos.selftest.checkers.register import LINEARIZABLE
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import Event, History
@@ -34,8 +35,11 @@ def add_probe_findings(check: CheckResult, history: History, probes: Sequence[Pr
     violations: list[Witness] = []
     undecided: list[str] = []
     lost = 0
+    first_fault_ns = NodeFaults(history).first_ns
     for probe in probes:
         events = [event for event in history.probes if event.f == probe.name]
+        if probe.background:
+            events = [event for event in events if event.type != "ok" or event.time > first_fault_ns]
         failures = [event for event in events if event.type == "fail"]
         questions = [event.note or "" for event in events if event.error]
         violations += [
@@ -64,7 +68,8 @@ def _assess(
     trials = sum(event.type == "ok" for event in events)
     obstacles = [event.note or "" for event in events if event.type == "info"]
     advice = obstacles[-1] if obstacles else probe.guarantee.advice
-    evidence = f"{probe.observation}, in {format_count(trials, 'failover')}"
+    noun = "trial" if probe.background else "failover"
+    evidence = f"{probe.observation}, in {format_count(trials, noun)}"
     return probe.guarantee._replace(name=probe.name, advice=advice).assess(trials, evidence, violations, questions)
 
 

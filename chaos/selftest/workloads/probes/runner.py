@@ -1,13 +1,15 @@
-"""Starts a trial of every probe for each staged failover, and records how the trials end."""
+"""Starts a trial of every probe for each staged failover, repeats the background probes, and records the results."""
 
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 from collections.abc import Callable, Collection, Sequence
+from random import Random
 
 from tenfold.chaos.nemesis.failover import Failover
-from tenfold.chaos.selftest.history import PROBE, EventType, Json, Recorder
+from tenfold.chaos.selftest.history import CLUSTER, PROBE, EventType, Json, Recorder
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
 from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated
@@ -18,6 +20,7 @@ from tenfold.cluster.ring.ring import shard_of
 CALL_DEADLINE_S = 60.0
 """The deadline of a probe's requests. One whose reply is withheld must outlast all steps of a failover."""
 TRIAL_TIMEOUT_S = 150.0
+BACKGROUND_PAUSE_S = 1.0
 REDIS_OUTAGE = re.compile(r"\b(CLUSTERDOWN|TRYAGAIN|LOADING)\b")
 """The client reports every error reply of Redis with the same code, so only the text shows an outage."""
 
@@ -43,7 +46,12 @@ class ProbeRunner(BaseWorkload):
         faults: Collection[str],
     ) -> None:
         super().__init__(recorder)
-        self._probes = [probe for probe in probes if probe.unless_fault not in faults]
+        promised = [probe for probe in probes if probe.unless_fault not in faults]
+        self._probes = [probe for probe in promised if not probe.background]
+        self._background_probes = [probe for probe in promised if probe.background]
+        self._shards = shards
+        self._trial_numbers = itertools.count(1)
+        self._background_trials: dict[Probe, asyncio.Task[None]] = {}
         self._exercised: set[Probe] = set()
         self._violated: set[Probe] = set()
         self._create_client = create_client
@@ -67,12 +75,16 @@ class ProbeRunner(BaseWorkload):
                 probe.needs_crash and failover.is_clean
             )
             if shard in failover.shards and not lacks_its_fault and probe not in self._violated:
-                prefix = f"probe-{self._seed}-{len(self._trials)}"
-                asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
-                calls = CallRecorder(self.recorder, len(self._trials) + 1)
-                trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed, calls)
-                self._trials.append(start_task(self._run_trial(probe, trial, shard), probe.name))
+                self._trials.append(self._start_trial(probe, failover, shard))
         await failover.prepared.wait()
+
+    def _start_trial(self, probe: Probe, failover: Failover, shard: int) -> asyncio.Task[None]:
+        number = next(self._trial_numbers)
+        prefix = f"probe-{self._seed}-{number - 1}"
+        asks_deposed = failover.is_pause and (probe.asks_deposed or probe.may_ask_deposed)
+        calls = CallRecorder(self.recorder, number)
+        trial = Trial(self._create_client(), failover, shard, prefix, self._faults, asks_deposed, calls)
+        return start_task(self._run_trial(probe, trial, shard), probe.name)
 
     async def have_missed(self, *, is_pause: bool) -> bool:
         """Wait for the running probes, and return whether one that suits such a fault has had no occasion yet."""
@@ -109,25 +121,46 @@ class ProbeRunner(BaseWorkload):
             record("info", note=note, error=None if is_outage(error) else error.code.name)
         else:
             record("ok")
+            if probe.background:
+                self.recorder.record(CLUSTER, "info", probe.background, shard=shard, note=probe.observation)
         finally:
             trial.leave()
 
     async def run(self) -> None:
-        await self.stopping.wait()
+        for turn in itertools.count():
+            if not self.quiet:
+                self._repeat_background_probes(turn)
+            if await self.wait_for_stop(BACKGROUND_PAUSE_S):
+                break
         for failover in self._failovers:  # A run that ends early leaves its last failover unfinished.
             failover.end(moved_shards=())
             failover.resumed.set()
 
+    def _repeat_background_probes(self, turn: int) -> None:
+        """Start each one whose last trial has ended, in a random shard."""
+        rng = Random(f"{self._seed}/{turn}")
+        for probe in self._background_probes:
+            if last := self._background_trials.get(probe):
+                if not last.done() or probe in self._violated:
+                    continue
+                last.result()
+            shard = rng.randint(1, self._shards)
+            self._background_trials[probe] = self._start_trial(probe, Failover("", [shard]), shard)
+
+    @property
+    def _all_trials(self) -> list[asyncio.Task[None]]:
+        return [*self._trials, *self._background_trials.values()]
+
     async def become_idle(self) -> bool:
         self.quiet = True
-        for trial in self._trials:
+        for trial in self._all_trials:
             await asyncio.shield(trial)
         return False  # The probes alone are no idle service.
 
     async def read_back(self) -> None:
-        await asyncio.gather(*self._trials)
+        await asyncio.gather(*self._all_trials)
 
     async def close(self) -> None:
-        for trial in self._trials:
+        for trial in self._all_trials:
             trial.cancel()
-        await asyncio.gather(*self._trials, return_exceptions=True)
+        await asyncio.gather(*self._all_trials, return_exceptions=True)

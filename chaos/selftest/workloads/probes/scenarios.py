@@ -30,6 +30,7 @@ WRITE_PAUSE_S = 0.02
 Write = Callable[[str], Awaitable[object]]
 
 ADD_FAILOVERS = "add --faults kill, with at least three replicas"
+USE_SMALL_LIMITS = "use --faults kill on a temporary cluster, without --shipped-limits or --no-sync"
 ADD_PAUSES = "add --faults pause, with at least three replicas"
 
 
@@ -40,6 +41,18 @@ async def eventually(has_happened: Callable[[], Awaitable[bool]], problem: str) 
             return
         await asyncio.sleep(POLL_S)
     raise Violated(f"{problem}, after {POLLS_MAX} answers over at least {POLLS_MAX * POLL_S:g} s")
+
+
+async def observe_timer(
+    trial: Trial, subject: str, seconds: float, started_at: float, has_ended: Callable[[], Awaitable[bool]]
+) -> None:
+    """Wait for the end of a timer that was requested at `started_at`. Raises Violated if it is early or never comes."""
+    # A clock that is not skewed on purpose differs from this process's only by the adjustments of NTP.
+    clock_ratio = CLOCK_RATIO if "clock" in trial.faults else 0.99
+    await eventually(has_ended, f"{subject} had not ended")
+    elapsed_s = time.monotonic() - started_at
+    if elapsed_s < clock_ratio * seconds - TIMING_SLACK_S:
+        raise Violated(f"{subject} ended within {elapsed_s:.2f} s")
 
 
 async def check_timers(
@@ -53,14 +66,11 @@ async def check_timers(
     One timer ends around the failover, and one must outlast it. The outage could hide that the first ended early, so a
     third runs under the new leader.
     """
-    # A clock that is not skewed on purpose differs from this process's only by the adjustments of NTP.
-    clock_ratio = CLOCK_RATIO if "clock" in trial.faults else 0.99
 
     async def observe(name: str, seconds: float, started_at: float) -> None:
-        await eventually(lambda: has_ended(name), f"the {noun} of {seconds:g} s of {name} had not ended")
-        elapsed_s = time.monotonic() - started_at
-        if elapsed_s < clock_ratio * seconds - TIMING_SLACK_S:
-            raise Violated(f"the {noun} of {seconds:g} s of {name} ended within {elapsed_s:.2f} s")
+        await observe_timer(
+            trial, f"the {noun} of {seconds:g} s of {name}", seconds, started_at, lambda: has_ended(name)
+        )
 
     endless, spanning, short = (trial.new_name() for _ in range(3))
     await start(endless, ENDLESS_S)

@@ -13,6 +13,7 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any, NamedTuple, TypeVar
 
+from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
@@ -68,6 +69,8 @@ class Probe(NamedTuple):
     """Selects the shard, if the probe's data cannot be placed in any shard."""
     unless_fault: str = ""
     """A kind of fault under which the guarantee is not promised."""
+    background: Situation | None = None
+    """The background work that a successful trial has seen. Such a probe stages no failover, and repeats instead."""
 
     @property
     def name(self) -> str:

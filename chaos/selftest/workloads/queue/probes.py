@@ -10,6 +10,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ENDLESS_S
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
+from tenfold.chaos.selftest.workloads.queue.background import BACKGROUND_PROBES
 from tenfold.client.queue.operations import Message
 
 MAX_RECEIVES = 2
@@ -66,7 +67,7 @@ MOVED_ONCE = queue_guarantee(
     bug="queues-lose-dead-letters",
 )
 NOT_CHECKED = (
-    "A queue keeps its `retention`, `backoff` and `max_length`, and a queue with several partitions loses nothing.",
+    "A queue keeps its `backoff` and `max_length`, and a queue with several partitions loses nothing.",
     "`consume` keeps a message hidden for as long as the program works on it.",
 )
 
@@ -236,4 +237,5 @@ PROBES = (
     Probe(RESULT_ONCE, acknowledge_with_results, "only the timely worker's result was written, once"),
     Probe(PRIORITY, order_by_priority, "waiting messages kept their priorities"),
     Probe(MOVED_ONCE, move_dead_letter, "a message moved to the dead-letter queue and back"),
+    *BACKGROUND_PROBES,
 )

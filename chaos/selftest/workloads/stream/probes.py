@@ -12,6 +12,7 @@ from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, Violated, expect
+from tenfold.chaos.selftest.workloads.stream.background import BACKGROUND_PROBES
 from tenfold.client.stream.topics import GroupStoreClient
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.errors import Code, TenfoldError
@@ -50,10 +51,7 @@ WINDOWS = stream_guarantee(
     "One worker counts before a failover, and another continues its open windows after it.",
     bug="windows-lose-their-rows",
 )
-NOT_CHECKED = (
-    "Retention and compaction delete only what their settings allow.",
-    "A takeover from a silent member repeats at most its last half second of records.",
-)
+NOT_CHECKED = ("A takeover from a silent member repeats at most its last half second of records.",)
 RECORDS = 6
 SESSION_TIMEOUT_S = 5.0
 IDLE_S = 0.3
@@ -193,4 +191,5 @@ PROBES = (
     Probe(OFFSETS, resume_group, "a new member continued at the committed offset"),
     Probe(AT_LEAST_ONCE, leave_record_unfinished, "an unfinished record was delivered again"),
     Probe(WINDOWS, continue_windows, "a second worker completed the windows with the exact count"),
+    *BACKGROUND_PROBES,
 )
