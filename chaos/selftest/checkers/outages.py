@@ -28,12 +28,12 @@ LONG_OUTAGE_MS = 500
 """The reports list the parts that were unavailable for at least this long."""
 RETRY_NS_MAX = 1_000_000_000
 """After a failed request, a client that sends no other for this long has stopped waiting."""
-NOT_REQUESTS = frozenset({"believe", "lost", "resend", "serve", "run", "socket"})
+NOT_REQUESTS = frozenset({"believe", "lost", "resend", "serve", "run", "deliver", "socket"})
 """The operations that are not requests to the cluster, and so have no latency.
 
 In the lock workload, a client relies on its lock (`believe`), has lost it (`lost`), or sends a pending acquire again
-(`resend`). In other workloads, a backend handles a request (`serve`), a worker runs a job (`run`), or a WebSocket stays
-open (`socket`).
+(`resend`). In other workloads, a backend handles a request (`serve`), a worker runs a job (`run`) or waits for one
+(`deliver`), or a WebSocket stays open (`socket`).
 """
 
 

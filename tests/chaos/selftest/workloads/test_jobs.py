@@ -130,3 +130,17 @@ def test_little_activity_gives_low_confidence(operations, reason):
         "ok",
         True,
     ) and reason in judgement.low_confidence_reasons
+
+
+@pytest.mark.parametrize(
+    ("outcome", "entries", "asked_s", "verdict"),
+    [
+        ("ok", "q/0-1 q/1-0", 6, "violation"),
+        ("info", "q/1-0", 6, "ok"),
+        ("ok", "q/1-0", 4.5, "ok"),
+        ("ok", "q/2-0", 6, "ok"),
+    ],
+)
+def test_an_acknowledged_entry_is_never_delivered_again(outcome, entries, asked_s, verdict):
+    calls = operation("ack", "q", "q/1-0", 4, 5, outcome), operation("deliver", "workers", entries, asked_s, 7)
+    assert checked([*good_operations(), *calls]).result.verdict == verdict

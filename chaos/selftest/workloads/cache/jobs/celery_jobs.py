@@ -78,7 +78,7 @@ class CeleryJobs:
         """Count the unacknowledged messages. Celery keeps those of all queues in one hash."""
         return int(self._redis.hlen(redis_transport.Channel.unacked_key))
 
-    def recover(self, queue: str) -> None:
+    def recover(self, queue: str, journal: Journal) -> None:
         """Requeue the messages whose visibility timeout has passed, as a worker does periodically."""
         with self._app.connection_for_write() as connection:
             # By default, kombu acts only on every tenth call, and then restores at most ten messages.

@@ -8,6 +8,8 @@ Operations of the history, with the queue or lock as the key and the job ID or l
 enqueue   a producer's call; `ok` is the acknowledgement
 receive   a Celery worker registers a popped message as unacknowledged
 run       a worker executes the job
+deliver   a consumer group hands out stream entries, which the value lists as QUEUE/ID
+ack       a worker acknowledges one of those
 drain     the final check of a queue, after recovery; `found` if it still holds jobs
 acquire   one attempt at a lock with a timeout of `lock.ttl_ms`; `held` if it was granted
 owned     the holder asks whether it still has the lock; `held` if so
@@ -53,7 +55,14 @@ EXCLUSIVE = Guarantee(
     "A lock is granted during or after a fault.",
     ADD_KILLS,
 )
-GUARANTEES = (DURABLE, EXCLUSIVE)
+NOT_REPEATED = Guarantee(
+    "not-repeated",
+    "A consumer group never delivers a job's entry again after a worker has acknowledged it.",
+    "An entry is acknowledged before a fault, and all pending entries are claimed after healing.",
+    ADD_KILLS,
+    is_in_all=False,
+)
+GUARANTEES = (DURABLE, EXCLUSIVE, NOT_REPEATED)
 
 
 class JobsResult(Result):
@@ -100,12 +109,17 @@ def check(history: History, path: Path) -> CheckResult:
     undecided += [f"no job was acknowledged on {queue}" for queue in QUEUES if not jobs_per_queue[queue]]
     violations = breaking(EXCLUSIVE, overlaps, _find_vanished_locks(holds, operations))
     violations += breaking(DURABLE, lost, _find_phantom_jobs(operations))
+    acks = [ack for ack in operations["ack"] if ack.type == "ok"]
+    violations += breaking(NOT_REPEATED, _find_repeated_entries(acks, operations["deliver"]))
     faults = NodeFaults(history)
+    drained = {drain.key for drain in operations["drain"] if drain.type == "ok" and not drain.found}
+    finished = faults.count_before(ack for ack in acks if ack.key in drained)
     jobs = faults.count_before(acknowledged)
     grants = faults.count_after(hold.acquire for hold in holds)
     guarantees = [
         DURABLE.assess(jobs, f"{jobs:,} jobs ran despite {faults}", violations, undecided),
         EXCLUSIVE.assess(grants, f"{grants:,} holds during and after faults had no overlap", violations),
+        NOT_REPEATED.assess(finished, f"{finished:,} entries stayed acknowledged despite {faults}", violations),
     ]
     if not holds:
         undecided.append("no lock was granted")
@@ -176,6 +190,19 @@ def _find_phantom_jobs(operations: Operations) -> Iterator[Witness]:
     for run in operations["run"]:
         if run.value not in enqueued:
             yield Witness(f"job {run.value} ran at {_format_seconds(run.invoked_ns)} and was never enqueued", [run])
+
+
+def _find_repeated_entries(acks: Sequence[Operation], deliveries: Sequence[Operation]) -> Iterator[Witness]:
+    """Report entries that a request got after their acknowledgement.
+
+    Jobs cannot be judged by their own IDs: a library that resends an enqueue stores the job twice, with any Redis.
+    """
+    first_acks = {ack.value: ack for ack in reversed(acks)}
+    for delivery in deliveries:
+        for entry in (delivery.value or "").split():
+            if (ack := first_acks.get(entry)) and ack.done_ns < delivery.invoked_ns:
+                text = f"entry {entry} was acknowledged at {_format_seconds(ack.done_ns)}"
+                yield Witness(f"{text} and delivered again at {_format_seconds(delivery.done_ns)}", [ack, delivery])
 
 
 def _reconstruct_holds(operations: Operations) -> list[Hold]:

@@ -76,7 +76,7 @@ class Library(Protocol):
         """Count the jobs that a worker took and did not finish."""
         ...
 
-    def recover(self, queue: str) -> None:
+    def recover(self, queue: str, journal: Journal) -> None:
         """Requeue the jobs that are in flight."""
         ...
 
@@ -130,7 +130,7 @@ def drain(libraries: Mapping[str, Library], journal: Journal) -> None:
     leftovers: dict[str, int] = {}
     while time.monotonic() < last_busy_at + QUIET_S:
         previous = leftovers
-        leftovers = {queue: _recover_if_idle(library, queue, previous) for queue, library in libraries.items()}
+        leftovers = {queue: _recover_if_idle(library, queue, previous, journal) for queue, library in libraries.items()}
         if any(leftovers.values()):
             last_busy_at = time.monotonic()
             if last_busy_at > deadline:
@@ -141,7 +141,7 @@ def drain(libraries: Mapping[str, Library], journal: Journal) -> None:
             reply["found"] = leftover > 0
 
 
-def _recover_if_idle(library: Library, queue: str, previous: Mapping[str, int]) -> int:
+def _recover_if_idle(library: Library, queue: str, previous: Mapping[str, int], journal: Journal) -> int:
     """Requeue the jobs in flight if the queue has stopped making progress. Return the number of unfinished jobs.
 
     `previous` has that number from the last poll, by queue. A queue has stopped making progress if the number is
@@ -151,7 +151,7 @@ def _recover_if_idle(library: Library, queue: str, previous: Mapping[str, int]) 
     unfinished = queued + library.count_in_flight(queue)
     are_all_in_flight = unfinished > 0 and queued == 0
     if are_all_in_flight and unfinished == previous.get(queue):
-        library.recover(queue)
+        library.recover(queue, journal)
     return unfinished
 
 

@@ -63,7 +63,7 @@ class RqJobs:
         registered = sum(len(registry.get_job_ids(cleanup=False)) for registry in registries)
         return registered + len(rq_queue.intermediate_queue.get_job_ids())
 
-    def recover(self, queue: str) -> None:
+    def recover(self, queue: str, journal: Journal) -> None:
         """Requeue abandoned, stuck and failed jobs with rq's own maintenance, without waiting for its timeouts."""
         rq_queue = self._queue(queue)
         started = rq_queue.started_job_registry

@@ -64,13 +64,25 @@ class StreamJobs:
         consumer = f"worker-{os.getpid()}"
         on_ready()
         while True:
+            for queue, entries in self._read(queues, consumer, journal):
+                for entry_id, fields in entries:
+                    journal.run_job(queue.decode(), fields[b"job"].decode())
+                    self._acknowledge(queue.decode(), entry_id, journal)
+
+    def _read(self, queues: Sequence[str], consumer: str, journal: Journal) -> list[tuple[bytes, list[Entry]]]:
+        with journal.operation("deliver", GROUP) as completion:
             reply = self._redis.xreadgroup(
                 GROUP, consumer, dict.fromkeys(queues, NEW_ENTRIES), count=ENTRIES_PER_READ, block=BLOCK_MS
             )
-            for queue, entries in cast("list[tuple[bytes, list[Entry]]]", reply):
-                for entry_id, fields in entries:
-                    journal.run_job(queue.decode(), fields[b"job"].decode())
-                    self._redis.xack(queue, GROUP, entry_id)
+            streams = cast("list[tuple[bytes, list[Entry]]]", reply)
+            completion["value"] = " ".join(
+                _name(queue.decode(), entry_id) for queue, entries in streams for entry_id, _ in entries
+            )
+        return streams
+
+    def _acknowledge(self, queue: str, entry_id: bytes, journal: Journal) -> None:
+        with journal.operation("ack", queue, value=_name(queue, entry_id)):
+            self._redis.xack(queue, GROUP, entry_id)
 
     def count_queued(self, queue: str) -> int:
         return self._describe_group(queue)["lag"]
@@ -78,15 +90,21 @@ class StreamJobs:
     def count_in_flight(self, queue: str) -> int:
         return self._describe_group(queue)["pending"]
 
-    def recover(self, queue: str) -> None:
+    def recover(self, queue: str, journal: Journal) -> None:
         """Claim the pending entries and enqueue their jobs again."""
-        reply = self._redis.xautoclaim(queue, GROUP, consumername="recovery", min_idle_time=0)
-        _, entries, _ = cast("tuple[bytes, list[Entry], object]", reply)
+        with journal.operation("deliver", GROUP) as completion:
+            reply = self._redis.xautoclaim(queue, GROUP, consumername="recovery", min_idle_time=0)
+            _, entries, _ = cast("tuple[bytes, list[Entry], object]", reply)
+            completion["value"] = " ".join(_name(queue, entry_id) for entry_id, _ in entries)
         for entry_id, fields in entries:
             self.enqueue(queue, fields[b"job"].decode())
-            self._redis.xack(queue, GROUP, entry_id)
+            self._acknowledge(queue, entry_id, journal)
 
     def _describe_group(self, queue: str) -> dict[str, int]:
         """Return XINFO GROUPS for the only group. `lag` counts undelivered entries, `pending` unacknowledged ones."""
         (group,) = cast("list[dict[str, int]]", self._redis.xinfo_groups(queue))
         return group
+
+
+def _name(queue: str, entry_id: bytes) -> str:
+    return f"{queue}/{entry_id.decode()}"
