@@ -2,8 +2,10 @@
 
 import json
 import signal
+import time
 from collections import defaultdict
 
+import psutil
 import pytest
 
 from docs.generate.guarantees import APPEND_WORKLOADS, HEADINGS_BY_WORKLOAD
@@ -89,3 +91,21 @@ def test_a_lasting_cluster_refuses_a_planted_bug(tmp_path):
         process = tenfold("chaos", "run", "--dir", directory, "--bug", "commits-alone", "--out", tmp_path / "run")
     assert process.returncode == 64 and b"needs a temporary cluster" in process.stderr
     assert not (tmp_path / "run").exists()
+
+
+@pytest.mark.extended
+def test_nodes_that_hang_without_a_fault_are_not_taken_for_a_starved_host(tmp_path):
+    file, history = tmp_path / "late.yaml", tmp_path / "run" / "history.jsonl"
+    file.write_text("duration: 30s\ntimeline: [{at: 27s, for: 1s, fault: kill, target: leader}]")
+    with start_command("chaos", "run", file, *SMALL, "--rate", 100, "--out", history.parent) as process:
+        wait_until(lambda: history.exists() and b'"canary"' in history.read_bytes(), "the canary did not start")
+        children = psutil.Process(process.pid).children(recursive=True)
+        hung = [child for child in children if "tenfold.node" in child.cmdline()][:2]
+        for node in hung:
+            node.suspend()
+        time.sleep(15)  # This is the length of the outage.
+        for node in hung:
+            node.resume()
+        stdout, stderr = process.communicate(timeout=200)
+    violated = [row["name"] for row in json.loads(stdout)["guarantees"] if row["result"] == "violated"]
+    assert (process.returncode, violated) == (1, ["cluster-available"]), stderr.decode()

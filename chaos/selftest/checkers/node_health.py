@@ -3,10 +3,11 @@
 A node is healthy while it has no fault, and has caught up after its last. Two nodes are connected while no fault cuts
 their link in either direction. Both follow from the recorded faults, so that a bug cannot excuse itself.
 
-A node is running while it answers the experiment's polls promptly, and the host's disk does too. The rest of the time
-is starved, and proves nothing. It is recorded as these events of the process `CLUSTER`:
+A node is running unless the host starves it, which takes evidence from outside the node. Starved time proves nothing.
+It is recorded as these events of the process `CLUSTER`:
 
-starved  from `occurred_ns` until the event, `node` did not answer promptly; without a node, the host's disk did not
+starved  from `occurred_ns` to `until_ns`, `node` was slow to answer and mostly waited for a CPU; without a node, the
+         host's disk or the experiment's own process was late
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ class NodeHealth:
         self._starved: dict[str | None, list[Interval]] = defaultdict(list)
         for event in history.cluster_events:
             if event.f == STARVED:
-                self._starved[event.node].append(Interval(event.occurred_ns or 0, event.time))
+                self._starved[event.node].append(Interval(event.occurred_ns or 0, event.until_ns or event.time))
 
     def _healthy_again_ns(self, period: FaultPeriod) -> int:
         """Return when the node had caught up. That takes a leader, so an intact node gets only the promised time."""

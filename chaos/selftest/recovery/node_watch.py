@@ -1,7 +1,7 @@
 """Polls every node, and records when it was starved, what it led, and why it raised a term.
 
-`checkers/node_health.py` and `checkers/stability.py` describe the events. A poll is prompt only if both the node and
-this process get the CPU, and both are needed for a request to be answered.
+`checkers/node_health.py` and `checkers/stability.py` describe the events. A node's silence never excuses the node. Only
+evidence from outside it does: the kernel kept it waiting for a CPU, or this process or the host's disk was late too.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
@@ -16,12 +17,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
+from tenfold.chaos.selftest.checkers.leaders import Interval
 from tenfold.chaos.selftest.checkers.node_health import STARVED
 from tenfold.chaos.selftest.checkers.stability import CAMPAIGN, LED, Cause, cause_of
 from tenfold.chaos.selftest.history import CLUSTER, EventType, Recorder
+from tenfold.chaos.selftest.recovery.contention import Contention, read_cpu_waits
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.local.node_client import TIMEOUT_S, NodeClient
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen import explain_pb2, meta_pb2, node_pb2
@@ -29,7 +33,7 @@ from tenfold.proto.gen import explain_pb2, meta_pb2, node_pb2
 POLL_S = 0.25
 DISK_POLL_S = 0.5
 PROMPT_S = 0.25
-"""A poll that is later than this heartbeat interval counts as starved. Raft, too, counts no more of a stall."""
+"""A poll that is later than this heartbeat interval is not prompt. Raft, too, counts no more of a stall."""
 
 
 class _Leadership(NamedTuple):
@@ -50,6 +54,7 @@ class NodeWatch:
         self._leaderships: dict[tuple[str, int], _Leadership] = {}  # by node and shard
         self._inspected: dict[tuple[str, int], tuple[int, str]] = {}  # by node and shard: the term and the role
         self._recorded_campaigns: set[tuple[str, int, int]] = set()  # each with its node, shard and term
+        self._contention: dict[str, Contention] = defaultdict(Contention)
         self._has_old_node = False  # It reports no campaigns, so no leadership can be judged.
 
     def voters_of(self, shard: int) -> list[list[str]]:
@@ -62,7 +67,9 @@ class NodeWatch:
     async def run(self) -> None:
         """Watch until cancelled."""
         try:
-            await run_together([self._watch_members(), self._watch_disk()])
+            await run_together(
+                [self._watch_members(), self._watch_disk(), self._repeat(None, self._sample_cpu_waits, POLL_S)]
+            )
         finally:
             for node, shard in list(self._leaderships):
                 self._end_leadership(node, shard, "ok")
@@ -82,14 +89,24 @@ class NodeWatch:
         if (directory := self._cluster.directory) is not None and self._cluster.is_local:
             await self._repeat(None, partial(asyncio.to_thread, _sync_file, directory), DISK_POLL_S)
 
+    async def _sample_cpu_waits(self) -> bool:
+        """Ask the kernel about the nodes of this host. This never waits, so it is late only if this process is."""
+        if isinstance(self._cluster, LocalCluster):
+            for node in self._addresses:
+                run = self._cluster.layout.read_run(node)
+                self._contention[node].add_sample(self._recorder.now_ns(), read_cpu_waits(run.pid) if run else {})
+        return True
+
     async def _repeat(self, node: str | None, poll: Callable[[], Awaitable[bool]], every_s: float) -> None:
-        """Call `poll` again and again, and record the time between two successes that were not prompt."""
+        """Call `poll` again and again, and record what the host explains of a long gap between two successes."""
         prompt_ns = (every_s + PROMPT_S) * SECOND_NS
         succeeded_ns = self._recorder.now_ns()
 
         def record_if_late() -> None:
-            if self._recorder.now_ns() - succeeded_ns > prompt_ns:
-                self._recorder.record(CLUSTER, "info", STARVED, node=node, occurred_ns=succeeded_ns)
+            gap = Interval(succeeded_ns, self._recorder.now_ns())
+            if gap.end_ns - gap.start_ns > prompt_ns:
+                for start_ns, end_ns in [gap] if node is None else self._contention[node].during(gap):
+                    self._recorder.record(CLUSTER, "info", STARVED, node=node, occurred_ns=start_ns, until_ns=end_ns)
 
         try:
             while True:

@@ -1,13 +1,15 @@
-"""Leaderships are recorded only if the nodes can say who deposed a leader."""
+"""Leaderships are recorded only if the nodes can say who deposed a leader, and starvation only with evidence."""
 
 import asyncio
 import itertools
+import os
 from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
 from tenfold.chaos.selftest.checkers.stability import LED
 from tenfold.chaos.selftest.recovery import node_watch
+from tenfold.chaos.selftest.recovery.contention import read_cpu_waits
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import meta_pb2, node_pb2
 
@@ -31,3 +33,25 @@ async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, o
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(node_watch.NodeWatch(cluster, recorder, shard_map).run(), 10 * node_watch.POLL_S)
     assert [call.args[1] for call in recorder.record.call_args_list if call.args[2] == LED] == outcomes
+
+
+@pytest.mark.parametrize(("waiting_share", "starved_s"), [(0.0, 0), (0.2, 0), (0.9, 4)])
+async def test_a_silent_node_is_starved_only_while_it_waits_for_a_cpu(waiting_share, starved_s, monkeypatch):
+    loop = asyncio.get_running_loop()
+    start = loop.time()
+    recorder = MagicMock(now_ns=lambda: round((loop.time() - start) * 1e9))
+    monkeypatch.setattr(node_watch, "NodeClient", lambda dial: AsyncMock(status=AsyncMock(return_value=None)))
+    monkeypatch.setattr(node_watch, "read_cpu_waits", lambda pid: {"1": waiting_share * min(recorder.now_ns(), 4e9)})
+    monkeypatch.setattr(node_watch, "LocalCluster", MagicMock)
+    cluster = MagicMock(addresses={"n1": "address"}, directory=None)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(
+            node_watch.NodeWatch(cluster, recorder, meta_pb2.ShardMap(members=[{"node": "n1"}])).run(), 15
+        )
+    events = [call.kwargs for call in recorder.record.call_args_list]
+    assert round(sum(event["until_ns"] - event["occurred_ns"] for event in events) / 1e9) == starved_s
+
+
+def test_the_kernel_reports_the_waits_of_a_living_process():
+    assert str(os.getpid()) in read_cpu_waits(os.getpid())
+    assert read_cpu_waits(0) == {}
