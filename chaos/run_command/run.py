@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -48,7 +49,7 @@ from tenfold.chaos.selftest.workloads.registry import (
 from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
-from tenfold.client.cli.output import Exit, Output, fail, note
+from tenfold.client.cli.output import Exit, Failure, Output, exit_code, fail, note, report_error
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.remote.target import target_in_environment
@@ -65,6 +66,22 @@ DEFAULT_REPLICAS = 3
 FILE_STEPS_PER_S = 200
 
 # Commands import the experiment and the checkers late, so that other `tenfold` commands start fast.
+
+
+@contextmanager
+def _reserving_violation_code() -> Iterator[None]:
+    """Keep the exit code 1 for violations. Other commands also use it for failed requests, files and interruptions."""
+    try:
+        yield
+    except Failure:
+        raise
+    except asyncio.CancelledError:
+        fail(Exit.UNKNOWN, "interrupted")
+    except Exception as error:
+        if exit_code(error) != Exit.FAILED:
+            raise
+        report_error(error)
+        fail(Exit.CRASH, "the experiment itself failed, which says nothing about the cluster's guarantees")
 
 
 async def _perform(
@@ -87,7 +104,8 @@ async def _perform(
         else:
             findings = experiment.check_run(results, note, ClusterTimeline())
         is_interrupted = isinstance(error, asyncio.CancelledError)
-        if findings.violations or is_interrupted:
+        is_refused = exit_code(error) == Exit.USAGE
+        if findings.violations or (findings.undecided and not is_refused) or is_interrupted:
             print_verdict(findings, output, results / experiment.REPORT)
         if findings.violations and not is_interrupted:
             fail(Exit.FAILED, f"the run ended early: {error!r}")
@@ -192,17 +210,22 @@ async def _run_and_report(
     if directory is None and not target_in_environment():
         nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
         options = _with_timeline(options, nodes, options.zones[: options.nodes])
-        results = create_results()
-        require_postgres(options.workloads, results)
-        outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
+        with _reserving_violation_code():
+            results = create_results()
+            require_postgres(options.workloads, results)
+            outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
         advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
         async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
             options = await _prepare_running_cluster(cluster, options, context)
-            results = create_results()
-            outcome = await _perform(partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups)
+            with _reserving_violation_code():
+                results = create_results()
+                outcome = await _perform(
+                    partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups
+                )
         advice = "see `tenfold status`"
-    code = print_verdict(outcome.check, output, results / experiment.REPORT)
+    with _reserving_violation_code():
+        code = print_verdict(outcome.check, output, results / experiment.REPORT)
     if outcome.recovery_error:
         note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
