@@ -196,6 +196,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     # Events of `CLUSTER`.
     voters: list[list[str]] | None = None
     """The nodes of each set of voters in which the shard needs a majority."""
+    protocol: str | None = None
+    """The protocol of a canary's request, unless it is the native one."""
     until_ns: int | None = None
     """The end of a period that began at `occurred_ns`, if that is before the event."""
 

@@ -4,6 +4,9 @@ It rests on the canary, a client that keeps sending one request to each shard an
 
 canary  a request to `shard` was first sent at `occurred_ns`; `ok` if it was answered, `info` if the faults ended
 
+A request of another `protocol` uses an open connection, to `node` if that is known and stayed the same. That node must
+answer or hang up, whatever its own fault, unless it is paused.
+
 The promise is broken if one and the same majority was healthy, connected and running for the promised time while one
 request waited. `node_health.py` defines those terms. A new fault in that majority therefore restarts that time, and
 a fault of any other node does not.
@@ -20,7 +23,7 @@ from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.fault import PROMISED_TIMEOUTS
 from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
-from tenfold.chaos.selftest.checkers.leaders import Interval
+from tenfold.chaos.selftest.checkers.leaders import Interval, clip_intervals
 from tenfold.chaos.selftest.checkers.node_health import NodeHealth, find_majorities
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS
 from tenfold.chaos.selftest.checkers.result import Witness
@@ -70,6 +73,7 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
     violations = []
     starved = []
     occasions = []
+    protocols = set()
     for request in (event for event in history.cluster_events if event.f == CANARY):
         interval = Interval(request.occurred_ns or 0, request.time)
         late = _late_waits(health, request, interval)
@@ -79,6 +83,7 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
             starved += late
         elif request.type == "ok" and _is_occasion(health, request, interval):
             occasions.append(interval.end_ns - interval.start_ns)
+            protocols.add(request.protocol)
     if starved and not violations:
         waited_s = max(wait.length_ns for wait in starved) / SECOND_NS
         advice = f"a request waited {waited_s:.1f} s, but the host starved the nodes; run it on a quieter host"
@@ -87,6 +92,8 @@ def check_availability(history: History, health: NodeHealth) -> tuple[Assessment
         f"{format_count(len(occasions), 'request')} during a failure got an answer, the slowest after "
         f"{max(occasions, default=0) / SECOND_NS:.1f} s; {health.promised_ns / SECOND_NS:g} s are promised"
     )
+    if names := sorted(filter(None, protocols)):
+        evidence += f"; also over {', '.join(names)}"
     return AVAILABLE.assess(len(occasions), evidence, violations), violations
 
 
@@ -95,14 +102,27 @@ def _late_waits(health: NodeHealth, request: Event, interval: Interval) -> list[
     if interval.end_ns - interval.start_ns <= health.promised_ns:
         return []
     majorities = find_majorities(request.voters or ())
-    waits = (_Wait(request, group, part) for group in majorities for part in health.healthy_parts(group, interval))
+    pauses = _pauses_of_connection(health, request)
+    waits = (
+        _Wait(request, group, part) for group in majorities for part in health.healthy_parts(group, interval, pauses)
+    )
     return [wait for wait in waits if wait.length_ns > health.promised_ns]
+
+
+def _pauses_of_connection(health: NodeHealth, request: Event) -> list[Interval]:
+    """Return the pauses of the nodes that may have had a request's connection. The native client depends on none."""
+    return [
+        Interval(period.start_ns, period.end_ns)
+        for period in health.periods
+        if request.protocol and period.step.effects & Effect.FREEZES and request.node in (None, period.target)
+    ]
 
 
 def _was_running(health: NodeHealth, wait: _Wait) -> bool:
     """Return whether the majority had the promised time. Scraps of a long starvation do not add up to a failover."""
-    has_had_time = health.running_ns(wait.majority, wait.interval) > health.promised_ns
-    return has_had_time and health.were_mostly_running(wait.majority, wait.interval)
+    nodes = [*wait.majority, wait.request.node] if wait.request.node else wait.majority
+    has_had_time = health.running_ns(nodes, wait.interval) > health.promised_ns
+    return has_had_time and health.were_mostly_running(nodes, wait.interval)
 
 
 def _is_occasion(health: NodeHealth, request: Event, interval: Interval) -> bool:
@@ -111,7 +131,8 @@ def _is_occasion(health: NodeHealth, request: Event, interval: Interval) -> bool
         period.step.effects & FAILURES and any(period.target in voters for voters in voter_sets)
         for period in health.periods_during(interval)
     )
-    return has_failure and any(health.healthy_majorities(voter_sets, interval))
+    is_excused = clip_intervals(_pauses_of_connection(health, request), *interval)
+    return has_failure and not is_excused and any(health.healthy_majorities(voter_sets, interval))
 
 
 def _witness(health: NodeHealth, wait: _Wait) -> Witness:
@@ -121,6 +142,8 @@ def _witness(health: NodeHealth, wait: _Wait) -> Witness:
     )
     faults = dict.fromkeys(period.label for period in health.periods_during(wait.interval))
     details = [f"from {shown_s(wait.interval.start_ns):.2f} s", f"during {', '.join(faults) or 'no fault'}"]
+    if request.protocol:
+        text = f"over {request.protocol}{f' at {request.node}' if request.node else ''}, {text}"
     if request.error:
         details.append(f"the client's error: {request.error}")
     return Witness(f"{text} ({'; '.join(details)})", guarantee=AVAILABLE.name)

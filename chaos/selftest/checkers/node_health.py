@@ -85,11 +85,13 @@ class NodeHealth:
             return caught_up_ns
         return min(caught_up_ns, period.end_ns + self.promised_ns)
 
-    def healthy_parts(self, nodes: Collection[str], interval: Interval) -> Iterator[Interval]:
-        """Yield the parts of the interval in which all the nodes were healthy and connected to each other."""
+    def healthy_parts(
+        self, nodes: Collection[str], interval: Interval, excused: Iterable[Interval] = ()
+    ) -> Iterator[Interval]:
+        """Yield the parts of the interval in which all the nodes were healthy and connected, except `excused`."""
         faults = [fault for subject in nodes_and_links(nodes) for fault in self._faults.get(subject, ())]
         start_ns = interval.start_ns
-        for fault in sorted(clip_intervals([*faults, *self._held_clients], *interval)):
+        for fault in sorted(clip_intervals([*faults, *self._held_clients, *excused], *interval)):
             if fault.start_ns > start_ns:
                 yield Interval(start_ns, fault.start_ns)
             start_ns = max(start_ns, fault.end_ns)

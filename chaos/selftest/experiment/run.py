@@ -48,6 +48,7 @@ from tenfold.chaos.selftest.history import (
 )
 from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
 from tenfold.chaos.selftest.verdict import probes_by_workload
 from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
@@ -187,6 +188,7 @@ class _Experiment:
                 workloads = [
                     await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
                 ]
+                workloads += await self._open_canaries(context)
                 self._probes = self._open_probes(stack, recorder)
                 workloads += [self._probes] if self._probes is not None else []
                 await self._run_workloads(workloads, context)
@@ -255,6 +257,18 @@ class _Experiment:
         self._open_workloads.push_async_callback(workload.close)
         await wait_with_progress(f"the start of {name}", workload.open(), STEP_TIMEOUT_S, self._progress)
         return workload
+
+    async def _open_canaries(self, context: WorkloadContext) -> list[BaseWorkload]:
+        """Open one for each protocol of the workloads. On several hosts, no address leads to whichever node is up."""
+        if not isinstance(self._cluster, LocalCluster):
+            return []
+        users = {line: name for name in self._options.workloads if (line := load_spec(name).canary)}
+        return [
+            await self._open_workload(
+                f"{name} canary", partial(ProtocolCanary, self._cluster, line, self._monitor.voters_of), context
+            )
+            for line, name in users.items()
+        ]
 
     def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
         """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""

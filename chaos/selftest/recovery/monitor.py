@@ -81,6 +81,7 @@ class RecoveryMonitor:
         self._recorder = recorder
         self._comparer = ReplicaComparer(cluster, recorder)
         self._log_sizes = {node: path.stat().st_size for node, path in self._logs()}
+        self._watch: NodeWatch | None = None
         timeline.on_event = self._record_event
 
     @asynccontextmanager
@@ -103,11 +104,15 @@ class RecoveryMonitor:
     async def observing_service(self, client: Client, nemesis: Nemesis) -> AsyncIterator[None]:
         """Observe whether shards answer and keep their leaders during a block. The canary uses `client`."""
         shard_map = await self._cluster.shard_map()
-        watch = NodeWatch(self._cluster, self._recorder, shard_map)
+        watch = self._watch = NodeWatch(self._cluster, self._recorder, shard_map)
         canary = Canary(client, len(shard_map.shards) - 1)
         asking = canary.record(self._recorder, watch.voters_of, lambda shard: shard in nemesis.resting_shards)
         async with _in_background(run_together([watch.run(), asking]), "observe the service"):
             yield
+
+    def voters_of(self, shard: int) -> list[list[str]]:
+        """Return a shard's sets of voters, or none before `observing_service` has begun."""
+        return self._watch.voters_of(shard) if self._watch else []
 
     def record_hit(self, situation: Situation, node: str, note: str) -> None:
         """Record that an aimed fault has found a node in a situation."""

@@ -17,6 +17,7 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History, Operation, Recorder
+from tenfold.chaos.selftest.workloads.generic.canary_line import CanaryLine
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
 from tenfold.client.client import Client
@@ -121,4 +122,6 @@ class WorkloadSpec(NamedTuple):
     """The scenarios that run around staged failovers on real processes. The workloads of a service share them."""
     missed_short_deadline: Callable[[Operation], bool] = lambda operation: False
     """Whether an operation failed only by a deadline of the workload's own, which only `--strict-timing` enforces."""
+    canary: Callable[[WorkloadContext], CanaryLine] | None = None
+    """Creates a client of its protocol for `cluster-available`."""
     final_checks: Sequence[FinalCheck] = ()

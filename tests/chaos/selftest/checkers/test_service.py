@@ -31,8 +31,8 @@ def fault(name, node, start_s, end_s, *, injected_s=None, recovered_s=None, link
     ]
 
 
-def canary(sent_s, end_s, type="ok", voters=VOTERS):
-    return [event(CLUSTER, end_s, type, "canary", sent_s, shard=1, voters=voters)]
+def canary(sent_s, end_s, type="ok", voters=VOTERS, **fields):
+    return [event(CLUSTER, end_s, type, "canary", sent_s, shard=1, voters=voters, **fields)]
 
 
 def starved(node, start_s, end_s):
@@ -98,6 +98,15 @@ AVAILABILITY = {
     "a starved disk": ("not-exercised", PAUSE, canary(3, 14), starved(None, 3, 7)),
     "scraps of time": ("not-exercised", PAUSE, canary(3, 39), starved("n2", 8, 34)),
     "a briefly starved majority": ("violated", PAUSE, canary(3, 14), starved("n2", 3, 5)),
+    "a cut-off node keeps its client": (
+        "violated",
+        fault("cut", "n3", 1, 30, links=N3_CUT_OFF),
+        canary(2, 20, protocol="S3", node="n3"),
+    ),
+    "a connection to the paused node": ("not-exercised", PAUSE, canary(2, 41, protocol="S3", node="n1")),
+    "a connection to an unknown node": ("not-exercised", PAUSE, canary(2, 41, protocol="S3")),
+    "a connection to another node": ("violated", PAUSE, canary(2, 41, protocol="S3", node="n2")),
+    "silence after the pause": ("violated", PAUSE, canary(2, 49, protocol="S3", node="n1")),
     "a silent minority": ("violated", PAUSE, canary(3, 14), starved("n1", 1, 40)),
 }
 

@@ -11,6 +11,7 @@ from dataclasses import replace
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.workloads.blob.probes import PROBES
 from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
+from tenfold.chaos.selftest.workloads.generic.aws_canary import S3Line
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload
@@ -49,6 +50,7 @@ WORKLOAD = WorkloadSpec(
     S3Workload,
     lambda history, path: with_repairs(check_registers(history, path), history),
     simulated=False,
+    canary=S3Line,
     libraries=["boto3"],
     guarantees=(*REGISTER_GUARANTEES, REPAIRED),
     probes=PROBES,

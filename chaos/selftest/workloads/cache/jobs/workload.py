@@ -14,6 +14,7 @@ import asyncio
 from contextlib import suppress
 
 from tenfold.chaos.base.convergence import RecoveryError
+from tenfold.chaos.selftest.workloads.cache.canary import RedisLine
 from tenfold.chaos.selftest.workloads.cache.jobs.checker import GUARANTEES, WORKER_RESTART, check
 from tenfold.chaos.selftest.workloads.cache.jobs.plan import DRAIN_TIMEOUT_S, STREAM_QUEUES, WORKERS, Assignment
 from tenfold.chaos.selftest.workloads.cache.probes import PROBES
@@ -101,5 +102,11 @@ class JobsWorkload(WorkerPool):
 
 
 WORKLOAD = WorkloadSpec(
-    JobsWorkload, check, simulated=False, libraries=["redis", "rq", "celery"], guarantees=GUARANTEES, probes=PROBES
+    JobsWorkload,
+    check,
+    simulated=False,
+    canary=RedisLine,
+    libraries=["redis", "rq", "celery"],
+    guarantees=GUARANTEES,
+    probes=PROBES,
 )

@@ -11,6 +11,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, check_registers
+from tenfold.chaos.selftest.workloads.cache.canary import RedisLine
 from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.cache.redis.connection import connect, transaction
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -86,6 +87,7 @@ WORKLOAD = WorkloadSpec(
     RedisWorkload,
     partial(check_registers, faults_abort_cas=True),
     simulated=False,
+    canary=RedisLine,
     libraries=["redis"],
     guarantees=(DURABLE._replace(bug="cache-misses-the-store"), LINEARIZABLE._replace(bug="cache-misses-the-store")),
     probes=PROBES,

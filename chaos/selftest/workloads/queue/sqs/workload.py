@@ -8,6 +8,7 @@ the queues are FIFO queues. The others have a dead-letter queue.
 from __future__ import annotations
 
 from tenfold.chaos.selftest.checkers.delivery import DEAD_LETTERS, DELIVERY_GUARANTEES, check_delivery
+from tenfold.chaos.selftest.workloads.generic.aws_canary import SqsLine
 from tenfold.chaos.selftest.workloads.generic.delivery import DeliveryOptions, DeliveryWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.queue.probes import PROBES
@@ -48,6 +49,7 @@ WORKLOAD = WorkloadSpec(
     SqsWorkload,
     check_delivery,
     simulated=False,
+    canary=SqsLine,
     libraries=["boto3"],
     guarantees=(*DELIVERY_GUARANTEES, DEAD_LETTERS),
     probes=PROBES,

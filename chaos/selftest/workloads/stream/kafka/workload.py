@@ -20,6 +20,8 @@ from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 from tenfold.chaos.selftest.checkers.delivery import DELIVERY_GUARANTEES, check_delivery
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.workers import Worker, WorkerPool
+from tenfold.chaos.selftest.workloads.stream.kafka.canary import KafkaLine
+from tenfold.chaos.selftest.workloads.stream.kafka.settings import security_settings
 from tenfold.chaos.selftest.workloads.stream.probes import PROBES
 
 WRITERS = 2
@@ -29,14 +31,6 @@ FAULTS = ClientSchedule(
     [ClientFault.KILL, ClientFault.LEAVE, ClientFault.PAUSE], interval_s=(4.0, 9.0), duration_s=(1.0, 10.0)
 )
 DRAIN_TIMEOUT_S = 120.0
-SECURITY_SETTINGS = {
-    "KAFKA_SECURITY_PROTOCOL": "security.protocol",
-    "KAFKA_SASL_MECHANISM": "sasl.mechanism",
-    "KAFKA_SASL_USERNAME": "sasl.username",
-    "KAFKA_SASL_PASSWORD": "sasl.password",
-    "KAFKA_SSL_CA_LOCATION": "ssl.ca.location",
-}
-"""The setting of confluent-kafka for each variable of `tenfold env`."""
 
 ClientKind = Literal["writer", "reader"]
 """A writer is a producer, and a reader is a member of the consumer group."""
@@ -49,8 +43,7 @@ class KafkaWorkload(WorkerPool):
         super().__init__(context.recorder)
         self._context = context
         self._servers = self._process_context.variables["KAFKA_BOOTSTRAP_SERVERS"]
-        variables = self._process_context.variables
-        self._security = {setting: variables[name] for name, setting in SECURITY_SETTINGS.items() if name in variables}
+        self._security = security_settings(self._process_context.variables)
         self._topic = f"records-{context.seed}"
 
     async def open(self) -> None:
@@ -115,6 +108,7 @@ WORKLOAD = WorkloadSpec(
     KafkaWorkload,
     check_delivery,
     simulated=False,
+    canary=KafkaLine,
     libraries=["confluent-kafka"],
     guarantees=DELIVERY_GUARANTEES,
     probes=PROBES,

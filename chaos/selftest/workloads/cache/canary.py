@@ -1,0 +1,28 @@
+"""The canary's Redis client."""
+
+from __future__ import annotations
+
+from tenfold.chaos.selftest.workloads.generic.canary_line import CanaryLine
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.client.cache.settings import durable_key_prefix
+from tenfold.cluster.ring.ring import shard_of
+
+DATABASE = 0
+
+
+class RedisLine(CanaryLine):
+    """Increments a key of the durable database."""
+
+    protocol = "Redis"
+
+    def __init__(self, context: WorkloadContext) -> None:
+        self._context = context
+
+    async def prepare(self) -> None:
+        self.shard = shard_of(durable_key_prefix(DATABASE), self._context.shards)
+
+    async def ask(self) -> None:
+        if self.writer is None:
+            self._connection = await self._context.slots[0].client.cache._pool._connect(DATABASE)
+            self.writer = self._connection.writer
+        await self._connection.execute((b"INCR", b"canary"))
