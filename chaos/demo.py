@@ -29,6 +29,7 @@ from tenfold.chaos.selftest.checkers.guarantees import GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import CheckResult, describe_writes
 from tenfold.chaos.selftest.history import History, read_history
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
+from tenfold.chaos.selftest.verdict import CombinedResult
 from tenfold.client.cli.output import Exit, note
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.examples.command import EXPERIMENT, find_examples
@@ -40,15 +41,17 @@ REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(
     nodes=3,
     shards=4,
-    duration_s=13.0,
+    duration_s=9.0,
     seed=1,
     rounds=1,
     faults=("kill", PowerCut.name),
-    workloads=("kv", "lock"),
+    workloads=("kv", "lock", "queue", "stream", "blob"),
+    rate=150,
     small_limits=True,
     aims_faults=True,
     compares_under_load=True,
 )
+WRITE_LABELS = {"kv": "keys", "lock": "under locks", "queue": "messages", "stream": "records", "blob": "blobs"}
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
 SHOP_INTRODUCTION = """\
@@ -124,10 +127,12 @@ async def _run_kills(directory: Path) -> chaos_run.Outcome:
 def describe_kills(history: History, check: CheckResult) -> dict[str, object]:
     """Return the main figures of the first experiment by their labels."""
     faults = [event.f for event in history.faults if event.type == "ok" and event.value != PowerCut.name]
+    results = check.result.loads if isinstance(check.result, CombinedResult) else {}
     return {
         "kills": f"{faults.count('kill')} of nodes, {faults.count('kill-holder')} of lock holders",
         "power cuts": f"{faults.count(PowerCut.name)} of all nodes",
         "acknowledged writes": describe_writes(check.result),
+        **{f"  {WRITE_LABELS[name]}": describe_writes(result) for name, result in results.items()},
         "longest outage": format_duration(check.result.max_unavailable_ms / 1000),
         "verdict": check.result.verdict,
     }

@@ -23,6 +23,7 @@ from tenfold.chaos.selftest.workloads.registry import (
 )
 from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.help_page import format_help_page
+from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
 
 if TYPE_CHECKING:
@@ -35,7 +36,8 @@ RUN_HELP = (
     "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
     "it injects faults, heals the cluster, and checks the recorded history. "
-    "Without arguments, it runs `core`. Otherwise name a preset, a workload or an experiment file, "
+    "Without arguments, it runs `services`, or on an existing cluster `core`. "
+    "Otherwise name a preset, a workload or an experiment file, "
     "or pass the options of `any`.\n\n"
     "The exit code is 0 if the verdict is ok, 1 for a violation, 2 if the verdict is unknown, 3 if the cluster did not "
     "recover, and 4 if the experiment itself crashed."
@@ -43,14 +45,14 @@ RUN_HELP = (
 
 
 class PresetGroup(Group):
-    """The `chaos run` group. It runs `core` without arguments, and `any` for options or the name of a workload."""
+    """The `chaos run` group. It runs `services` without arguments, and `any` for options or the name of a workload."""
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
         """Parse the command line, after inserting the preset if it names none."""
         from tenfold.chaos.nemesis.file_format import SUFFIXES
 
         if not arguments and not context.resilient_parsing:  # The latter is shell completion.
-            arguments = ["core"]
+            arguments = ["core" if target_in_environment() else "services"]
         first = arguments[0] if arguments else ""
         if first.lower().endswith(SUFFIXES) or (first.startswith("--") and first != "--help"):
             arguments = ["any", *arguments]
@@ -78,10 +80,28 @@ class Preset(NamedTuple):
 
 CLUSTER_PRESETS = (
     Preset(
+        "services",
+        """Check keys, locks, queues, streams, blobs and the cache, in about two minutes.
+
+        Nodes are killed, paused and partitioned, lose power, and lose blob files. This is what `tenfold chaos run` does
+        without arguments. It needs a temporary cluster.
+        """,
+        defaults=(
+            ("load", "kv,lock,queue,stream,blob,redis"),
+            ("faults", "kill,pause,cut,power,damage"),
+            ("nodes", 3),
+            ("shards", 2),
+            ("duration", "45s"),
+            ("rounds", 1),
+            ("rate", 120),
+        ),
+        hidden_options="load faults",
+    ),
+    Preset(
         "core",
         """Check keys and locks under kills, pauses, partitions and a power cut, in about a minute.
 
-        This is what `tenfold chaos run` does without arguments.
+        This is what `tenfold chaos run` does without arguments on an existing cluster.
         """,
         defaults=(
             ("load", "kv,lock"),

@@ -8,6 +8,7 @@ import pytest
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
+from tenfold.chaos.selftest.workloads.registry import load_spec
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import Code, TenfoldError
 
@@ -46,3 +47,15 @@ def test_an_error_of_the_harness_is_no_violation(run, error, code):
 def test_a_run_that_crashes_reports_what_it_had_seen(run, capsys, event, code, verdict):
     assert run("kill --json", events=[event]) == code
     assert json.loads(capsys.readouterr().out)["verdict"] == verdict
+
+
+def test_a_bare_run_covers_the_core_services_without_optional_libraries(run):
+    run("")
+    assert run.options.workloads == ("kv", "lock", "queue", "stream", "blob", "redis")
+    assert not any(load_spec(name).libraries for name in run.options.workloads)
+
+
+@pytest.mark.parametrize(("option", "each_per_s"), [("--rate 500", 100), ("", 16)])
+def test_only_the_default_rate_is_lowered_for_many_workloads(run, option, each_per_s):
+    run(f"--workload kv,lock,queue,stream,blob {option}")
+    assert run.options.workload_rate_per_s == each_per_s

@@ -81,13 +81,14 @@ class Options(msgspec.Struct, frozen=True):
 
     @property
     def intensity(self) -> float:
-        """The share of its usual rate at which each workload runs."""
-        return 1.0 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX else REDUCED_INTENSITY
+        """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
+        is_paced_by_user = self.rate is not None and not self.is_crowded
+        return 1.0 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX or is_paced_by_user else REDUCED_INTENSITY
 
     @property
     def workload_rate_per_s(self) -> float:
         """The operations per second of each workload."""
-        return self.intensity * (self.rate or RATE_PER_S) / len(self.workloads)
+        return (self.rate or self.intensity * RATE_PER_S) / len(self.workloads)
 
     @property
     def repair_after_s(self) -> float | None:
