@@ -51,7 +51,7 @@ KILLS = chaos_run.Options(
     aims_faults=True,
     compares_under_load=True,
 )
-WRITE_LABELS = {"kv": "keys", "lock": "under locks", "queue": "messages", "stream": "records", "blob": "blobs"}
+WRITE_LABELS = {"kv": "writes of keys", "lock": "writes under locks", "queue": "messages", "stream": "records", "blob": "writes of blobs"}
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
 SHOP_INTRODUCTION = """\
@@ -131,8 +131,8 @@ def describe_kills(history: History, check: CheckResult) -> dict[str, object]:
     return {
         "kills": f"{faults.count('kill')} of nodes, {faults.count('kill-holder')} of lock holders",
         "power cuts": f"{faults.count(PowerCut.name)} of all nodes",
+        **{WRITE_LABELS[name]: describe_writes(result) for name, result in results.items()},
         "acknowledged writes": describe_writes(check.result),
-        **{f"  {WRITE_LABELS[name]}": describe_writes(result) for name, result in results.items()},
         "longest outage": format_duration(check.result.max_unavailable_ms / 1000),
         "verdict": check.result.verdict,
     }

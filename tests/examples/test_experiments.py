@@ -103,6 +103,7 @@ tenfold.main()
     figures = r"kills +[1-9]\d* of nodes, [1-9].*acknowledged writes +[1-9]\d*, 0 lost\n +longest outage +\d"
     assert re.search(figures, output.partition("ticket shop")[0], re.DOTALL), output
     assert re.search(r"kv-durable +held.*lock-expires +held", output, re.DOTALL), output
+    assert all(re.search(rf"{kind} +[1-9]\d*, 0 lost", output) for kind in ("messages", "records", "blobs")), output
     assert "in an item table" in output and "slow dynamodb" in output
     assert "was sold twice" in output and "was charged 2 times" in output and "Invariant holds" in output
     assert output.split()[-1] == str(tmp_path / "build/chaos/demo/naive/report.html")
