@@ -49,6 +49,7 @@ class ProbeRunner(BaseWorkload):
         promised = [probe for probe in probes if probe.unless_fault not in faults]
         self._probes = [probe for probe in promised if not probe.background]
         self._background_probes = [probe for probe in promised if probe.background]
+        self._missed: list[Probe] = []  # Repeated failovers leave out the others, whose load made these late.
         self._shards = shards
         self._trial_numbers = itertools.count(1)
         self._background_trials: dict[Probe, asyncio.Task[None]] = {}
@@ -69,7 +70,8 @@ class ProbeRunner(BaseWorkload):
         A probe that has found a violation is not repeated. Its result is final, and it may take a minute to establish.
         """
         self._failovers.append(failover)
-        for probe in self._probes:
+        probes = self._probes if failover.is_clean else self._missed or self._probes
+        for probe in probes:
             shard = self._fixed_shards.get(probe.name, failover.shards[0])
             lacks_its_fault = (probe.asks_deposed and not failover.is_pause) or (
                 probe.needs_crash and failover.is_clean
@@ -95,6 +97,8 @@ class ProbeRunner(BaseWorkload):
         for trial in self._trials:
             if is_any_missing():
                 await asyncio.shield(trial)
+        self._missed = [probe for probe in self._probes if probe not in self._exercised]
+        self.wants_unconfirmed_writes = any(probe.needs_unconfirmed_writes for probe in self._missed)
         return is_any_missing()
 
     async def _run_trial(self, probe: Probe, trial: Trial, shard: int) -> None:

@@ -20,3 +20,14 @@ async def test_a_probe_is_repeated_until_it_finds_a_violation(error, trials, mon
         await probes.prepare(Failover("n1", [1]))
         await probes.read_back()
     assert scenario.await_count == trials
+
+
+async def test_a_repeated_failover_runs_only_the_probes_that_missed_their_occasion(monkeypatch):
+    monkeypatch.setattr(runner, "CallRecorder", Mock())
+    timely = Probe(REDELIVERED, AsyncMock(), "", needs_unconfirmed_writes=True)
+    late = Probe(REDELIVERED, AsyncMock(side_effect=[NoOccasion("too late"), None]), "")
+    probes = runner.ProbeRunner(Mock(), [timely, late], MagicMock, shards=1, seed=1, faults=["kill"])
+    for has_missed in (True, False):
+        await probes.prepare(Failover("n1", [1]))
+        assert await probes.have_missed(is_pause=True) == has_missed and not probes.wants_unconfirmed_writes
+    assert (timely.scenario.await_count, late.scenario.await_count) == (1, 2)
