@@ -91,7 +91,7 @@ CLUSTER_PRESETS = (
             ("faults", "kill,pause,cut,power,damage"),
             ("nodes", 3),
             ("shards", 2),
-            ("duration", "45s"),
+            ("duration", "35s"),
             ("rounds", 1),
             ("rate", 120),
         ),

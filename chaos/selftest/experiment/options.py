@@ -24,6 +24,8 @@ CROWDED_WORKLOADS_MIN = 10
 FULL_RATE_WORKLOADS_MAX = 4
 REDUCED_INTENSITY = 0.1
 """With more workloads, each runs at this share of its rate, so that they do not overload a small host."""
+SELF_PACED_INTENSITY = 0.4
+"""With `--rate`, only the workloads that keep their own pace are slowed down, and less."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -82,8 +84,9 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def intensity(self) -> float:
         """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
-        is_paced_by_user = self.rate is not None and not self.is_crowded
-        return 1.0 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX or is_paced_by_user else REDUCED_INTENSITY
+        if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX:
+            return 1.0
+        return REDUCED_INTENSITY if self.rate is None or self.is_crowded else SELF_PACED_INTENSITY
 
     @property
     def workload_rate_per_s(self) -> float:
