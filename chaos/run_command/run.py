@@ -49,7 +49,7 @@ from tenfold.chaos.selftest.workloads.registry import (
 from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
 from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
-from tenfold.client.cli.output import Exit, Failure, Output, exit_code, fail, note, report_error
+from tenfold.client.cli.output import Exit, Failure, Output, error_message, exit_code, fail, note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.remote.target import target_in_environment
@@ -80,8 +80,7 @@ def _reserving_violation_code() -> Iterator[None]:
     except Exception as error:
         if exit_code(error) != Exit.FAILED:
             raise
-        report_error(error)
-        fail(Exit.CRASH, "the experiment itself failed, which says nothing about the cluster's guarantees")
+        fail(Exit.CRASH, error_message(error))
 
 
 async def _perform(

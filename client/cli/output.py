@@ -206,11 +206,11 @@ def report_error(error: BaseException) -> int:
             sys.stdout.flush()
     except OSError:
         _discard_stdout()
-    note("error: " + " ".join(_error_message(error).split()))
+    note("error: " + " ".join(error_message(error).split()))
     return code
 
 
-def _error_message(error: BaseException) -> str:
+def error_message(error: BaseException) -> str:
     """Return the message for an error. For a usage error, also print the command's usage line."""
     if isinstance(error, Failure):
         return str(error)
