@@ -51,7 +51,13 @@ KILLS = chaos_run.Options(
     aims_faults=True,
     compares_under_load=True,
 )
-WRITE_LABELS = {"kv": "writes of keys", "lock": "writes under locks", "queue": "messages", "stream": "records", "blob": "writes of blobs"}
+WRITE_LABELS = {
+    "kv": "writes of keys",
+    "lock": "writes under locks",
+    "queue": "messages",
+    "stream": "records",
+    "blob": "writes of blobs",
+}
 SHOP_PROTOCOLS = ("aws", "edge", "elastic", "redis")
 """The protocols that the shop uses, besides that of its database."""
 SHOP_INTRODUCTION = """\

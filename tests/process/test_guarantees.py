@@ -109,3 +109,16 @@ def test_nodes_that_hang_without_a_fault_are_not_taken_for_a_starved_host(tmp_pa
         stdout, stderr = process.communicate(timeout=200)
     violated = [row["name"] for row in json.loads(stdout)["guarantees"] if row["result"] == "violated"]
     assert (process.returncode, violated) == (1, ["cluster-available"]), stderr.decode()
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("workload", "bug"), [("redis,sqs", ""), ("s3", ""), ("kafka", ""), ("sqs", "nodes-keep-their-clients")]
+)
+def test_open_connections_are_served_during_a_long_partition(workload, bug, tmp_path):
+    file = tmp_path / "partition.yaml"
+    file.write_text("duration: 22s\ntimeline: [{at: 4s, for: 16s, fault: partition, target: leader}]")
+    options = ("--bug", bug) if bug else ()
+    code, results, output = run_chaos(tmp_path, file, "--workload", workload, "--rate", 20, *options)
+    assert (code, results["cluster-available"]) == ((1, "violated") if bug else (0, "held")), output
+    assert ("over SQS at n" if bug else "also over") in output

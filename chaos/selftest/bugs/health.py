@@ -5,11 +5,17 @@ from __future__ import annotations
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
 from tenfold.node.metrics.loop_watchdog import LoopWatchdog
 from tenfold.node.placement.health import HealthMonitor
+from tenfold.node.protocols.endpoints.release import ClientRelease
 
 
 @plant(HealthMonitor, "check", Patch(LoopWatchdog, "start", lambda _: None), faults="stalled-disk")
 def stalled_disk_unnoticed(monitor: HealthMonitor, now: float) -> None:
     """A node whose disk hangs keeps its idle shards, because its heartbeats continue."""
+
+
+@plant(ClientRelease, "check", workload="redis", simulated=False)
+def nodes_keep_their_clients(*_: object) -> None:
+    """A node that is cut off keeps the connections that it cannot serve."""
 
 
 BUGS = collect_bugs(vars())
