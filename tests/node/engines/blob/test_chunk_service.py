@@ -8,6 +8,7 @@ from tenfold.cluster.errors import Unavailable
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
+from tenfold.proto.gen.blob_pb2 import Block
 
 CHUNK = "1-1-1.0"
 
@@ -17,6 +18,20 @@ async def test_a_write_is_refused_without_touching_a_disk_that_hangs(tmp_path):
     service.hang = lambda: "its disk hangs"
     with pytest.raises(Unavailable, match="its disk hangs"):
         await service.write_file(CHUNK, blocks=None)
+
+
+@pytest.mark.virtual_time
+async def test_a_write_in_progress_fails_once_the_disk_is_known_to_hang(tmp_path):
+    async def run_blocking(function, *arguments):
+        service.hang = lambda: "its disk hangs"
+        await asyncio.Event().wait()
+
+    async def requests():
+        yield Block(chunk=CHUNK, data=b"data")
+
+    service = ChunkService(ChunkFiles(RealFolder(tmp_path / "chunks")), tmp_path / "master-keys", run_blocking)
+    with pytest.raises(Unavailable, match="its disk hangs"):
+        await asyncio.wait_for(anext(service.write(requests(), None)), 1)
 
 
 async def test_a_file_that_is_finished_during_a_rescan_is_not_lost(tmp_path):
