@@ -15,8 +15,10 @@ from tenfold.node.engines.stream.consumer_group import GroupError
 from tenfold.node.engines.stream.group_coordinator import GroupCoordinator
 from tenfold.node.protocols.kafka.api import Caller
 from tenfold.node.protocols.kafka.broker import NO_BROKER, Broker, broker_id
+from tenfold.node.protocols.kafka.errors import Disconnect
 from tenfold.node.protocols.kafka.fetch import FetchHandler
 from tenfold.node.protocols.kafka.messages import ApiKey
+from tenfold.node.protocols.kafka.metadata import MetadataHandler
 from tenfold.node.protocols.kafka.offsets import OffsetHandlers
 from tenfold.node.protocols.kafka.produce import CLIENT_REQUEST_TIMEOUT_MS, ProduceHandler
 from tests.node.cluster_world import ClusterWorld
@@ -66,6 +68,11 @@ async def test_a_broker_that_cannot_write_names_the_new_leaders_without_their_pr
         assert node.health.has_withdrawn
         assert await broker.leaders(KEYS) == actual_leaders(world)
         assert await epochs() == {-1}
+
+
+async def test_a_broker_that_is_cut_off_hangs_up_instead_of_describing_the_cluster():
+    with pytest.raises(Disconnect):
+        await MetadataHandler(Mock(is_replaced=True)).metadata(Mock(), Mock())
 
 
 def actual_leaders(world):
