@@ -91,6 +91,8 @@ class LoopWatchdog:
             self._schedstat = os.open("/proc/self/schedstat", os.O_RDONLY)
         self._pulse = _Pulse(0.0, self._read_core_wait_s())
         self._busy_until = 0.0
+        self._load_read_at = 0.0
+        self._load_cpu_s = 0.0
         self._last_stall: LoopStall | None = None
         self._longest_block_s = 0.0
         self._recent_blocks: deque[tuple[float, float]] = deque(maxlen=math.ceil(RECENT_S / BUSY_PULSE_S))
@@ -120,15 +122,22 @@ class LoopWatchdog:
         # The polls miss the beginning and the end of a freeze, which a pause of the whole process has none of.
         frozen_s = (pulse.frozen_polls + 4) * POLL_S if pulse.frozen_polls else 0.0
         block_s = max(0.0, min(now - pulse.due_at - (core_wait_s - pulse.core_wait_s), cpu_s + frozen_s))
-        if cpu_s > BUSY_CPU_SHARE * IDLE_PULSE_S:
-            self._busy_until = now + RECENT_S
-        delay_s = BUSY_PULSE_S if now < self._busy_until else until_due(now, IDLE_PULSE_S)
+        delay_s = BUSY_PULSE_S if self._is_busy(now) else until_due(now, IDLE_PULSE_S)
         self._pulse = _Pulse(delay_s, core_wait_s)
         asyncio.get_running_loop().call_later(delay_s, self._on_pulse)
         self._recent_blocks.append((now, block_s))
         self._longest_block_s = max(self._longest_block_s, block_s)
         if block_s >= STALL_S:
             self._record_stall(block_s, pulse.samples or [UNKNOWN_ACTIVITY])
+
+    def _is_busy(self, now: float) -> bool:
+        """Return whether the process has recently used more than `BUSY_CPU_SHARE` of a core."""
+        if now - self._load_read_at >= IDLE_PULSE_S - BUSY_PULSE_S:
+            cpu_s = time.process_time()
+            if cpu_s - self._load_cpu_s > BUSY_CPU_SHARE * (now - self._load_read_at):
+                self._busy_until = now + RECENT_S
+            self._load_read_at, self._load_cpu_s = now, cpu_s
+        return now < self._busy_until
 
     def _record_stall(self, block_s: float, samples: list[Activity]) -> None:
         """Log a stall under the operation that was seen most often, and at its most frequent location."""
