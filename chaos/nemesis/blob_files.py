@@ -21,7 +21,7 @@ from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.nemesis.steps import FaultLog
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.coding import ErasureCode
-from tenfold.client.blob.state import Object
+from tenfold.client.blob.state import Object, s3_error_name
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import TenfoldError
@@ -123,7 +123,12 @@ class ChunkInspector:
         """Return the chunk files of all versions of all objects."""
         names: set[str] = set()
         for bucket in await self._blob.buckets():
-            versions = [version async for version in self._blob.scan(bucket.name, versions=True)]
+            try:
+                versions = [version async for version in self._blob.scan(bucket.name, versions=True)]
+            except TenfoldError as error:
+                if s3_error_name(error) != "NoSuchBucket":
+                    raise
+                continue
             for files in await asyncio.gather(*(self._files_of_version(bucket.name, version) for version in versions)):
                 names.update(files)
         return names

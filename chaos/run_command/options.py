@@ -66,7 +66,8 @@ Require = Annotated[
     typer.Option(
         metavar="NAMES",
         help="Give the verdict unknown unless these comma-separated guarantees were exercised. `all` means those of "
-        "the workloads, and `cluster` those of the cluster. Default: none.",
+        "the workloads, `transparent` those of the generated sequences, and `cluster` those of the cluster. "
+        "Default: none.",
     ),
 ]
 Rounds = Annotated[

@@ -46,6 +46,8 @@ CLUSTER = "cluster"
 """The process that records how the nodes recovered. `checkers/cluster.py` describes its events."""
 PROGRAM = "program"
 """The process that records the steps of a workload file. `workloads/user/program.py` describes its events."""
+SEQUENCE = "sequence"
+"""The process that records the steps of generated sequences. `sequences/findings.py` describes its events."""
 
 ABORTED_BY_CALLER = "ABORTED_BY_CALLER"
 """The error of an operation whose transaction the workload aborted on purpose."""
@@ -293,6 +295,8 @@ class History(msgspec.Struct):
     """The events of `CLUSTER`."""
     program: list[Event] = []
     """The events of `PROGRAM`."""
+    sequences: list[Event] = []
+    """The events of `SEQUENCE`."""
     model: Any = None
     """The model of a workload file. A caller sets it, because reading a history must not run the user's code."""
 
@@ -335,6 +339,7 @@ class Recorder:
         self._buffer_bytes_max = _BUFFER_BYTES_MAX if buffered else 0
         self._indexes = itertools.count()
         self.workload = ""
+        self.fault_listeners: list[Callable[[Event], None]] = []
         self._buffer = bytearray(self._encoder.encode(header) + b"\n")
         self.flush()
 
@@ -361,6 +366,8 @@ class Recorder:
         """Append an event of the nemesis and hand it to the operating system at once."""
         event = self.record(NEMESIS, type, f, **fields)
         self.flush()
+        for listener in self.fault_listeners:
+            listener(event)
         return event
 
     def record_probe(self, type: EventType, f: str, **fields: Json) -> Event:
@@ -492,7 +499,7 @@ class _HistoryBuilder:
     """Joins invocations with their completions, and enforces the rules of the format."""
 
     def __init__(self) -> None:
-        names = (NEMESIS, FEED, WATCH, PROBE, CLUSTER, PROGRAM)
+        names = (NEMESIS, FEED, WATCH, PROBE, CLUSTER, PROGRAM, SEQUENCE)
         self._named_events: dict[str, list[Event]] = {name: [] for name in names}
         self._operations: list[Operation] = []
         self._pending: dict[_ProcessKey, _Invocation] = {}
@@ -530,6 +537,7 @@ class _HistoryBuilder:
             probes=events[PROBE],
             cluster_events=events[CLUSTER],
             program=events[PROGRAM],
+            sequences=events[SEQUENCE],
         )
 
     def _add_named_event(self, event: Event, process: str, line: int) -> None:

@@ -46,6 +46,8 @@ from tenfold.chaos.selftest.checkers.timeline import (
     timeline_start_ns,
 )
 from tenfold.chaos.selftest.history import ABORTED_BY_CALLER, Header, History, HistoryError
+from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT, services_of, transparency_of
+from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
@@ -54,7 +56,7 @@ from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
 ALL_GUARANTEES = "all"
-"""In `--require`, the guarantees of the workloads."""
+"""In `--require`, the guarantees of the workloads, except those of fault transparency."""
 OF_CLUSTER = "cluster"
 """In `--require`, the guarantees of the cluster."""
 
@@ -148,12 +150,15 @@ def guarantees_of(workloads: Iterable[str]) -> dict[str, Guarantee]:
     guarantees: dict[str, Guarantee] = {}
     for name, spec in specs.items():
         guarantees |= {guarantee.full_name(name): guarantee for guarantee in spec.guarantees}
-    return guarantees | {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
+    guarantees |= {probe.name: probe.guarantee for spec in specs.values() for probe in spec.probes}
+    return guarantees | transparency_of(specs)
 
 
 def requirable_names(workloads: Iterable[str]) -> list[str]:
     """Return the names that `--require` accepts in a run of these workloads."""
-    return [ALL_GUARANTEES, OF_CLUSTER, *guarantees_of(workloads), *CLUSTER_GUARANTEES]
+    guarantees = guarantees_of(workloads)
+    transparent = [TRANSPARENT] if guarantees.keys() & TRANSPARENCY.keys() else []
+    return [ALL_GUARANTEES, OF_CLUSTER, *transparent, *guarantees, *CLUSTER_GUARANTEES]
 
 
 def probes_by_workload(workloads: Sequence[str]) -> dict[str, list[Probe]]:
@@ -184,12 +189,14 @@ def unmet_requirements(
 
 
 def _group_of(guarantee: str) -> str:
+    if guarantee in TRANSPARENCY:
+        return TRANSPARENT
     return OF_CLUSTER if guarantee in CLUSTER_GUARANTEES else ALL_GUARANTEES
 
 
 def claiming_only_exercised(check: CheckResult) -> CheckResult:
     """Replace the promise of a workload, which is the headline of a run, unless all its guarantees were exercised."""
-    rows = [row for row in check.guarantees if row.name not in CLUSTER_GUARANTEES]
+    rows = [row for row in check.guarantees if _group_of(row.name) == ALL_GUARANTEES]
     total = len(rows)
     missed = sum(row.result is GuaranteeResult.NOT_EXERCISED for row in rows)
     if not missed:
@@ -239,6 +246,9 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
         checks[name] = add_probe_findings(check_workload(name, load_spec(name), part, path), history, probes)
+    for service in services_of(names):  # Its sequences run once, like a shared probe.
+        owner = service if service in names else next(name for name in names if services_of([name]) == [service])
+        checks[owner] = add_sequence_findings(checks[owner], history, [service])
     return claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
 
 

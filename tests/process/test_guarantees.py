@@ -10,6 +10,7 @@ import pytest
 
 from docs.generate.guarantees import APPEND_WORKLOADS, HEADINGS_BY_WORKLOAD
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
+from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tests.process.command import running_cluster, start_command, tenfold, wait_until
 
@@ -47,7 +48,8 @@ def planted_runs():
 @pytest.mark.parametrize(("workload", "faults", "bug", "names"), list(planted_runs()))
 def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_path):
     # The occasions of the other workloads come with the first fault.
-    duration = "15s" if workload in ("lock", *APPEND_WORKLOADS) else "3s"
+    needs_many_faults = workload in ("lock", *APPEND_WORKLOADS) or TRANSPARENCY.keys() & set(names)
+    duration = "15s" if needs_many_faults else "3s"
     code, results, output = run_chaos(
         tmp_path, "--workload", workload, "--faults", faults, "--bug", bug, "--duration", duration
     )

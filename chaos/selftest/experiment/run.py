@@ -38,6 +38,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
 from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
+from tenfold.chaos.selftest.experiment.sequences import create_sequences, create_twin, record_absence
 from tenfold.chaos.selftest.history import (
     INTERRUPTED,
     PROBE,
@@ -51,7 +52,7 @@ from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
 from tenfold.chaos.selftest.verdict import probes_by_workload
 from tenfold.chaos.selftest.waiting import wait_with_progress
-from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start_task
+from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
 from tenfold.chaos.selftest.workloads.registry import load_spec
@@ -101,9 +102,10 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
                 use_small_limits(cluster.launcher, options.seed)
             if options.bug:
                 _plant_bug(options.bug, cluster, stack)
-            await stack.enter_async_context(cluster)
+            twin = create_twin(options)
+            await run_together(_start(side, stack) for side in (cluster, twin) if side is not None)
             try:
-                await _Experiment(cluster, options, directory, progress).record_history(timeline)
+                await _Experiment(cluster, options, directory, progress, twin).record_history(timeline)
             except RecoveryError as error:
                 recovery_error = str(error)
             progress("stopping the nodes")
@@ -133,6 +135,10 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     return Outcome(check_run(directory, progress, timeline), recovery_error)
 
 
+async def _start(cluster: LocalCluster, stack: AsyncExitStack) -> None:
+    await stack.enter_async_context(cluster)
+
+
 def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
     """Make the nodes that start from now on run with a bug, and this process too until `stack` is closed."""
     from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS  # It imports most of the node.
@@ -145,8 +151,16 @@ def _plant_bug(name: str, cluster: LocalCluster, stack: AsyncExitStack) -> None:
 class _Experiment:
     """The part of an experiment in which the cluster is running."""
 
-    def __init__(self, cluster: ClusterHandle, options: Options, directory: Path, progress: Progress) -> None:
+    def __init__(
+        self,
+        cluster: ClusterHandle,
+        options: Options,
+        directory: Path,
+        progress: Progress,
+        twin: LocalCluster | None = None,
+    ) -> None:
         self._cluster = cluster
+        self._twin = twin
         self._clocks = ClockFaults(cluster.faults, cluster.nodes, options.seed) if "clock" in options.faults else None
         self._links = ClientLinks(cluster) if any(map(cuts_clients, options.all_faults)) else None
         self._options = options
@@ -185,13 +199,14 @@ class _Experiment:
                 await self._inject_while_idle(recorder)
                 await stack.enter_async_context(self._open_workloads)
                 context = self._create_context(recorder, slots)
+                sequences = await self._open_sequences(context)
                 workloads = [
                     await self._open_workload(name, load_spec(name).create, context) for name in self._options.workloads
                 ]
                 workloads += await self._open_canaries(context)
                 self._probes = self._open_probes(stack, recorder)
                 workloads += [self._probes] if self._probes is not None else []
-                await self._run_workloads(workloads, context)
+                await self._run_workloads([*workloads, *sequences], context)
         finally:
             files = sorted(self._worker_histories.glob("*/*.jsonl"))
             merge_worker_histories(self._history_path, {file: file.parent.name for file in files})
@@ -269,6 +284,13 @@ class _Experiment:
             )
             for line, name in users.items()
         ]
+
+    async def _open_sequences(self, context: WorkloadContext) -> list[BaseWorkload]:
+        if self._twin is None:
+            record_absence(self._options, context.recorder)
+            return []
+        create = partial(create_sequences, self._options, self._cluster, self._twin, self._links)
+        return [await self._open_workload("sequences", create, context)]
 
     def _open_probes(self, stack: AsyncExitStack, recorder: Recorder) -> ProbeRunner | None:
         """Return the runner of the workloads' probes, or None if none are to run. `stack` closes it."""

@@ -201,6 +201,9 @@ def format_case(case: Case, path: Path) -> str:
     clients, faults = format_count(options.clients, "client"), format_count(len(case.faults), "fault")
     lines.append(f"seed {options.seed}, {options.duration_s:g} s, {clients}, {faults}:")
     lines += [format_fault(fault) for fault in sorted(case.faults, key=lambda fault: fault.at_s)]
+    if options.script is not None:
+        lines.append(f"{format_count(len(options.script.steps), 'step')} of a generated sequence:")
+        lines += [f"{step.at_s:9.3f} s  {step}" for step in options.script.steps]
     return "\n".join([*lines, f"reproduce with: tenfold sim run --case {path}"])
 
 

@@ -117,7 +117,7 @@ class _Settings(NamedTuple):
     def to_options(self, seed: int) -> Options:
         """Validate the settings and return the options of one run. Raises InvalidArgument."""
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-        from tenfold.chaos.selftest.sim.run import Options
+        from tenfold.chaos.selftest.sim.run import Options, Sequences
         from tenfold.chaos.selftest.sim.workloads.combined import load_workload
         from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
         from tenfold.cluster.local.cluster_file import check_settings
@@ -150,6 +150,7 @@ class _Settings(NamedTuple):
             topology=topology,
             shipped_limits=has_stated_times or is_file,  # Drawn limits would have another election timeout.
             assesses_guarantees=is_file,
+            sequences=Sequences.NONE if is_file else Sequences.AFTERWARDS,
         )
 
     def with_defaults_of_file(self, context: typer.Context, *, is_experiment: bool = False) -> _Settings:

@@ -17,6 +17,7 @@ import random
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
+from enum import StrEnum
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
 
@@ -32,6 +33,10 @@ from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
+from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD, load_tables, services_of
+from tenfold.chaos.selftest.sequences.dice import Conditions
+from tenfold.chaos.selftest.sequences.runner import Plan
+from tenfold.chaos.selftest.sequences.steps import Script
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
@@ -45,7 +50,9 @@ from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placem
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
-from tenfold.chaos.selftest.sim.workloads.combined import load_workload
+from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
+from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
+from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
@@ -65,8 +72,19 @@ SHARD_COUNTS = (1, 2, 3)
 REPLICATION_FACTOR = 3
 SHUFFLED_CALLBACKS_SHARE = 0.85
 """The share of seeds that run callbacks in random order. The others keep asyncio's order."""
+SEQUENCES_DURATION_S_MAX = 30.0
+"""Sequences are short-lived, so they get only the first of a seed's random faults."""
 
 T = TypeVar("T")
+
+
+class Sequences(StrEnum):
+    """Whether a run simulates the generated sequences of its workloads' services."""
+
+    NONE = "none"
+    AFTERWARDS = "afterwards"
+    """In a second simulation, if that of the workloads has passed."""
+    ONLY = "only"
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -91,6 +109,21 @@ class Options(msgspec.Struct, frozen=True):
     assesses_guarantees: bool = False
     zones: tuple[str, ...] = ()
     topology: Topology = DEFAULT_TOPOLOGY
+    sequences: Sequences = Sequences.NONE
+    script: Script | None = None  # replaces the generated sequences
+
+    @property
+    def services(self) -> list[str]:
+        """The core services of the workloads."""
+        if self.workload == "all":
+            return [service for service in services_of(SERVICE_BY_WORKLOAD) if find_workload_class(service)]
+        return services_of(name.strip() for name in self.workload.split(","))
+
+    def for_sequences(self) -> Options:
+        """Return the options of the second simulation."""
+        duration_s = self.duration_s if self.timeline else min(self.duration_s, SEQUENCES_DURATION_S_MAX)
+        schedule = tuple(fault for fault in self.faults() if fault.at_s < duration_s)
+        return msgspec.structs.replace(self, sequences=Sequences.ONLY, duration_s=duration_s, schedule=schedule)
 
     def faults(self) -> tuple[Fault, ...]:
         """Return `schedule`, or else the faults that the seed draws."""
@@ -128,6 +161,9 @@ class SeedResult(msgspec.Struct):
     """The line of a workload file at which the first failure occurred, if it has one."""
     history: bytes = b""
     """The history of a workload file."""
+    is_of_sequences: bool = False
+    script: Script | None = None
+    """The sequence that differed from its twin."""
 
 
 class _Assessment(NamedTuple):
@@ -169,6 +205,8 @@ class Run:
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
             self.limits = draw_limits(self.rng, ranges=ranges)
+            if options.sequences is Sequences.ONLY:
+                self.limits = limits_for_sequences(self.limits)
         self.loop = SimLoop(options.seed, permute=self.rng.random() < SHUFFLED_CALLBACKS_SHARE)
         self.transcript = Transcript(lambda: self.loop.now)
         self.cluster = SimCluster(
@@ -183,19 +221,35 @@ class Run:
             topology=options.topology,
         )
         self.schedule: Sequence[Fault] = options.faults()
-        self.workload = workload_class(
-            self.cluster,
-            options.seed,
-            profile,
-            clients=options.clients,
-            rate_per_s=options.rate_per_s or workload_class.rate_per_s,
-            duration_s=options.duration_s,
-        )
+        self.workload: SimulatedWorkload | CombinedWorkload
+        if options.sequences is Sequences.ONLY:
+            self.workload = self._create_sequences()
+        else:
+            self.workload = workload_class(
+                self.cluster,
+                options.seed,
+                profile,
+                clients=options.clients,
+                rate_per_s=options.rate_per_s or workload_class.rate_per_s,
+                duration_s=options.duration_s,
+            )
         recorders = [part.recorder for part in self.workload.parts]
         self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
+
+    def _create_sequences(self) -> SimulatedSequences:
+        options = self.options
+        kinds = [*(fault.kind for fault in self.schedule), *(entry.kind for entry in options.timeline)]
+        has_clock_faults = any(kind == "clock-jump" or has_effect(kind, Effect.SKEWS_CLOCK) for kind in kinds)
+        conditions = Conditions(is_simulated=True, has_clock_faults=has_clock_faults)
+        intensity = INTENSITY * min(1.0, options.duration_s / SEQUENCES_DURATION_S_MAX)
+        plan = Plan(load_tables(options.services), options.seed, conditions, intensity, options.script)
+        return SimulatedSequences(self.cluster, plan, options.duration_s, self._count_faults)
+
+    def _count_faults(self) -> int:
+        return self.nemesis.injected + self.nemesis.shared.injected.total()
 
     def execute(self) -> SeedResult:
         """Run the simulation and check its history. An exception in either gives the verdict "crash"."""
@@ -211,7 +265,7 @@ class Run:
             verdict=final.verdict,
             trace_hash=self.transcript.hash(),
             operations=self.workload.operations,
-            faults=self.nemesis.injected + self.nemesis.shared.injected.total(),
+            faults=self._count_faults(),
             virtual_s=round(self.loop.now, 3),
             wall_s=round(time.perf_counter() - started, 3),
             unknown=final.unknown_operations,
@@ -230,7 +284,12 @@ class Run:
             restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
             has_finished=simulation.verdict == Verdict.OK,
         )
-        if self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
+        if isinstance(self.workload, SimulatedSequences):
+            findings = self.workload.findings()
+            result.guarantees = [*findings.rows, *result.guarantees]
+            result.is_of_sequences = True
+            result.script = next(iter(findings.scripts), None)
+        elif self.options.assesses_guarantees and result.verdict != Verdict.CRASH:
             history = self.workload.parts[0].history()
             result.timeline = find_timed_faults(history, self.options.timeline)
             of_workloads = [row for part in self.workload.parts for row in part.assess_guarantees()]
@@ -459,4 +518,13 @@ class Run:
 
 def run_seed(options: Options) -> SeedResult:
     """Run one seed, leaving no global state behind."""
-    return Run(options).execute()
+    result = Run(options).execute()
+    has_sequences = options.sequences is Sequences.AFTERWARDS and options.services and result.faults
+    if result.verdict is not Verdict.OK or not has_sequences:
+        return result
+    second = Run(options.for_sequences()).execute()
+    known = {row.name for row in result.guarantees}
+    rows = [row for row in second.guarantees if row.name not in known or row.result is GuaranteeResult.VIOLATED]
+    guarantees = list({row.name: row for row in (*result.guarantees, *rows)}.values())
+    deciding = result if second.verdict is Verdict.OK else second
+    return msgspec.structs.replace(deciding, guarantees=guarantees, timeline=result.timeline)

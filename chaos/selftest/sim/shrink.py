@@ -6,7 +6,8 @@ workload file.
 
 The faults are reduced by delta debugging (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input",
 2002). Each fault carries its own random draws, so removing one changes no other. The duration and the number of clients
-are reduced too, and the steps repeat until no more faults can be removed.
+are reduced too, and the steps repeat until no more faults can be removed. If a generated sequence differed from its
+twin, it runs alone, and its steps are reduced as well.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.case import Case, expected_from
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
-from tenfold.chaos.selftest.sim.run import Options, SeedResult
+from tenfold.chaos.selftest.sim.run import Options, SeedResult, Sequences
 from tenfold.cluster.formats.counts import format_count
 
 MARGIN_S = 0.5
@@ -79,6 +80,7 @@ class Shrinker:
         self.tries += 1
         if self._result.verdict == Verdict.OK:
             raise NothingToShrink
+        self._keep_failing_simulation()
         faults = format_count(len(self._faults), "fault")
         self._report_progress(f"{self._result.verdict} after {self._result.virtual_s:.1f} s with {faults}")
         previous_count: int | None = None
@@ -86,7 +88,9 @@ class Shrinker:
             previous_count = len(self._faults)
             self._reduce_duration()
             self._reduce_faults()
-            self._reduce_clients()
+            self._reduce_steps()
+            if not self._result.is_of_sequences:
+                self._reduce_clients()
         return msgspec.structs.replace(self._case, expected=expected_from(self._result))
 
     @property
@@ -120,6 +124,31 @@ class Shrinker:
         return fails_alike
 
     # -- reductions ----------------------------------------------------------------------------------------------------
+
+    def _keep_failing_simulation(self) -> None:
+        """Drop the simulation of either the workloads or the sequences, and then all sequences but the failing one."""
+        options = self._case.options
+        if self._result.is_of_sequences:
+            options = options.for_sequences()
+        else:
+            options = msgspec.structs.replace(options, sequences=Sequences.NONE)
+        self._case = msgspec.structs.replace(self._case, options=options)
+        if self._result.script is not None:
+            self._try_options("one sequence", msgspec.structs.replace(options, script=self._result.script))
+
+    def _reduce_steps(self) -> None:
+        """Leave out ever shorter runs of a sequence's steps. The others keep their times."""
+        script = self._case.options.script or self._result.script
+        if script is None:
+            return
+        size = len(script.steps) // 2
+        while size:
+            for start in reversed(range(0, len(script.steps), size)):
+                shorter = msgspec.structs.replace(script, steps=script.steps[:start] + script.steps[start + size :])
+                options = msgspec.structs.replace(self._case.options, script=shorter)
+                if self._try_options(format_count(len(shorter.steps), "step"), options):
+                    script = shorter
+            size //= 2
 
     def _reduce_duration(self) -> None:
         """Cut the run off just after its failure, then keep shortening it while it still fails."""

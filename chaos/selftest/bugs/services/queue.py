@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.node.engines.database.database import Database
+from tenfold.node.engines.queue.deduplication import DeduplicationTable
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.node.engines.queue.store import Store
 from tenfold.node.engines.queue.tables import MessageRow
@@ -15,6 +16,7 @@ from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 ORIGINAL_RUN = Store.run
+ORIGINAL_FIND_ORIGINAL = DeduplicationTable.find_original
 ORIGINAL_SELECT_READY = MessageTable.select_ready
 
 SKIPPED_MESSAGES_MAX = 5
@@ -131,6 +133,15 @@ def queues_expire_early(store: Store, op: TxnOp, now_ms: int, database: Database
         settings.kept_ms //= 1000
         queue_op.about = settings.SerializeToString()
     return _run_modified(store, op, queue_op, now_ms, database)
+
+
+@plant(DeduplicationTable, "find_original", workload="queue", simulated=False)
+def queues_keep_ids_in_memory(table: DeduplicationTable, queue: str, key: str, now_ms: int) -> int | None:
+    """A leader recognises only the deduplication ids that it has seen itself."""
+    seen = vars(table).setdefault("seen", set())
+    original_id = ORIGINAL_FIND_ORIGINAL(table, queue, key, now_ms) if (queue, key) in seen else None
+    seen.add((queue, key))
+    return original_id
 
 
 BUGS = collect_bugs(vars())

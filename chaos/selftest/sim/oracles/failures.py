@@ -51,6 +51,7 @@ class FailureKind(StrEnum):
     BROKEN_LOCK = "laws of locks"
     WRONG_DELIVERY = "handing over"
     NOT_EXACTLY_ONCE = "exactly once"
+    DIFFERS_FROM_TWIN = "fault transparency"
     FAILED_ASSERTION = "assertions of the workload"
     WORKLOAD_ERROR = "errors of the workload"
     """A workload file raised an unexpected exception. The verdict is unknown."""

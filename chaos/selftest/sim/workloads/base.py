@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import io
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cache, partial
 from pathlib import Path
 from types import MappingProxyType
@@ -19,9 +19,10 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import PROBE, Event, History, Recorder, make_header, parse_history
-from tenfold.chaos.selftest.sim.cluster import SimCluster
+from tenfold.chaos.selftest.sim.cluster import NodeSidecar, SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
+from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.verdict import check_workload
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
@@ -80,11 +81,14 @@ class SimulatedWorkload:
     """How long the workload may take to start, to stop, or to make its final reads."""
     scale_down_patches: Sequence[Patch] = ()
     """Patches that shrink production periods and sizes, so that a short run reaches them."""
+    sidecar_factories: Sequence[Callable[[SimCluster, Host], NodeSidecar]] = ()
+    """The services that the workload needs in each node's process."""
 
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
     ) -> None:
         self.cluster = cluster
+        cluster.sidecar_factories += self.sidecar_factories
         self.profile = profile
         self.file = io.BytesIO()
         """The history file, which is kept in memory."""

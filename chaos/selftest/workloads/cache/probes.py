@@ -38,7 +38,7 @@ cache_guarantee = partial(Guarantee, service="cache", advice=ADD_FAILOVERS)
 DURABLE = cache_guarantee(
     "durable",
     "A durable database loses nothing in a failover, not even a consumer group's pending entries.",
-    "Values of every type are changed before a failover, and writes go on while the leader is cut off.",
+    "Writes go on while the leader is cut off. `cache-fault-transparent` covers the values of every type.",
     bug="cache-replies-before-commit",
 )
 LINEARIZABLE = cache_guarantee(
@@ -87,19 +87,6 @@ NOT_CHECKED = (
     "`load` calls its loader in one program at a time.",
 )
 
-WRITES_AND_READS = (
-    ("SET {} a; APPEND {} b", "GET {}"),
-    ("SET {} a; DEL {}", "EXISTS {}"),
-    ("HSET {} a 1 b 2; HDEL {} a; HINCRBY {} b 1", "HGETALL {}"),
-    ("RPUSH {} a b c; LPOP {}", "LRANGE {} 0 -1"),
-    ("SADD {} a b; SREM {} a", "SMEMBERS {}"),
-    ("ZADD {} 1 a 2 b; ZINCRBY {} 5 a", "ZRANGE {} 0 -1 WITHSCORES"),
-    (
-        "XADD {} 1-1 a 1; XADD {} 1-2 b 2; XGROUP CREATE {} g 0; XREADGROUP GROUP g c STREAMS {} >; XACK {} g 1-1",
-        "XINFO GROUPS {}",
-    ),
-)
-"""Commands that change a key in several commits, and a command that shows the result."""
 PUSH_PAIR = b"redis.call('RPUSH', KEYS[1], ARGV[1]); redis.call('RPUSH', KEYS[2], ARGV[1])"
 
 
@@ -151,24 +138,11 @@ async def _push(connection: Connection, key: str, element: str) -> None:
 
 
 async def write_to_doomed_leader(trial: Trial) -> None:
-    replies_by_read: dict[str, RedisReply] = {}
-
-    async def build(connection: Connection, writes: str, read: str) -> None:
-        key = trial.new_name()
-        for write in writes.split(";"):
-            await connection.execute(_command(write.format(key)))
-        (replies_by_read[read.format(key)],) = await connection.execute(_command(read.format(key)))
-
     key = trial.new_name()
     async with _connections(trial, CONNECTIONS) as connections:
-        await run_together(
-            build(connection, *commands) for connection, commands in zip(connections, WRITES_AND_READS, strict=False)
-        )
         writers = [partial(_push, connection, key) for connection in connections]
         acknowledged = await scenarios.write_through_failover(trial, writers, scenarios.POLL_S)
     scenarios.require_all(acknowledged, set(await _read_list(trial, key)))
-    for read, reply in replies_by_read.items():
-        expect(await _run(trial, read), reply, f"after a failover, the reply to {read}")
 
 
 async def read_from_deposed_leader(trial: Trial) -> None:
@@ -303,9 +277,7 @@ async def change_cached_key(trial: Trial) -> None:
 
 durable_probe = partial(Probe, routing_key=durable_key_prefix(DURABLE_DATABASE))
 PROBES = (
-    durable_probe(
-        DURABLE, write_to_doomed_leader, "all data types and the writes to a failing leader were kept", needs_crash=True
-    ),
+    durable_probe(DURABLE, write_to_doomed_leader, "the writes to a failing leader were kept", needs_crash=True),
     durable_probe(LINEARIZABLE, read_from_deposed_leader, "a deposed leader returned no old value", asks_deposed=True),
     durable_probe(
         APPLIED_ONCE, repeat_commands, "no command in flight ran twice", needs_crash=True, needs_unconfirmed_writes=True

@@ -76,7 +76,6 @@ WATCHED = kv_guarantee(
     "fall behind the change feed, and must get `Compacted` instead of a gap.",
     bug="watch-skips",
 )
-NOT_CHECKED = ("A scan that resumes from its cursor after a failover misses no key.",)
 
 
 async def write_to_doomed_leader(trial: Trial) -> None:

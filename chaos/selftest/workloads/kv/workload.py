@@ -23,7 +23,7 @@ from tenfold.chaos.selftest.workloads.generic.register import (
     Store,
     keys_in_shard,
 )
-from tenfold.chaos.selftest.workloads.kv.probes import DURABLE, NOT_CHECKED, PROBES, WATCHED
+from tenfold.chaos.selftest.workloads.kv.probes import DURABLE, PROBES, WATCHED
 from tenfold.chaos.selftest.workloads.kv.side_checks import SideChecks
 from tenfold.chaos.selftest.workloads.kv.stalled_watch import STALLED_WATCH
 from tenfold.chaos.selftest.workloads.kv.watcher import Watcher
@@ -135,6 +135,5 @@ WORKLOAD = WorkloadSpec(
     check_registers,
     guarantees=REGISTER_GUARANTEES,
     probes=PROBES,
-    not_checked=NOT_CHECKED,
     final_checks=[STALLED_WATCH],
 )

@@ -8,25 +8,29 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.failover import STEP_TIMEOUT_S, Failover
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.workloads.generic.interception import (
+    InterceptedChannel,
+    Interceptor,
+    intercept_calls,
+    send_call,
+)
 from tenfold.chaos.selftest.workloads.probes.calls import CallRecorder
 from tenfold.client.client import Client
 from tenfold.client.kv.results import KvItem
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.proto.gen import cluster_pb2, node_pb2
 
 R = TypeVar("R")
-Interceptor = Callable[[Channel, node_pb2.CallRequest, float], Awaitable[node_pb2.CallReply]]
-"""Makes a client's call in its place, given the channel, the request and the timeout in seconds."""
 
 SEND_S = 0.2
 """The time that a request gets to reach a paused node's socket. Nothing confirms its arrival."""
@@ -104,9 +108,7 @@ class Trial:
         self._answered = failover.answered.expect() if asks_deposed else asyncio.Event()
         self._interceptor: Interceptor | None = None
         self._has_asked_too_late = False
-        router = client._router
-        dial = router._dial
-        router._dial = lambda address: _InterceptedChannel(dial(address), lambda: self._interceptor)
+        intercept_calls(client, lambda: self._interceptor)
 
     def new_name(self, shard_of: Callable[[str], int] | None = None) -> str:
         """Return an unused name that belongs to the trial's shard: as a key, or according to `shard_of`."""
@@ -166,7 +168,7 @@ class Trial:
         resumed node has stepped down.
         """
         channel = self.client._router.bulk_channel(self._failover.node)
-        assert isinstance(channel, _InterceptedChannel)
+        assert isinstance(channel, InterceptedChannel)
         return channel.inner
 
     async def lose_reply_in_failover(self, write: Awaitable[R]) -> R:
@@ -175,7 +177,7 @@ class Trial:
 
         async def lose_reply(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
             nonlocal was_lost
-            reply = await _call(channel, request, timeout_s)
+            reply = await send_call(channel, request, timeout_s)
             has_committed = any(
                 (part.shard, part.mode) == (self._shard, node_pb2.COMMAND) and not answer.code
                 for part, answer in zip(request.requests, reply.replies, strict=True)
@@ -211,7 +213,7 @@ class Trial:
             nonlocal replies
             is_stale = all(part.consistency == node_pb2.STALE for part in request.requests)
             if replies and not is_stale:
-                return await _call(channel, request, timeout_s)
+                return await send_call(channel, request, timeout_s)
             reply = await self._call_deposed(deposed, request, STEP_TIMEOUT_S + timeout_s)
             replies += 1
             if not is_stale:
@@ -263,36 +265,8 @@ class Trial:
             arrival.set()
 
 
-async def _call(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
-    reply: node_pb2.CallReply = await channel.call("Node", "Call", request, timeout_s=timeout_s)
-    return reply
-
-
 async def _call_paused(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
     """Make a call that waits in a paused node's socket. A Unix socket sends nothing until the node has greeted it."""
     call = channel.call_directly if isinstance(channel, GrpcChannel) else channel.call
     reply: node_pb2.CallReply = await call("Node", "Call", request, timeout_s=timeout_s)
     return reply
-
-
-class _InterceptedChannel:
-    """A connection that hands the client's requests to shards to the current interceptor, if there is one."""
-
-    def __init__(self, inner: Channel, current_interceptor: Callable[[], Interceptor | None]) -> None:
-        self.inner = inner
-        self._current_interceptor = current_interceptor
-
-    async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
-        interceptor = self._current_interceptor()
-        if interceptor is not None and (service, method) == ("Node", "Call") and request.requests:
-            return await interceptor(self.inner, request, timeout_s)
-        return await self.inner.call(service, method, request, timeout_s=timeout_s)
-
-    def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
-        return self.inner.replies(service, method, request)
-
-    def stream(self, service: str, method: str) -> Stream:
-        return self.inner.stream(service, method)
-
-    async def close(self) -> None:
-        await self.inner.close()

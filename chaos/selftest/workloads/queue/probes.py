@@ -67,7 +67,7 @@ MOVED_ONCE = queue_guarantee(
     bug="queues-lose-dead-letters",
 )
 NOT_CHECKED = (
-    "A queue keeps its `backoff` and `max_length`, and a queue with several partitions loses nothing.",
+    "A message returns at the end of its `backoff`.",
     "`consume` keeps a message hidden for as long as the program works on it.",
 )
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
 
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
@@ -78,10 +77,7 @@ class SimulatedBlobWorkload(SimulatedWorkload):
     scale_down_patches = SCALE_DOWN_PATCHES
     ranges = MappingProxyType({**DATABASE_RANGES, "message_bytes_max": (1 << 20, 1 << 24)})
     """The ranges from which each run draws these limits of the cluster. The largest message is 1 to 16 MiB."""
-
-    def __init__(self, cluster: SimCluster, *args: Any, **kwargs: Any) -> None:
-        super().__init__(cluster, *args, **kwargs)
-        cluster.sidecar_factories.append(BlobSidecar)
+    sidecar_factories = (BlobSidecar,)
 
 
 SIMULATED_WORKLOAD = SimulatedBlobWorkload

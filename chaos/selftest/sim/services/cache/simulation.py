@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from types import MappingProxyType
-from typing import Any
 
-from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
@@ -23,10 +21,7 @@ class SimulatedCacheWorkload(SimulatedWorkload):
     rate_per_s = 100
     ranges = MappingProxyType({**DATABASE_RANGES, "value_bytes_max": (VALUE_BYTES, 1 << 20)})
     scale_down_patches = CACHE_PATCHES
-
-    def __init__(self, cluster: SimCluster, *args: Any, **kwargs: Any) -> None:
-        super().__init__(cluster, *args, **kwargs)
-        cluster.sidecar_factories.append(CacheSidecar)
+    sidecar_factories = (CacheSidecar,)
 
 
 SIMULATED_WORKLOAD = SimulatedCacheWorkload

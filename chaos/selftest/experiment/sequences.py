@@ -1,0 +1,77 @@
+"""Gives an experiment its generated sequences, and the node that is their twin."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from tenfold.chaos.nemesis.catalog import step_named
+from tenfold.chaos.nemesis.client_links import ClientLinks
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, RATE_PER_S, Options
+from tenfold.chaos.selftest.history import SEQUENCE, Event, Recorder
+from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
+from tenfold.chaos.selftest.sequences.dice import Conditions
+from tenfold.chaos.selftest.sequences.runner import CALL_DEADLINE_S, Access, Plan, SequenceRunner
+from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.client.client import Client
+from tenfold.client.clusters import create_client
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+FULL_DURATION_S = 15.0
+"""A shorter run has fewer sequences, so that their last round does not dominate its time."""
+RATE_SHARE_MIN = 0.5
+"""So has a run with a low `--rate`, down to this share."""
+
+
+def _obstacle(options: Options) -> str:
+    """Return what must change for a temporary cluster to get sequences, or ""."""
+    if not options.all_faults:
+        return "add faults of nodes"
+    if options.is_crowded:
+        return f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+    return "run without --strict-timing, whose measurements a twin would disturb" if options.strict_timing else ""
+
+
+def create_twin(options: Options) -> LocalCluster | None:
+    """Return the twin of a temporary cluster, not yet started, or None if the run has no sequences."""
+    if _obstacle(options) or not services_of(options.workloads):
+        return None
+    return LocalCluster(nodes=1, shards=options.shards)
+
+
+def record_absence(options: Options, recorder: Recorder) -> None:
+    """Record why a run has no twin."""
+    for service in services_of(options.workloads):
+        recorder.record(SEQUENCE, "invoke", service, note=_obstacle(options) or "needs a temporary cluster")
+
+
+def create_sequences(
+    options: Options, cluster: ClusterHandle, twin: LocalCluster, links: ClientLinks | None, context: WorkloadContext
+) -> SequenceRunner:
+    def new_client() -> Client:
+        client = create_client(cluster, deadline_s=CALL_DEADLINE_S)
+        return links.attach(client) if links else client
+
+    conditions = Conditions(has_clock_faults=options.has_effect(Effect.SKEWS_CLOCK))
+    rate_share = max(RATE_SHARE_MIN, (options.rate or RATE_PER_S) / RATE_PER_S)
+    intensity = min(1.0, options.duration_s / FULL_DURATION_S, rate_share)
+    return SequenceRunner(
+        context.recorder,
+        Plan(load_tables(options.workloads), options.seed, conditions, intensity),
+        Access(new_client, variables=cluster.env()),
+        Access(partial(create_client, twin, deadline_s=CALL_DEADLINE_S, zone=""), variables=twin.env()),
+        _fault_counter(context.recorder),
+    )
+
+
+def _fault_counter(recorder: Recorder) -> Callable[[], int]:
+    faults = 0
+
+    def count(event: Event) -> None:
+        nonlocal faults
+        faults += event.type == "ok" and bool(step_named(event.f).noun) and event.joint_fault is None
+
+    recorder.fault_listeners.append(count)
+    return lambda: faults

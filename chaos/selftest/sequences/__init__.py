@@ -1,0 +1,17 @@
+"""Checks fault transparency: a client that retries cannot tell from the data that a fault happened.
+
+A *sequence* is a list of random operations, its *steps*, on a few objects that nobody else uses. Each step runs on two
+*sides*: the cluster under faults, and its *twin*, which is one node without faults. Their replies must be equal, and so
+must the objects' contents after each fault. The twin takes the place of the reference models in Bornholt et al., "Using
+Lightweight Formal Methods to Validate a Key-Value Storage Node in Amazon S3" (SOSP 2021).
+
+table.py, tables/   the operations of each service
+generator.py        draws the steps of a sequence
+runner.py           runs sequences between the faults
+sequence.py         runs one step on both sides, and records it
+lost_replies.py     loses replies, and repeats their requests later
+replies.py          makes replies comparable, and compares them
+findings.py         turns the recorded steps into the results of guarantees
+
+`experiment/sequences.py` starts the twin as a process, and `sim/workloads/sequences.py` in the simulator.
+"""

@@ -1,0 +1,136 @@
+"""Turns the events of the process `SEQUENCE` into the results of guarantees.
+
+An event's `f` is the service. Its `key` names the sequence, and its `result` is a `Comparison`. The types are:
+
+invoke  the service's sequences begin, or with a `note`, why the run has none
+ok      both sides have answered a step; whether they agree is decided here
+info    a step could not be compared, for the reason in `note`; with `final`, no fault explains that
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.markup import format_count, shorten
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.history import Event, History, HistoryError, Operation, line_of_event
+from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY, TRANSPARENT
+from tenfold.chaos.selftest.sequences.replies import SHOWN_CHARACTERS_MAX, find_difference, show
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Script
+
+
+class RecordedStep(NamedTuple):
+    event: Event
+    comparison: Comparison
+
+    @property
+    def difference(self) -> str:
+        return find_difference(self.comparison.twin, self.comparison.cluster)
+
+    def __str__(self) -> str:
+        return shorten(str(self.comparison.step), SHOWN_CHARACTERS_MAX)
+
+
+class Findings(NamedTuple):
+    rows: list[Assessment]
+    violations: list[Witness]
+    """At most one for each service: the shortest sequence that differs."""
+    undecided: list[str]
+    scripts: list[Script]
+    """The sequence of each violation."""
+
+
+def add_sequence_findings(check: CheckResult, history: History, services: Iterable[str]) -> CheckResult:
+    """Return a workload's result with the findings of these services' sequences."""
+    findings = check_sequences(history, services)
+    if findings.violations or findings.undecided:
+        check = check.with_findings(findings.violations, findings.undecided, lost=0)
+    return replace(check, guarantees=[*check.guarantees, *findings.rows])
+
+
+def check_sequences(history: History, services: Iterable[str]) -> Findings:
+    """Compare the recorded replies. A history of an earlier release has none. Raises HistoryError."""
+    findings = Findings([], [], [], [])
+    services = set(services)
+    for name, guarantee in TRANSPARENCY.items():
+        events = [event for event in history.sequences if event.f == guarantee.service]
+        is_required = not {name, TRANSPARENT}.isdisjoint(history.header.options.get("require", ()))
+        if guarantee.service in services and (events or is_required):
+            advice = (events[0].note or guarantee.advice) if events else "the history has no generated sequences"
+            _check_service(guarantee._replace(name=name, advice=advice), events, findings)
+    return findings
+
+
+def _check_service(guarantee: Guarantee, events: Sequence[Event], findings: Findings) -> None:
+    sequences: dict[str | None, list[RecordedStep]] = {}
+    for event in events:
+        if event.type == "ok":
+            sequences.setdefault(event.key, []).append(_parse(event))
+    differing = list(filter(None, map(_up_to_difference, sequences.values())))
+    if differing:
+        steps = min(differing, key=len)
+        last = steps[-1].comparison
+        findings.violations.append(_witness(guarantee, steps, others=len(differing) - 1))
+        findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
+    unreadable = [f"sequence {event.key} could not be read back: {event.note}" for event in events if event.final]
+    findings.undecided.extend(f"{guarantee.name}: {question}" for question in unreadable[:1])
+    occasions = sum(map(_count_occasions, sequences.values()))
+    evidence = (
+        f"{format_count(sum(map(len, sequences.values())), 'step')} of {format_count(len(sequences), 'sequence')} "
+        f"matched the twin, with {format_count(occasions, 'comparison')} of the contents after a fault"
+    )
+    findings.rows.append(guarantee.assess(occasions, evidence, findings.violations, unreadable))
+
+
+def _parse(event: Event) -> RecordedStep:
+    try:
+        return RecordedStep(event, msgspec.convert(event.result, Comparison))
+    except msgspec.ValidationError as error:
+        raise HistoryError(line_of_event(event.index), f"not a step of a sequence: {error}") from None
+
+
+def _up_to_difference(steps: Sequence[RecordedStep]) -> Sequence[RecordedStep]:
+    """Return the steps up to the first that differs, or none if all agree."""
+    return next((steps[:count] for count, step in enumerate(steps, 1) if step.difference), ())
+
+
+def _count_occasions(steps: Sequence[RecordedStep]) -> int:
+    """Count the comparisons of the contents that were the first after a fault, and had operations before that."""
+    comparisons = [step.comparison for step in steps]
+    first = next((comparison for comparison in comparisons if comparison.step.operation != CONTENTS), None)
+    fault_counts = {comparison.faults for comparison in comparisons if comparison.step.operation == CONTENTS}
+    return sum(faults > first.faults for faults in fault_counts) if first else 0
+
+
+def _witness(guarantee: Guarantee, steps: Sequence[RecordedStep], others: int) -> Witness:
+    last = steps[-1]
+    text = (
+        f"in step {len(steps)} of the generated sequence {last.event.key}, {last}: {last.difference} "
+        f"(seen at {shown_s(last.event.time):.2f} s)"
+    )
+    if others:
+        text += f"; {format_count(others, 'other sequence')} differed too"
+    headline = f"Sequence {last.event.key} got another reply from the cluster than from a twin without faults"
+    return Witness(text, list(map(_as_operation, steps)), headline, list(_story(steps)), guarantee=guarantee.name)
+
+
+def _story(steps: Sequence[RecordedStep]) -> Iterator[str]:
+    faults = steps[0].comparison.faults
+    for step in steps:
+        new_faults = step.comparison.faults - faults
+        faults = step.comparison.faults
+        occasion = f"after {format_count(new_faults, 'fault')}, " if new_faults else ""
+        yield f"{occasion}{step}: {step.difference or show(step.comparison.cluster)}"
+
+
+def _as_operation(step: RecordedStep) -> Operation:
+    event, comparison = step
+    times = event.index, event.index, event.time, event.time
+    reply = step.difference or show(comparison.cluster)
+    return Operation(comparison.number, comparison.step.operation, event.key or "", "ok", *times, reply)

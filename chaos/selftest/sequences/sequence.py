@@ -1,0 +1,139 @@
+"""Runs the steps of one sequence on both sides, and records them. `findings.py` describes the events."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from tenfold.chaos.selftest.history import SEQUENCE, EventType, Json, Recorder
+from tenfold.chaos.selftest.sequences.replies import (
+    Incomparable,
+    abbreviate,
+    find_difference,
+    to_json,
+)
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Loss, Step, sequence_name
+from tenfold.chaos.selftest.sequences.table import Role, Table, reply_of
+from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
+from tenfold.client.client import Client
+from tenfold.cluster.errors import TenfoldError
+
+STEP_TIMEOUT_S = 60.0
+AGE_S_MAX = 180.0
+"""An older sequence is not compared any more, because the services' own timers, from five minutes up, could end."""
+
+
+class Stage(NamedTuple):
+    """What the sequences of a run share."""
+
+    recorder: Recorder
+    new_client: Callable[[], Client]
+    """Creates another client of the cluster."""
+    start_on_twin: TaskStarter
+    count_faults: Callable[[], int]
+    wait_for_fault: Callable[[int], Awaitable[None]]
+    """Waits for a few seconds, or until there have been more faults than this."""
+    elapsed_s: Callable[[], float]
+
+
+class TwinSequence:
+    """One sequence on both sides. It ends at its first difference, or when a write has an unknown outcome."""
+
+    def __init__(self, stage: Stage, cluster: Table, twin: Table) -> None:
+        self.has_ended = False
+        self.faults_checked = stage.count_faults()
+        """The number of faults before the last comparison of the contents."""
+        self.twin_latency_s = 0.0
+        self._stage = stage
+        self._cluster = cluster
+        self._twin = twin
+        self._began_s = stage.elapsed_s()
+        self._own_clients: list[Client] = []
+        self._reads = {CONTENTS, *(name for name, entry in twin.operations().items() if entry.role is Role.READS)}
+
+    async def perform(self, step: Step, *, must_answer: bool = False) -> bool:
+        """Run a step unless the sequence has ended. Return False if the step could not be compared.
+
+        With `must_answer`, that leaves the guarantee undecided.
+        """
+        if self.has_ended:
+            return True
+        stage = self._stage
+        step = msgspec.structs.replace(step, at_s=round(stage.elapsed_s(), 3))
+        faults = stage.count_faults()
+        comparison = partial(Comparison, self._twin.name, self._twin.number, step, faults)
+        self.has_ended = step.operation not in self._reads  # until its outcome is known, also if it is cancelled
+        try:
+            twin, cluster = await self._ask_both(step)
+        except Incomparable as reason:
+            self._record("info", comparison(), note=str(reason), final=must_answer)
+            return False
+        if stage.elapsed_s() - self._began_s > AGE_S_MAX:
+            self.has_ended = True
+            self._record("info", comparison(), note="the sequence was too old")
+            return True
+        self.has_ended = bool(find_difference(twin, cluster))
+        if twin == cluster:
+            twin, cluster = abbreviate(twin), abbreviate(cluster)
+        self._record("ok", comparison(twin, cluster))
+        if step.operation == CONTENTS:
+            self.faults_checked = faults
+        return True
+
+    def _record(self, type: EventType, comparison: Comparison, **fields: Json) -> None:
+        name = sequence_name(comparison.table, comparison.number)
+        self._stage.recorder.record(SEQUENCE, type, self._twin.service, key=name, result=comparison, **fields)
+
+    async def _ask_both(self, step: Step) -> tuple[Json, Json]:
+        """Return the replies of the twin and of the cluster. Raises Incomparable."""
+        on_twin = self._stage.start_on_twin(self._ask(self._twin, step), "twin")
+        twin, cluster = await asyncio.gather(on_twin, self._ask(self._cluster, step), return_exceptions=True)
+        if isinstance(twin, Incomparable):
+            raise Incomparable(f"on the twin: {twin}")
+        if isinstance(twin, BaseException):  # No fault is involved, so the table is wrong.
+            raise twin
+        if isinstance(cluster, Incomparable | asyncio.CancelledError):
+            raise cluster
+        return twin, f"exception {cluster!r}" if isinstance(cluster, BaseException) else cluster
+
+    async def _ask(self, table: Table, step: Step) -> Json:
+        try:
+            async with asyncio.timeout(STEP_TIMEOUT_S):
+                if step.loss is not Loss.NONE and table is self._cluster:
+                    table.client = await self._start_losing_client(step.loss)
+                reply = await reply_of(getattr(table, step.operation)(**step.arguments))
+            return to_json(reply, table.normalisers)
+        except (TenfoldError, OSError) as error:
+            raise Incomparable(str(error) or type(error).__name__) from None
+        finally:
+            if table is self._twin:
+                self.twin_latency_s = self._stage.elapsed_s() - step.at_s
+            if step.loss is not Loss.NONE:
+                table.client = table.side.client
+                table.forget_metadata()
+
+    async def _start_losing_client(self, loss: Loss) -> Client:
+        """Return a client for one step. It stays open, because it may hold a lock."""
+        stage = self._stage
+
+        async def before_loss() -> None:
+            if loss is Loss.IN_FAULT:
+                await stage.wait_for_fault(stage.count_faults())
+
+        client = stage.new_client()
+        self._cluster.lost_replies.attach(client, before_loss)
+        await client.start()
+        self._own_clients.append(client)
+        return client
+
+    async def close(self) -> None:
+        self.has_ended = True
+        await self._cluster.close()
+        await self._stage.start_on_twin(self._twin.close(), "twin")
+        while self._own_clients:
+            await self._own_clients[-1].close()
+            self._own_clients.pop()

@@ -1,0 +1,61 @@
+"""The steps of sequences as data, which histories and the simulator's case files store."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+from tenfold.chaos.selftest.history import Json
+
+CONTENTS = "contents"
+"""The operation of every table that reads all of a sequence's objects."""
+REMOVE = "remove"
+"""The operation of every table that deletes them."""
+
+
+class Loss(StrEnum):
+    """What happens to the first reply that the cluster gives to each write of a step."""
+
+    NONE = "none"
+    AT_ONCE = "lost"
+    IN_FAULT = "lost in the next fault"
+
+
+class Step(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One operation. Its arguments depend on no reply, so any step can be left out."""
+
+    operation: str
+    arguments: dict[str, Json] = {}
+    loss: Loss = Loss.NONE
+    at_s: float = 0.0
+    """When a step that has run began, in seconds since the start of all sequences."""
+
+    def __str__(self) -> str:
+        arguments = ", ".join(f"{name}={value!r}" for name, value in self.arguments.items())
+        loss = "" if self.loss is Loss.NONE else f" [first reply {self.loss}]"
+        return f"{self.operation}({arguments}){loss}"
+
+
+class Script(msgspec.Struct, frozen=True):
+    """A sequence that has run, in the form in which the simulator replays and shrinks it."""
+
+    table: str
+    number: int
+    steps: tuple[Step, ...]
+
+
+class Comparison(msgspec.Struct, frozen=True):
+    """A step with the replies of both sides. It is the `result` of an event of the process `SEQUENCE`."""
+
+    table: str
+    number: int
+    step: Step
+    faults: int
+    """How many faults had been injected when the step began."""
+    twin: Json = None
+    cluster: Json = None
+
+
+def sequence_name(table: str, number: int) -> str:
+    return f"{table}-{number}"

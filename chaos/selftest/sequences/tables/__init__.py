@@ -1,0 +1,1 @@
+"""The tables of operations. Each module lists its own in `TABLES`."""

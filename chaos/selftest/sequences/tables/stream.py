@@ -1,0 +1,371 @@
+"""The operations on topics, including the low-level ones on which consumer groups and Kafka's producers are built."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import partial
+from types import MappingProxyType
+from typing import Any
+
+from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, around, expand, payload
+from tenfold.chaos.selftest.sequences.table import LONG_S, Role, Table, eventually, operation, replies_of, reply_of
+from tenfold.client.stream.topics import GroupStoreClient
+from tenfold.cluster.formats.record_batches import Record, pack, split
+from tenfold.cluster.limits import MIB
+from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupQuery, GroupRow, GroupTopic
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery, StreamTransaction
+
+PAST_S = 1_600_000_000
+"""The timestamps that steps choose begin here, long before any clock's time."""
+PAST_SPAN_S = 1000
+KEYS = ("x", "y", "z")
+PARTITIONS = (0, 0, 0, 1, 2)
+MEMBERS = ("ann", "ann", "bob")
+VALUE = payload(128, 4096, 32_768)
+COUNT = around(10, 130)
+SHORTEST_RETENTION_S = 0.001
+SESSION_MS = 3_600_000
+TRANSACTION_TIMEOUT_MS = 900_000
+REMEMBERED_BATCHES = 5
+"""A partition recognises the retries of this many batches of a producer."""
+
+
+def moment(dice: Dice) -> int:
+    return PAST_S + dice.randrange(PAST_SPAN_S)
+
+
+class TopicTable(Table):
+    """What the tables of streams share. A sequence has one topic and one consumer group."""
+
+    service = "stream"
+    opening = ("create",)
+    normalisers = MappingProxyType(
+        {
+            **dict.fromkeys(("leader", "replicas")),  # The twin has other nodes.
+            "topic": None,  # It is the same throughout.
+            "time_ms": lambda time_ms: min(time_ms, 1000 * (PAST_S + 2 * PAST_SPAN_S)),  # `append` reads the clock.
+            **dict.fromkeys(("number", "epoch")),  # They count the commits of the whole shard.
+            "producer": None,  # Other clients also use up producer ids.
+        }
+    )
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.topic = self.prefix + "topic"
+        self.group = self.prefix + "group"
+
+    def forget_metadata(self) -> None:
+        self.client.stream.metadata_cache.pop(self.topic, None)
+
+    async def _run_in_partition(self, partition: int, **fields: Any) -> Any:
+        op = StreamOp(topic=self.topic, partition=partition, **fields)
+        (result,) = await self.client.stream.run(self.client.stream.shard_of(self.topic, partition), op)
+        return result
+
+    async def _run_by_name(self, name: str, **fields: Any) -> Any:
+        (result,) = await self.client.stream.run(self.client.txn.shard_of(name.encode()), StreamOp(name=name, **fields))
+        return result
+
+    async def _read_all(self, partition: int) -> list[Record]:
+        records: list[Record] = []
+        offset = 0
+        while True:
+            page, next_offset = await self.client.stream.read_page(self.topic, partition, offset)
+            records += page
+            if next_offset <= offset:
+                return records
+            offset = next_offset
+
+    async def _await_deletion(self, partition: int, retained_bytes: int = 0) -> bool:
+        """Wait until the batches are deleted that were trimmed, or that a limit of `retained_bytes` does not keep."""
+
+        async def is_done() -> bool:
+            start = (await self._run_in_partition(partition, kind=StreamOp.TRIM)).offset  # It trims nothing.
+            query = StreamQuery(topic=self.topic, partition=partition, offset=start, bytes_max=4 * MIB)
+            answer = await self.client.stream.query_partition(query)
+            newer_bytes = sum(map(len, list(split(answer.data))[1:]))
+            is_over_limit = 0 < retained_bytes <= newer_bytes
+            return answer.bytes <= len(answer.data) and not is_over_limit
+
+        return await eventually(is_done)
+
+    async def contents(self) -> dict[str, object]:
+        stream = self.client.stream
+        topics = await stream.list(self.prefix)
+        partitions = await stream.describe(self.topic) if topics else []
+        return {
+            "settings": topics,
+            "partitions": partitions,
+            "records": [await self._read_all(partition.partition) for partition in partitions],
+            "offsets": await stream.offsets_and_pending(self.group),
+        }
+
+    async def remove(self) -> None:
+        await self.client.stream.drop(self.topic)
+
+
+class Topics(TopicTable):
+    """Records, events, retention and consumer groups."""
+
+    name = "stream"
+    sequences = 20
+    excluded = MappingProxyType(
+        {
+            "follow": "It calls `read` until a timer ends.",
+            "consume windows count_windows": "They commit by a timer. `heartbeat` and `commit` send their requests.",
+        }
+    )
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._last_events: dict[str, int] = {}
+        self._assignments: dict[str, list[GroupPart]] = {}
+        self._may_have_retention = False
+
+    @property
+    def _groups(self) -> GroupStoreClient:
+        return GroupStoreClient(self.client.txn)
+
+    async def _existing(self, partition: int) -> int:
+        return partition and partition % (await self.client.stream.partition_count(self.topic) or 1)
+
+    async def _after_retention(self, reply: object) -> object:
+        for topic in await self.client.stream.list(self.prefix) if self._may_have_retention else ():
+            retained_bytes = 1 if topic.retention == SHORTEST_RETENTION_S else topic.retention_bytes
+            for partition in range(topic.partitions if retained_bytes else 0):
+                if not await self._await_deletion(partition, retained_bytes):
+                    return f"retention did not finish in partition {partition}"
+        return reply
+
+    async def contents(self) -> dict[str, object]:
+        contents = await super().contents()
+        contents["events"] = {key: await reply_of(self.events(key)) for key in self._last_events}
+        if self._assignments:
+            contents["owners"] = await self._groups.partition_states(self.group)
+            contents["rows"] = await self._groups.ask(self._groups.query(self.group, kind=GroupQuery.ROWS))
+        return contents
+
+    @operation(Role.CHANGES, partitions=(1, 1, 2, 3), retention=Maybe([LONG_S]), retention_bytes=Maybe([300, 10**9]))
+    async def create(self, **settings: Any) -> None:
+        self._may_have_retention |= "retention_bytes" in settings
+        await self.client.stream.create(self.topic, **settings)
+
+    @operation(
+        Role.CHANGES,
+        2,
+        partitions=Maybe([2, 3]),
+        retention=Maybe([0, SHORTEST_RETENTION_S, LONG_S]),
+        retention_bytes=Maybe([0, 1, 300, 5000]),
+    )
+    async def change(self, **settings: Any) -> object:
+        self._may_have_retention = True
+        await self.client.stream.change(self.topic, **settings)
+        self.forget_metadata()
+        return await self._after_retention(None)
+
+    @operation(Role.DRAINS, 0.4)
+    async def drop(self) -> None:
+        await self.remove()
+
+    @operation(Role.FILLS, 6, value=Maybe(VALUE), key=KEYS, time=moment, partition=Maybe([0]), has_headers=FLAG)
+    async def produce(self, value: str = "", has_headers: bool = False, **options: Any) -> object:
+        """Each record has a key, because the partition of other records depends on their timing."""
+        headers = {"h": b"1", "empty": b""} if has_headers else None
+        data = expand(value) if value else None
+        return await self._after_retention(
+            await self.client.stream.produce(self.topic, data, headers=headers, **options)
+        )
+
+    @operation(Role.FILLS, 3, count=COUNT, key=KEYS, time=moment)
+    async def produce_many(self, count: int, key: str, time: int) -> object:
+        produce = partial(self.client.stream.produce, self.topic, key=key)
+        positions = await replies_of(produce(str(number), time=time + number % 7) for number in range(count))
+        return await self._after_retention(positions)
+
+    @operation(Role.FILLS, 5, key=KEYS, count=(1, 1, 2, 20), expected=(None, "last", "last", -1, 0))
+    async def append(self, key: str, count: int, expected: Any) -> object:
+        if expected == "last":
+            expected = self._last_events.get(key, -1)
+        last = await self.client.stream.append(self.topic, key, *map(str, range(count)), expected=expected)
+        self._last_events[key] = last
+        return await self._after_retention(last)
+
+    @operation(Role.DRAINS, 4, keeping=(0, 0, 0, 1, 3))
+    async def trim(self, keeping: int) -> object:
+        """Delete all but the newest records of each partition, as Kafka's DeleteRecords does."""
+        replies = []
+        for state in await self.client.stream.describe(self.topic):
+            result = await self._run_in_partition(
+                state.partition, kind=StreamOp.TRIM, offset=max(0, state.end - keeping)
+            )
+            replies.append({"start": result.offset, "deleted": await self._await_deletion(state.partition)})
+        return replies
+
+    @operation(Role.READS, partition=PARTITIONS, offset=COUNT, wait=Maybe([0.01]))
+    async def read(self, partition: int, offset: int, **options: Any) -> object:
+        return await self.client.stream.read(self.topic, await self._existing(partition), offset, **options)
+
+    @operation(Role.READS, 3, partition=PARTITIONS, time=moment)
+    async def seek(self, partition: int, time: int) -> object:
+        return await self.client.stream.resolve_offset(self.topic, await self._existing(partition), time)
+
+    @operation(Role.READS, key=KEYS, after=Maybe(COUNT))
+    async def events(self, key: str, **options: Any) -> object:
+        return await self.client.stream.events(self.topic, key, **options)
+
+    @operation(Role.READS, until=Maybe(moment), snapshots=Maybe(["positions"]))
+    async def replay(self, **options: Any) -> object:
+        def collect(positions: list[list[int]], record: Record) -> None:
+            positions.append([record.partition, record.offset])
+
+        # Partitions are merged by timestamp, and those of events come from the clock.
+        return sorted(await self.client.stream.replay(self.topic, collect, [], **options))
+
+    @operation(Role.CHANGES, 2, partition=PARTITIONS, offset=(-1, 0, 1, 2, 50), metadata=payload(100))
+    async def set_offset(self, partition: int, offset: int, metadata: str) -> object:
+        fields = {"topic": self.topic, "partition": await self._existing(partition), "data": expand(metadata)}
+        return await self._run_by_name(self.group, kind=StreamOp.OFFSET, offset=offset, **fields)
+
+    @operation(Role.CHANGES, 2, member=MEMBERS)
+    async def heartbeat(self, member: str) -> object:
+        topics = [GroupTopic(topic=self.topic, partitions=await self.client.stream.partition_count(self.topic) or 1)]
+        result = await self._groups.do(
+            self.group, kind=GroupOp.BEAT, member=member, silent_ms=SESSION_MS, topics=topics
+        )
+        self._assignments[member] = list(result.parts)
+        return result
+
+    @operation(Role.CHANGES, 4, member=MEMBERS, offset=COUNT, row=KEYS, state=Maybe(VALUE), leaves=FLAG)
+    async def commit(self, member: str, offset: int, row: str, state: str = "", leaves: bool = False) -> object:
+        if member not in self._assignments:
+            await self.heartbeat(member)
+        rows = [GroupRow(name=row.encode(), value=expand(state) if state else None, news=True)]
+        fields: dict[str, Any] = {"topic": self.topic, "offset": offset, "about": state.encode(), "rows": rows}
+        parts = [
+            GroupPart(partition=part.partition, epoch=part.epoch, leaving=part.leaving, **fields)
+            for part in self._assignments[member]
+        ]
+        kind = GroupOp.LEAVE if leaves else GroupOp.COMMIT
+        return await self._groups.do(self.group, kind=kind, member=member, parts=parts)
+
+    @operation(Role.DRAINS, 0.5)
+    async def forget_group(self) -> None:
+        await self._groups.forget(self.group, GroupTopic(topic=self.topic, partitions=max(PARTITIONS) + 1))
+
+
+class CompactedTopics(TopicTable):
+    """A compacted topic. Each leader compacts at its own pace, so only each key's newest record is compared."""
+
+    name = "compacted"
+    sequences = 3
+
+    async def contents(self) -> dict[str, object]:
+        newest = {record.key: record for record in await self._read_all(0)}
+        return {"settings": await self.client.stream.list(self.prefix), "newest": newest}
+
+    @operation(Role.CHANGES, 0.2, compacted=(True, True, False))
+    async def create(self, compacted: bool) -> None:
+        await self.client.stream.create(self.topic, compacted=compacted)
+
+    @operation(Role.CHANGES, compacted=(True, True, False))
+    async def change(self, compacted: bool) -> None:
+        await self.client.stream.change(self.topic, compacted=compacted)
+
+    @operation(Role.FILLS, 8, keys=lambda dice: dice.choices("uvwxyz", k=dice.randint(1, 4)), value=VALUE, time=moment)
+    async def produce(self, keys: list[str], value: str, time: int) -> object:
+        return await replies_of(
+            self.client.stream.produce(self.topic, expand(value), key=key, time=time) for key in keys
+        )
+
+    @operation(Role.DRAINS, 3, key="uvwxyz", time=moment)
+    async def delete_key(self, **options: Any) -> object:
+        return await self.client.stream.produce(self.topic, None, **options)
+
+
+class Producers(TopicTable):
+    """Two idempotent producers with transactions, which write to two partitions."""
+
+    name = "producers"
+    sequences = 8
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._producers: dict[str, StreamTransaction] = {}
+        self._next_sequences: Counter[tuple[str, int, int]] = Counter()  # by producer, epoch and partition
+
+    async def _identity(self, producer: str) -> dict[str, int]:
+        if producer not in self._producers:
+            await self.initialise(producer)
+        return {"producer": self._producers[producer].producer, "epoch": self._producers[producer].epoch}
+
+    async def remove(self) -> None:
+        for producer in self._producers:
+            await self.end_transaction(producer, commits=False)
+        await super().remove()
+
+    @operation(Role.CHANGES, 0.1)
+    async def create(self) -> None:
+        await self.client.stream.create(self.topic, partitions=2)
+
+    @operation(Role.CHANGES, producer=MEMBERS, stays_behind=FLAG)
+    async def initialise(self, producer: str, stays_behind: bool = False) -> object:
+        """Begin a new epoch. A producer that `stays_behind` goes on with the old one, and must be fenced."""
+        self.retries.clear()
+        name = self.prefix + producer
+        shard = self.client.txn.shard_of(name.encode())
+        result = await self._run_by_name(name, kind=StreamOp.PRODUCER, partition=shard, offset=TRANSACTION_TIMEOUT_MS)
+        await self.client.stream.finish_transaction(result.transaction)
+        if not stays_behind or producer not in self._producers:
+            self._producers[producer] = result.transaction
+        return result.error, result.transaction.epoch
+
+    @operation(
+        Role.FILLS,
+        10,
+        producer=MEMBERS,
+        partition=(0, 1),
+        count=(1, 2, 5),
+        time=moment,
+        is_transactional=(False, True),
+        gap=lambda dice: dice.choice([0] * 10 + [1]),
+    )
+    async def produce(
+        self, producer: str, partition: int, count: int, time: int, is_transactional: bool, gap: int
+    ) -> object:
+        identity = await self._identity(producer)
+        if is_transactional:
+            join = {"kind": StreamOp.JOIN, "topic": self.topic, "partition": partition}
+            if error := (await self._run_by_name(self.prefix + producer, **join, **identity)).error:
+                return error
+        counter = producer, identity["epoch"], partition
+        numbers = identity["producer"], identity["epoch"], self._next_sequences[counter] + gap
+        batch = pack([(1000 * time, None, b"%d" % time, ())] * count, producer=numbers, transactional=is_transactional)
+        result = await self.idempotent(partial(self._run_in_partition, partition, data=batch))
+        if result.error:
+            self.retries.pop()
+        else:
+            self._next_sequences[counter] += gap + count
+        del self.retries[:-REMEMBERED_BATCHES]
+        return result
+
+    @operation(Role.CHANGES, 2, producer=MEMBERS, offset=COUNT)
+    async def add_offset(self, producer: str, offset: int) -> object:
+        identity = await self._identity(producer)
+        join = await self._run_by_name(self.prefix + producer, kind=StreamOp.JOIN, data=self.group.encode(), **identity)
+        fields = {"kind": StreamOp.OFFSET, "topic": self.topic, "offset": offset}
+        return join.error or await self._run_by_name(self.group, **fields, **identity)
+
+    @operation(Role.DRAINS, 4, producer=MEMBERS, commits=(True, False))
+    async def end_transaction(self, producer: str, commits: bool) -> object:
+        identity = await self._identity(producer)
+        result = await self._run_by_name(self.prefix + producer, kind=StreamOp.DECIDE, offset=int(commits), **identity)
+        await self.idempotent(lambda: self.client.stream.finish_transaction(result.transaction))
+        return result.error  # The sweep of open transactions may have added to the rest of the result.
+
+    @operation(Role.DRAINS, partition=(0, 1), offset=(1, 3, 1000))
+    async def trim(self, partition: int, offset: int) -> object:
+        result = await self._run_in_partition(partition, kind=StreamOp.TRIM, offset=offset)
+        return result, await self._await_deletion(partition)
+
+
+TABLES = (Topics, CompactedTopics, Producers)

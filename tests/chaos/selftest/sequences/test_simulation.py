@@ -1,0 +1,61 @@
+"""Simulated sequences pass on correct code, find bugs for which they have no script, and shrink."""
+
+import msgspec
+import pytest
+
+from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
+from tenfold.chaos.selftest.bugs.patch import inject_bug
+from tenfold.chaos.selftest.sim import case as cases
+from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed
+from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
+from tenfold.chaos.selftest.sim.run import Options, Sequences, run_seed
+from tenfold.chaos.selftest.sim.shrink import Shrinker
+
+pytestmark = pytest.mark.long
+
+SERVICES = ("kv", "lock", "queue", "stream", "blob", "cache")
+
+
+def with_failovers(workload, seed=1, duration_s=6, sequences=Sequences.ONLY):
+    return Options(seed, duration_s, 3, 1, clients=2, kinds=("kill-leader",), workload=workload, sequences=sequences)
+
+
+def results_of(result):
+    return {row.name: row.result for row in result.guarantees if row.name.endswith("-fault-transparent")}
+
+
+def test_every_service_is_transparent_and_a_seed_repeats():
+    first, second = (run_seed(with_failovers(",".join(SERVICES))) for _ in range(2))
+    assert results_of(first) == {f"{service}-fault-transparent": "held" for service in SERVICES}, first.reasons
+    assert (first.verdict, first.trace_hash) == ("ok", second.trace_hash)
+
+
+def test_sequences_do_not_change_what_a_seed_does_with_its_workload():
+    alone, both = (run_seed(with_failovers("kv", 1, 4, mode)) for mode in (Sequences.NONE, Sequences.AFTERWARDS))
+    assert alone.trace_hash == both.trace_hash
+    assert (results_of(alone), results_of(both)) == ({}, {"kv-fault-transparent": "held"})
+
+
+def test_lost_replies_show_a_retry_that_takes_effect_again():
+    with inject_bug(ALL_BUGS["applies-twice"]):
+        result = run_seed(msgspec.structs.replace(with_failovers("kv", duration_s=30), kinds=()))
+    assert result.failure_kind is FailureKind.DIFFERS_FROM_TWIN and "first reply lost" in result.reasons[0]
+
+
+def test_a_difference_shrinks_to_a_few_steps_that_replay_from_a_file(tmp_path):
+    with inject_bug(ALL_BUGS["queues-keep-ids-in-memory"]):
+        shrunk = Shrinker(cases.Case(with_failovers("queue", duration_s=30)), print, tries_max=40).run()
+        cases.write(shrunk, tmp_path / "case.json")
+        replayed = cases.read(tmp_path / "case.json").run()
+    print(cases.format_case(shrunk, tmp_path))
+    assert len(shrunk.options.script.steps) <= 4 and len(shrunk.faults) == 1
+    assert (replayed.failure_kind, replayed.trace_hash) == (FailureKind.DIFFERS_FROM_TWIN, shrunk.expected.trace_hash)
+    assert shrunk.run().verdict == "ok"
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("seed", range(1, 18))
+@pytest.mark.parametrize("service", SERVICES)
+def test_no_fault_causes_a_false_alarm(service, seed):
+    result = run_seed(Options(seed, kinds=kinds_for_seed(seed), workload=service).for_sequences())
+    assert result.verdict == "ok", result.reasons
