@@ -34,7 +34,9 @@ class Breaker:
     """The retry state of one shard's queue. Only its own methods change it."""
 
     def __init__(self, limits: Limits, random: Random) -> None:
-        self.is_open = False  # This is no property, because every request reads it.
+        # These three are plain attributes, because every request reads them.
+        self.has_failures = False  # since the last success
+        self.is_open = False
         self.is_half_open = False
         self._limits = limits
         self._random = random
@@ -56,6 +58,7 @@ class Breaker:
 
     def note_success(self) -> None:
         """Forget the failures. A backoff that another sub-request of the same call has started still runs."""
+        self.has_failures = False
         self.is_half_open = False
         self._failures = 0
         self._slow_failures = 0
@@ -64,6 +67,7 @@ class Breaker:
 
     def note_failure(self, code: Code, leader_hint: str) -> None:
         """Decide from a failed sub-request whether the breaker is half-open."""
+        self.has_failures = True
         is_leaderless = self._failures > 0 and code in (Code.NOT_LEADER, Code.UNREACHABLE)
         # Such a leader gets everything. Otherwise, one request that keeps failing would hold up all the others.
         has_prompt_leader = bool(leader_hint) and not self._slow_failures
@@ -86,6 +90,7 @@ class Breaker:
         A call that was never sent adds no load, however long it has waited for a connection to a node that hangs.
         """
         assert not self.is_open
+        self.has_failures = True
         self._failures += 1
         self._redirects = 0
         is_slow = was_sent and delay_s > self._limits.client_backoff_ms_max / 1000

@@ -198,14 +198,16 @@ class ShardQueue:
             return self.handle_failure(group, error, maybe_applied, node, reply.leader, from_log=from_log)
         outcomes = group.kind.outcomes(group.requests, reply) if group.requests else ()
         del self.in_flight[group]
-        self.breaker.note_success()
+        if self.breaker.has_failures:
+            self.breaker.note_success()
         self._history = None
         if not group.requests:  # It opened a session.
             self.session = Session(reply.session)
             self._open_session_error = None
         for request, outcome in zip(group.requests, outcomes, strict=False):
             self._finish(request, outcome)
-        group.close()
+        if group.session is not None:  # This is `group.close()`, inline on the hot path.
+            group.session.close(group.sequence)
         if len(outcomes) < len(group.requests):  # The shard served only the first requests.
             self._requeue(group.requests[len(outcomes) :])
         return True
