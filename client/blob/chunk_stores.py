@@ -96,6 +96,8 @@ class PlacementInputs(NamedTuple):
     voters: Sequence[Sequence[str]]
     """The voters of each shard, which hold the full replicas."""
     zones: dict[str, str]
+    replicas: int
+    """The replication factor."""
 
 
 class ChunkStores:
@@ -107,6 +109,11 @@ class ChunkStores:
         self.local: dict[str, ChunkStore] = {}
         """If this client runs in a node's process, that node's store, by the node's name. It is called without RPC."""
         self._avoided_until_s: dict[str, float] = {}
+
+    @property
+    def epoch(self) -> int:
+        """The version of the shard map from which the placement follows."""
+        return self._router.placement.epoch
 
     def nodes(self) -> list[str]:
         """Return all nodes, the local one first."""
@@ -141,7 +148,8 @@ class ChunkStores:
         placement = self._router.placement
         eligible = [node for node, state in placement.states.items() if state in ELIGIBLE_STATES]
         staying = [node for node, state in placement.states.items() if state is not MemberState.LEAVING]
-        return PlacementInputs(eligible, staying or list(placement.states), placement.voters, placement.zones)
+        fallback = staying or list(placement.states)
+        return PlacementInputs(eligible, fallback, placement.voters, placement.zones, placement.replication_factor)
 
     def avoid(self, node: str) -> None:
         """For AVOID_S, read from `node` last and do not let it delay the writing of replicas.

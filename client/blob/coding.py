@@ -14,8 +14,13 @@ from __future__ import annotations
 
 import hmac
 from collections.abc import AsyncIterator, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, parse_coding
+
+if TYPE_CHECKING:
+    from pyeclib.ec_iface import ECDriver
 
 AES_BLOCK_BYTES = 16
 FRAGMENT_HEADER_BYTES = 80
@@ -48,13 +53,16 @@ class ErasureCode:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.data_fragments, parity_fragments = parse_coding(name)
-        from pyeclib.ec_iface import ECDriver  # takes 70 ms, and is rarely needed
-
+        self.data_fragments, self._parity_fragments = parse_coding(name)
         self.stripe_bytes = self.data_fragments * (BLOCK_BYTES - FRAGMENT_HEADER_BYTES)
         stripes_per_chunk = CHUNK_BYTES // BLOCK_BYTES // self.data_fragments
         self.chunk_bytes = stripes_per_chunk * self.stripe_bytes
-        self._driver = ECDriver(k=self.data_fragments, m=parity_fragments, ec_type=BACKEND)
+
+    @cached_property
+    def _driver(self) -> ECDriver:
+        from pyeclib.ec_iface import ECDriver  # takes 70 ms, and is rarely needed
+
+        return ECDriver(k=self.data_fragments, m=self._parity_fragments, ec_type=BACKEND)
 
     def encode(self, stripe: bytes) -> list[bytes]:
         """Encode a stripe, and return one block for each fragment."""

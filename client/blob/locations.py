@@ -33,7 +33,7 @@ class StoredFile(NamedTuple):
 
 async def locate_files(stores: ChunkStores, bodies: Sequence[BlobBody]) -> list[StoredFile]:
     """Return the files of these bodies in order. A node that does not answer counts as having none."""
-    files = [file for part, body in enumerate(bodies, 1) for file in _files_of(part, body)]
+    files = [file for part, body in enumerate(bodies, 1) for file in files_of_body(body, part)]
     names = [file.name for file in files if file.name]
     nodes = sorted(stores.nodes())
     inventories = await asyncio.gather(*(_names_on(stores, node, names) for node in nodes))
@@ -46,7 +46,8 @@ async def locate_files(stores: ChunkStores, bodies: Sequence[BlobBody]) -> list[
     ]
 
 
-def _files_of(part: int, body: BlobBody) -> Iterator[StoredFile]:
+def files_of_body(body: BlobBody, part: int = 1) -> Iterator[StoredFile]:
+    """Yield the files of a body, without their nodes."""
     encrypted = bool(body.key or body.customer_salt)
     if body.small:
         yield StoredFile(part, "", "inline", encrypted)
@@ -65,7 +66,8 @@ async def _names_on(stores: ChunkStores, node: str, names: list[str]) -> set[str
     present: set[str] = set()
     try:
         for start in range(0, len(names), NAMES_PER_REQUEST):
-            reply = await stores.for_node(node).list(ListChunks(chunks=names[start : start + NAMES_PER_REQUEST]))
+            request = ListChunks(chunks=names[start : start + NAMES_PER_REQUEST], spreads_chunks=True)
+            reply = await stores.for_node(node).list(request)
             present.update(reply.chunks)
     except CHUNK_STORE_ERRORS:
         return set()

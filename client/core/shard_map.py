@@ -49,6 +49,7 @@ class Placement:
         self.defaults = shard_map.defaults  # the version of the default settings; see `DEFAULTS_NEWEST`
         self.resets = (shard_map.resets_begun, shard_map.resets_finished)  # counters that `tenfold reset` raises
         self.shards = len(shard_map.shards) - 1  # the number of data shards
+        self.replication_factor = shard_map.replication_factor
         self.addresses = {member.node: member.address for member in shard_map.members}
         self.states = {member.node: state_of(member) for member in shard_map.members}
         self.zones = zones_of(shard_map)

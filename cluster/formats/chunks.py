@@ -70,6 +70,12 @@ def files_of_same_chunk(name: str) -> list[str]:
     return fragment_names(fragment.chunk, fragment.coding) if fragment else [name]
 
 
+def files_required(name: str) -> int:
+    """Return how many different files restore the chunk that the file `name` belongs to."""
+    fragment = parse_fragment_name(name)
+    return parse_coding(fragment.coding)[0] if fragment else 1
+
+
 @lru_cache(1)  # callers look up all fragments of a chunk in a row
 def place_fragments(chunk: str, count: int, nodes: tuple[str, ...], domains: tuple[str, ...]) -> Sequence[str]:
     """Return the node for each of `count` fragments. No node gets two, unless there are too few nodes.

@@ -61,6 +61,8 @@ FEATURE_READ_LEASES = "leases of readers"
 """Feature flag: as a new leader, the node waits out the read leases that the previous leader may have granted."""
 FEATURE_ZONED_FRAGMENTS = "fragments by zone"
 """Feature flag: the node spreads the fragments of an erasure-coded chunk over the zones."""
+FEATURE_SPREAD_CHUNKS = "spread chunks"
+"""Feature flag: the node removes a misplaced file only once all files of its chunk are where they belong."""
 FEATURE_REPLICATION_FACTOR = "changes of the replication factor"
 """Feature flag: the node applies the metadata command `set_replication_factor`."""
 FEATURE_ZOOKEEPER = "zookeeper"
@@ -73,6 +75,7 @@ FEATURE_SWEPT_PARTICIPANTS = FEATURE_FENCED_READS
 FEATURES = (
     FEATURE_ZOOKEEPER,
     FEATURE_ZONED_FRAGMENTS,
+    FEATURE_SPREAD_CHUNKS,
     FEATURE_REPLICATION_FACTOR,
     FEATURE_APPEND_TIME,
     FEATURE_FIRST_SEQUENCE,

@@ -59,7 +59,11 @@ class RealFolder:
         """Rename a file durably, replacing any file with the new name."""
         if self._journal is not None:
             self._journal.record_rename(self._root / old, self._root / new)
-        os.rename(self._root / old, self._root / new)
+        try:
+            os.rename(self._root / old, self._root / new)
+        except IsADirectoryError:  # A damaged file system can turn a file into a directory.
+            os.rename(self._root / new, self._root / f"{old}.directory")
+            os.rename(self._root / old, self._root / new)
         fsync_directory(self._root)
 
     def remove(self, name: str) -> None:

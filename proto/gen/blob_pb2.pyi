@@ -1065,6 +1065,8 @@ class BlobQuery(_message.Message):
         """which of `bodies` are garbage"""
         SEALED: BlobQuery._Kind.ValueType  # 8
         """the bodies whose keys are sealed with another master key than `master`"""
+        DROPPED: BlobQuery._Kind.ValueType  # 9
+        """as `garbage`, the bodies without references that follow `dropped_ms` and the body `after`"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     GET: BlobQuery.Kind.ValueType  # 0
@@ -1081,6 +1083,8 @@ class BlobQuery(_message.Message):
     """which of `bodies` are garbage"""
     SEALED: BlobQuery.Kind.ValueType  # 8
     """the bodies whose keys are sealed with another master key than `master`"""
+    DROPPED: BlobQuery.Kind.ValueType  # 9
+    """as `garbage`, the bodies without references that follow `dropped_ms` and the body `after`"""
 
     KIND_FIELD_NUMBER: _builtins.int
     BUCKET_FIELD_NUMBER: _builtins.int
@@ -1102,6 +1106,7 @@ class BlobQuery(_message.Message):
     DETAILED_FIELD_NUMBER: _builtins.int
     GENERATION_FIELD_NUMBER: _builtins.int
     INCLUSIVE_FIELD_NUMBER: _builtins.int
+    DROPPED_MS_FIELD_NUMBER: _builtins.int
     kind: Global___BlobQuery.Kind.ValueType
     bucket: _builtins.str
     key: _builtins.str
@@ -1132,6 +1137,8 @@ class BlobQuery(_message.Message):
     """GET: selects the version instead of `version`"""
     inclusive: _builtins.bool
     """LIST: start at `after` instead of after it"""
+    dropped_ms: _builtins.int
+    """DROPPED: a shard time"""
     @_builtins.property
     def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -1157,10 +1164,11 @@ class BlobQuery(_message.Message):
         detailed: _builtins.bool = ...,
         generation: _builtins.int = ...,
         inclusive: _builtins.bool = ...,
+        dropped_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "after_age", b"after_age", "bodies", b"bodies", "brief", b"brief", "bucket", b"bucket", "count", b"count", "delimiter", b"delimiter", "described", b"described", "detailed", b"detailed", "generation", b"generation", "inclusive", b"inclusive", "key", b"key", "kind", b"kind", "markers", b"markers", "master", b"master", "number", b"number", "prefix", b"prefix", "upload", b"upload", "version", b"version", "versions", b"versions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "after_age", b"after_age", "bodies", b"bodies", "brief", b"brief", "bucket", b"bucket", "count", b"count", "delimiter", b"delimiter", "described", b"described", "detailed", b"detailed", "dropped_ms", b"dropped_ms", "generation", b"generation", "inclusive", b"inclusive", "key", b"key", "kind", b"kind", "markers", b"markers", "master", b"master", "number", b"number", "prefix", b"prefix", "upload", b"upload", "version", b"version", "versions", b"versions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1241,8 +1249,11 @@ class BlobAnswer(_message.Message):
     FLOOR_MS_FIELD_NUMBER: _builtins.int
     GARBAGE_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
+    DROPPED_MS_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
     floor_ms: _builtins.int
+    dropped_ms: _builtins.int
+    """DROPPED: the shard time from which to continue"""
     @_builtins.property
     def object(self) -> Global___BlobObject: ...
     @_builtins.property
@@ -1272,10 +1283,11 @@ class BlobAnswer(_message.Message):
         floor_ms: _builtins.int = ...,
         garbage: _abc.Iterable[_builtins.str] | None = ...,
         sealed: _abc.Iterable[Global___BlobBody] | None = ...,
+        dropped_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["object", b"object", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "floor_ms", b"floor_ms", "garbage", b"garbage", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "dropped_ms", b"dropped_ms", "floor_ms", b"floor_ms", "garbage", b"garbage", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1364,7 +1376,13 @@ class ListChunks(_message.Message):
 
     ABOVE_FIELD_NUMBER: _builtins.int
     CHUNKS_FIELD_NUMBER: _builtins.int
+    VERIFY_FIELD_NUMBER: _builtins.int
+    SPREADS_CHUNKS_FIELD_NUMBER: _builtins.int
     above: _builtins.int
+    verify: _builtins.bool
+    """with `chunks`: read each file; those for which the time runs out are left out"""
+    spreads_chunks: _builtins.bool
+    """the caller is newer than 0.8.0; see node/engines/blob/handover.py"""
     @_builtins.property
     def chunks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """if set, asks instead which of these files the node has"""
@@ -1374,10 +1392,12 @@ class ListChunks(_message.Message):
         *,
         above: _builtins.int = ...,
         chunks: _abc.Iterable[_builtins.str] | None = ...,
+        verify: _builtins.bool = ...,
+        spreads_chunks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["above", b"above", "chunks", b"chunks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["above", b"above", "chunks", b"chunks", "spreads_chunks", b"spreads_chunks", "verify", b"verify"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1390,9 +1410,24 @@ class Chunks(_message.Message):
     CHUNKS_FIELD_NUMBER: _builtins.int
     UPTO_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    NODE_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    SETBACKS_FIELD_NUMBER: _builtins.int
+    WRITE_FAILURE_FIELD_NUMBER: _builtins.int
     upto: _builtins.int
     """the sequence number of the last file"""
     more: _builtins.bool
+    node: _builtins.str
+    """Releases up to 0.8.0 send none of the following."""
+    incarnation: _builtins.int
+    """each start of the node numbers its files anew"""
+    epoch: _builtins.int
+    """of the shard map by which the node decides what to keep; 0 if it has none yet"""
+    setbacks: _builtins.int
+    """counts its lost files and failed writes"""
+    write_failure: _builtins.str
+    """why its disk has refused the last write, if it has"""
     @_builtins.property
     def chunks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -1401,12 +1436,19 @@ class Chunks(_message.Message):
         chunks: _abc.Iterable[_builtins.str] | None = ...,
         upto: _builtins.int = ...,
         more: _builtins.bool = ...,
+        node: _builtins.str = ...,
+        incarnation: _builtins.int = ...,
+        epoch: _builtins.int | None = ...,
+        setbacks: _builtins.int = ...,
+        write_failure: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "epoch", b"epoch"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunks", b"chunks", "more", b"more", "upto", b"upto"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_epoch", b"_epoch", "chunks", b"chunks", "epoch", b"epoch", "incarnation", b"incarnation", "more", b"more", "node", b"node", "setbacks", b"setbacks", "upto", b"upto", "write_failure", b"write_failure"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__epoch: _TypeAlias = _typing.Literal["epoch"]  # noqa: Y015
+    _WhichOneofArgType__epoch: _TypeAlias = _typing.Literal["_epoch", b"_epoch"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__epoch) -> _WhichOneofReturnType__epoch | None: ...
 
 Global___Chunks: _TypeAlias = Chunks  # noqa: Y015
 

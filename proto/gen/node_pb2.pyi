@@ -501,6 +501,26 @@ class StatusReply(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class DegradedObjectsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.int
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NODE_FIELD_NUMBER: _builtins.int
     INCARNATION_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
@@ -519,6 +539,7 @@ class StatusReply(_message.Message):
     POSTGRES_TROUBLE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
     LAST_STALL_FIELD_NUMBER: _builtins.int
+    DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
     incarnation: _builtins.int
     address: _builtins.str
@@ -549,6 +570,10 @@ class StatusReply(_message.Message):
 
     @_builtins.property
     def last_stall(self) -> Global___LoopStall: ...
+    @_builtins.property
+    def degraded_objects(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
+        """blobs with too little redundancy in the shards that it leads, by reason"""
+
     def __init__(
         self,
         *,
@@ -570,10 +595,11 @@ class StatusReply(_message.Message):
         postgres_trouble: _builtins.str = ...,
         trouble: _builtins.str = ...,
         last_stall: Global___LoopStall | None = ...,
+        degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

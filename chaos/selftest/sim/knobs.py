@@ -65,6 +65,8 @@ RARELY_DRAWN = frozenset({"feed_bytes_max", "feed_records_max"})
 A short feed lets a partitioned watcher skip events, which weakens the check of watches.
 """
 RARELY_DRAWN_SHARE = 0.15
+NEVER_DRAWN = frozenset({"blob_periods_percent"})
+"""The simulated workloads shorten these periods themselves, and much further."""
 
 
 NO_RANGES: LimitRanges = MappingProxyType({})
@@ -82,7 +84,9 @@ def draw_limits(
     `FLOORS` raises the low end of either kind of range. A value that would violate a relation between limits is
     discarded.
     """
-    limit_fields = [field for field in fields(Limits) if field.name.startswith(prefix)]
+    limit_fields = [
+        field for field in fields(Limits) if field.name.startswith(prefix) and field.name not in NEVER_DRAWN
+    ]
     rng.shuffle(limit_fields)
     # The fields in `ranges` go first, so that other drawn values cannot make them invalid.
     limit_fields.sort(key=lambda field: field.name not in ranges)

@@ -438,6 +438,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
         "redis_volatile": volatile_redis,
         "faults": [fault.to_document() for fault in faults],
         **view.moves_document(driver),
+        "degraded_objects": view.degraded_objects_document(statuses),
         "nodes": [view.node_document(node, members.get(node.node), statuses) for node in statuses],
     }
     is_down = cluster.is_local and not any(node.pid for node in statuses)
@@ -448,6 +449,7 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             f"{leader_count} of {shard_count} shards have a leader (including the metadata shard)",
             *view.moves_text(driver),
             *view.stalls_text(statuses),
+            *view.degraded_objects_text(statuses),
             *view.faults_text(faults),
         ]
         if cluster.is_local and leader_count < shard_count:

@@ -17,6 +17,7 @@ a node's problems.
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
 from tenfold.client.cli.values import JsonObject
@@ -258,6 +259,21 @@ def moves_text(driver: node_pb2.DriverStatusReply | None) -> list[str]:
     if driver.stuck:
         lines.append(f"replica moves are blocked: {driver.stuck}")
     return lines
+
+
+def degraded_objects_document(statuses: Sequence[NodeStatus]) -> JsonObject:
+    """Return how many blobs have less redundancy than they should: in all, and by reason."""
+    reasons: Counter[str] = Counter()
+    for status in statuses:
+        if status.reply is not None:
+            reasons.update(dict(status.reply.degraded_objects))
+    return {"count": reasons.total(), "reasons": dict(sorted(reasons.items()))}
+
+
+def degraded_objects_text(statuses: Sequence[NodeStatus]) -> list[str]:
+    """Return a line for each reason why blobs have less redundancy than they should."""
+    reasons = degraded_objects_document(statuses)["reasons"]
+    return [f"{format_count(count, 'object')} with reduced redundancy: {reason}" for reason, count in reasons.items()]
 
 
 def faults_text(faults: Sequence[ActiveFault]) -> list[str]:

@@ -19,7 +19,7 @@ from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.node.directories import cluster_directory
 from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
-from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
 from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
 from tenfold.node.storage.folder import RealFolder
@@ -37,6 +37,7 @@ LIFECYCLE_EVERY_MAX_S = 3600.0
 LIFECYCLE_STEP_PAUSE_S = 0.05
 """Each step of a bucket's rules is a commit. The pause lets other operations go first."""
 REPAIR_EVERY_S = 5.0
+AUDIT_EVERY_S = 5.0
 SWEEP_EVERY_S = 30.0
 SWEEP_EVERY_MAX_S = 300.0
 SCRUB_EVERY_S = 60.0
@@ -74,12 +75,17 @@ class BlobTasks(BackgroundTasks):
     async def run(self, host: EngineHost) -> None:
         """Apply lifecycle rules, maintain the chunk files, and exchange master keys with other hosts, forever."""
         self._host = host
+        factor = host.node.limits.blob_periods_percent / 100
+        self.chunks.node = host.node.config.node
+        self.chunks.incarnation = host.node.incarnation
+        self.chunks.turn = host.node.ports.slices.turn
         self.chunks.disk_faults = host.node.faults.disk
         self.chunks.hang = lambda: host.node.health.hang
         host.node.reports.status["chunk files"] = lambda: StatusReply(files=len(self.chunks.names))
+        host.node.reports.counters["chunk files"] = lambda: self.chunks.counters
         work = [
-            repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S),
-            self._maintain_files(host),
+            repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S * factor, LIFECYCLE_EVERY_MAX_S * factor),
+            self._maintain_files(host, factor),
         ]
         if host.peer_streams is not None:  # The cluster spans hosts, each with its own master key file.
             work.append(self.chunks.key_exchange.run(host))
@@ -95,35 +101,41 @@ class BlobTasks(BackgroundTasks):
             blob = (await self._host.client()).blob
             from tenfold.node.engines.blob.garbage import find_garbage
 
-            for name in await find_garbage(blob, list(self.chunks.names)):
-                await self.chunks.remove(name)
+            for name in await find_garbage(blob, self.chunks, list(self.chunks.names), silent_shards=set()):
+                await self.chunks.remove(name, Removal.GARBAGE)
 
     async def save(self, lifetime: Lifetime) -> SavedState:
         return PinnedFiles(self.chunks)
 
-    async def _maintain_files(self, host: EngineHost) -> None:
-        """Wait until the cluster has chunk files, then repair, sweep and scrub this node's files forever."""
+    async def _maintain_files(self, host: EngineHost, factor: float) -> None:
+        """Wait until the cluster has chunk files, then repair, audit, sweep and scrub. `factor` scales the periods."""
         chunks = self.chunks
         node = host.node
         await chunks.in_use.wait()
         node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=1)  # Unknown until the repairer runs.
         blob = (await host.client()).blob
         # These modules import the client, which most nodes never need.
+        from tenfold.node.engines.blob.audit import Auditor
         from tenfold.node.engines.blob.garbage import GarbageCollector
         from tenfold.node.engines.blob.repair import Repairer
 
-        repairer = Repairer(node.config.node, blob, chunks, node.ports.clock, node.peers.all_support)
+        repairer = Repairer(node.config.node, blob, chunks, node.ports.clock, node.peers.all_support, factor)
         node.reports.status["chunk repair"] = lambda: StatusReply(missing_files=repairer.count_backlog())
-        collector = GarbageCollector(blob, chunks, node.ports.clock)
+        collector = GarbageCollector(blob, chunks, node.ports.clock, factor)
+        auditor = Auditor(blob, chunks, node.ports.clock, node.shards.led_replicas)
+        node.reports.status["blob audit"] = lambda: StatusReply(degraded_objects=dict(auditor.count_degraded()))
 
         async def sweep_unless_backing_up() -> None:
             if not node.is_backing_up:
                 await collector.sweep()
 
         await asyncio.gather(
-            repeat(repairer.repair, REPAIR_EVERY_S, wake=self._new_loss_event()),
-            repeat(sweep_unless_backing_up, SWEEP_EVERY_S, SWEEP_EVERY_MAX_S),
-            repeat(lambda: chunks.scrub(node.limits.scrub_bytes_per_s), SCRUB_EVERY_S, wake=self._new_loss_event()),
+            repeat(repairer.repair, REPAIR_EVERY_S * factor, wake=self._new_loss_event()),
+            repeat(auditor.audit, AUDIT_EVERY_S),
+            repeat(sweep_unless_backing_up, SWEEP_EVERY_S * factor, SWEEP_EVERY_MAX_S * factor),
+            repeat(
+                lambda: chunks.scrub(node.limits.scrub_bytes_per_s), SCRUB_EVERY_S * factor, wake=self._new_loss_event()
+            ),
         )
 
     def _new_loss_event(self) -> asyncio.Event:

@@ -9,21 +9,26 @@ body is garbage; references.py explains why its answer is final.
 
 A *sweep* is one round of garbage collection. It first advances each shard's floor, so that abandoned uploads become
 garbage too. The node reaches the shards through `Blob`, the ordinary client of the blob store.
+
+A sweep asks only about *suspects*: the bodies of new files, those that the shard lists as recently dropped, and known
+garbage. All of a shard's bodies are suspects only when its floor has moved.
 """
 
 from __future__ import annotations
 
-import asyncio
 import math
 from collections import defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
 
 import structlog
 
 from tenfold.client.blob import Blob
 from tenfold.client.core.tasks import ClientClock
+from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.formats.chunks import body_of_file, shard_of_body
 from tenfold.node.engines.background import log_and_skip_errors
-from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 
 FLOOR_EVERY_S = 3600.0
@@ -36,20 +41,34 @@ READER_GRACE_MAX_S = 3600.0
 """How long a client can keep reading an object that was deleted meanwhile."""
 BODIES_PER_QUERY = 200
 """A query of this size takes the shard a few milliseconds."""
-NAMES_PER_YIELD = 500
 
 log = structlog.get_logger("chunks")
 
 
-class GarbageCollector:
-    """Sweeps the chunk files of one node. What fails in one sweep is retried in the next."""
+@dataclass
+class _ShardFiles:
+    """What a node knows about its files whose references one shard counts."""
 
-    def __init__(self, blob: Blob, chunks: ChunkService, clock: ClientClock) -> None:
+    files_by_body: dict[str, list[str]] = field(default_factory=dict)
+    suspects: dict[str, None] = field(default_factory=dict)  # an ordered set of bodies
+    floor_ms: int | None = None  # as of the last sweep
+    dropped_ms: int = 0  # the shard time up to which its dropped bodies have been read
+    floor_advanced_at_s: float = -math.inf
+
+
+class GarbageCollector:
+    """Sweeps the chunk files of one node. What fails in one sweep is retried in the next.
+
+    `period_factor` scales the grace period for readers.
+    """
+
+    def __init__(self, blob: Blob, chunks: ChunkService, clock: ClientClock, period_factor: float = 1.0) -> None:
         self._blob = blob
         self._chunks = chunks
         self._clock = clock
-        self._floor_advanced_at_s: dict[int, float] = {}
-        """When this node last advanced the floor, by shard."""
+        self._reader_grace_s = READER_GRACE_S * period_factor
+        self._shards: dict[int, _ShardFiles] = defaultdict(_ShardFiles)
+        self._last_file_number = 0
         self._garbage_since_s: dict[str, float] = {}
         """When this node learned that each file is garbage, on its own clock: an idle shard's clock stands still."""
         self._garbage_read_at_s = -math.inf
@@ -61,34 +80,90 @@ class GarbageCollector:
         Returns the number of files that were removed.
         """
         now_s = self._clock.monotonic()
-        names = list(self._chunks.names)
-        for shard in sorted({shard_of_body(name) for name in names}):
-            advanced_at_s = self._floor_advanced_at_s.get(shard)
-            if advanced_at_s is None or now_s - advanced_at_s >= FLOOR_EVERY_S:
+        await self._note_new_files()
+        garbage_since_s: dict[str, float] = {}
+        for shard, files in self._shards.items():
+            if not files.files_by_body:
+                continue
+            if now_s - files.floor_advanced_at_s >= FLOOR_EVERY_S:
                 with log_and_skip_errors("cannot advance the garbage collection horizon", shard=shard):
                     await self._advance_floor(shard)
-        garbage = await find_garbage(self._blob, names)
-        self._garbage_since_s = {name: self._garbage_since_s.get(name, now_s) for name in names if name in garbage}
-        grace_s = await self._choose_grace_s(garbage, now_s)
-        expired = [name for name, since_s in self._garbage_since_s.items() if now_s - since_s >= grace_s]
-        for name in expired:
-            await self._chunks.remove(name)
-        if expired:
-            log.info("garbage collected", garbage=len(expired))
-        return len(expired)
+            with log_and_skip_errors("cannot determine which chunks are garbage", shard=shard):
+                await self._note_dropped_bodies(shard, files)
+                async for bodies in self._chunks.in_slices(list(files.suspects)):
+                    for name in await self._examine_suspects(shard, files, bodies):
+                        garbage_since_s[name] = self._garbage_since_s.get(name, now_s)
+        self._garbage_since_s = garbage_since_s
+        grace_s = await self._choose_grace_s(now_s)
+        removed = 0
+        async for names in self._chunks.in_slices(garbage_since_s):
+            for name in names:
+                if now_s - garbage_since_s[name] >= grace_s:
+                    removed += await self._chunks.remove(name, Removal.GARBAGE)
+        if removed:
+            log.info("garbage collected", garbage=removed)
+        return removed
 
-    async def _choose_grace_s(self, garbage: set[str], now_s: float) -> float:
+    async def _note_new_files(self) -> None:
+        """Make suspects of the files that have arrived since the last sweep."""
+        has_more = True
+        while has_more:
+            page = self._chunks.page_above(self._last_file_number)
+            async for names in self._chunks.in_slices(page.chunks):
+                for name in names:
+                    files, body = self._shards[shard_of_body(name)], body_of_file(name)
+                    files.files_by_body.setdefault(body, []).append(name)
+                    files.suspects[body] = None
+            self._last_file_number, has_more = page.upto, page.more
+
+    async def _note_dropped_bodies(self, shard: int, files: _ShardFiles) -> None:
+        """Make suspects of the bodies that may have become garbage since the last sweep."""
+        # The last millisecond is read again, because more bodies may have been dropped in it.
+        after = ""
+        count = 0 if files.floor_ms is None else BODIES_PER_QUERY
+        while True:
+            query = self._blob.query(b"", kind=BlobQuery.DROPPED, dropped_ms=files.dropped_ms, after=after, count=count)
+            try:
+                answer = await self._blob.ask(query, shard=shard)
+            except InvalidArgument:  # A leader of a release up to 0.8.0 does not know this query.
+                await self._suspect(files, files.files_by_body)
+                return
+            await self._suspect(files, answer.garbage if answer.floor_ms == files.floor_ms else files.files_by_body)
+            files.floor_ms, files.dropped_ms = answer.floor_ms, answer.dropped_ms
+            if not answer.more:
+                return
+            after = answer.garbage[-1]
+
+    async def _suspect(self, files: _ShardFiles, bodies: Iterable[str]) -> None:
+        async for batch in self._chunks.in_slices(bodies):
+            files.suspects.update((body, None) for body in batch if body in files.files_by_body)
+
+    async def _examine_suspects(self, shard: int, files: _ShardFiles, bodies: list[str]) -> list[str]:
+        """Return the files of those bodies that are garbage. The other bodies cease to be suspects."""
+        garbage = await _ask_for_garbage(self._blob, shard, bodies)
+        garbage_files = []
+        for body in bodies:
+            names = [name for name in dict.fromkeys(files.files_by_body.pop(body)) if name in self._chunks.names]
+            if names:
+                files.files_by_body[body] = names
+            if names and body in garbage:
+                garbage_files += names
+            else:
+                del files.suspects[body]
+        return garbage_files
+
+    async def _choose_grace_s(self, now_s: float) -> float:
         """Return how long garbage is kept, and note whether a client has read any since the last sweep.
 
         A client that reads one garbage file is downloading a deleted object, and may need any other one next. So all
         garbage is then kept much longer, unless the disk is nearly full.
         """
-        if not garbage.isdisjoint(self._chunks.take_recently_read()):
+        if not self._garbage_since_s.keys().isdisjoint(self._chunks.take_recently_read()):
             self._garbage_read_at_s = now_s
-        has_reader = now_s - self._garbage_read_at_s < READER_GRACE_S
+        has_reader = now_s - self._garbage_read_at_s < self._reader_grace_s
         if has_reader and not await self._chunks.is_low_on_space():
             return READER_GRACE_MAX_S
-        return READER_GRACE_S
+        return self._reader_grace_s
 
     async def _advance_floor(self, shard: int) -> None:
         """Raise the shard's floor to UPLOAD_GRACE_MS before now.
@@ -103,27 +178,32 @@ class GarbageCollector:
             has_more = result.left
             if not has_more:
                 break
-        self._floor_advanced_at_s[shard] = self._clock.monotonic()
+        self._shards[shard].floor_advanced_at_s = self._clock.monotonic()
+        self._shards[shard].floor_ms = None  # Rows may have been pruned, even if the floor was already higher.
 
 
-async def find_garbage(blob: Blob, names: list[str]) -> set[str]:
-    """Return the chunk files among `names` that are garbage. The files of a shard that does not answer are left out."""
-    bodies_by_shard: dict[int, dict[str, None]] = defaultdict(dict)  # the inner dicts are ordered sets
-    for index, name in enumerate(names):
-        await yield_periodically(index)
-        bodies_by_shard[shard_of_body(name)][body_of_file(name)] = None
-    garbage_bodies: set[str] = set()
-    for shard, unique_bodies in bodies_by_shard.items():
-        bodies = list(unique_bodies)
+async def find_garbage(blob: Blob, chunks: ChunkService, names: list[str], silent_shards: set[int]) -> set[str]:
+    """Return the chunk files among `names` that are garbage, except those of `silent_shards`.
+
+    A shard that does not answer is added to that set, so that a series of calls waits for it only once.
+    """
+    names_by_shard: dict[int, list[str]] = defaultdict(list)
+    async for batch in chunks.in_slices(names):
+        for name in batch:
+            names_by_shard[shard_of_body(name)].append(name)
+    garbage: set[str] = set()
+    for shard, names_of_shard in names_by_shard.items():
+        if shard in silent_shards:
+            continue
+        silent_shards.add(shard)
         with log_and_skip_errors("cannot determine which chunks are garbage", shard=shard):
-            for start in range(0, len(bodies), BODIES_PER_QUERY):
-                batch = bodies[start : start + BODIES_PER_QUERY]
-                query = blob.query(b"", kind=BlobQuery.GARBAGE, bodies=batch)  # `shard` replaces the routing key.
-                garbage_bodies.update((await blob.ask(query, shard=shard)).garbage)
-    return {name for name in names if body_of_file(name) in garbage_bodies}
+            async for batch in chunks.in_slices(names_of_shard):
+                bodies = await _ask_for_garbage(blob, shard, list(map(body_of_file, batch)))
+                garbage.update(name for name in batch if body_of_file(name) in bodies)
+            silent_shards.remove(shard)
+    return garbage
 
 
-async def yield_periodically(index: int) -> None:
-    """Let the node's other tasks run after every NAMES_PER_YIELD iterations of a loop, whose counter is `index`."""
-    if index % NAMES_PER_YIELD == NAMES_PER_YIELD - 1:
-        await asyncio.sleep(0)
+async def _ask_for_garbage(blob: Blob, shard: int, bodies: list[str]) -> set[str]:
+    query = blob.query(b"", kind=BlobQuery.GARBAGE, bodies=bodies)  # `shard` replaces the routing key.
+    return set((await blob.ask(query, shard=shard)).garbage)

@@ -55,7 +55,7 @@ def s3_error(name: str, message: str) -> TenfoldError:
 class BodyReferences:
     """The part of the blob store that manages bodies. It is a mixin of `Store` (store.py).
 
-    `floor`, `garbage`, `sealed` and `seal` each handle the kind of request that has their name.
+    `floor`, `garbage`, `dropped`, `sealed` and `seal` each handle the kind of request that has their name.
     """
 
     schema = """
@@ -201,6 +201,20 @@ class BodyReferences:
             return start_ms_of_body(body) < floor_ms
 
         return BlobAnswer(garbage=filter(is_garbage, bodies))
+
+    def dropped(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
+        """Return the floor, and up to `query.count` bodies in the order in which they lost their last reference.
+
+        With a count of 0, this skips to the latest such time.
+        """
+        statement = """SELECT body, dropped FROM need WHERE uses=0 AND (dropped, body)>(?, ?)
+                       ORDER BY dropped, body LIMIT ?"""
+        count = min(query.count, PRUNED_ROWS_MAX)
+        times_ms = dict(self._sql(statement, (query.dropped_ms, query.after, count)))
+        more = 0 < count == len(times_ms)
+        (latest_ms,) = self._sql("SELECT coalesce(max(dropped), 0) FROM need WHERE uses=0").fetchone()
+        dropped_ms = max(times_ms.values()) if more else latest_ms
+        return BlobAnswer(garbage=list(times_ms), more=more, dropped_ms=dropped_ms, floor_ms=self.floor_ms)
 
     # -- rotation of the master key ------------------------------------------------------------------------------------
 

@@ -9,19 +9,23 @@ refers to it. `BodyReferences` counts those references, and garbage collection d
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
+from tenfold.node.engines.blob import handover
+from tenfold.node.engines.blob.redundancy import Layout
 from tenfold.node.engines.blob.references import BodyReferences
 from tenfold.node.engines.blob.repair import Repairer
 from tenfold.node.engines.blob.store import Store
+from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.database.base import CallContext
 from tenfold.node.storage import chunks
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
 
 ORIGINAL_PUT = Store.put
+ORIGINAL_CONFIRM = handover.Handover._confirm
 ORIGINAL_LIST = Store.list
 ORIGINAL_REGISTER_BODY = BodyReferences.register_body
 
@@ -74,6 +78,15 @@ def checksums_say_nothing(block: bytes) -> bytes:
 @plant(Repairer, "_fetch_file", workload="blob", simulated=False)
 async def files_are_never_repaired(repairer: Repairer, name: str) -> None:
     """A node does not fetch the files that it lacks."""
+
+
+@plant(handover.Handover, "_confirm", workload="blob", faults="members")
+async def fragments_pile_up(
+    mover: handover.Handover, targets: Mapping[str, Layout], survey: Survey, epoch: int, *, verify: bool
+) -> dict[str, Layout]:
+    """A fragment is removed once its new node has it, although that node still has another one's only copy."""
+    alone = {name: {name: target[name]} for name, target in targets.items()}
+    return await ORIGINAL_CONFIRM(mover, alone, survey, epoch, verify=verify)
 
 
 @plant(Store, "_check_write_conditions", workload="blob")

@@ -11,10 +11,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from random import Random
 
+from tenfold.chaos.nemesis.blob_redundancy import is_readable, layouts_by_chunk
 from tenfold.chaos.nemesis.file_damage import NEWEST_SEGMENT_SHARE, Damage
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX, LOG_PREFIX
+from tenfold.cluster.formats.chunks import parse_fragment_name
 from tenfold.node.replication.replica import Replica
 
 
@@ -45,7 +47,8 @@ def _is_repaired(cluster: SimCluster, name: str, host: Host) -> bool:
         return False
     copies = _intact_blob_copies(cluster)
     # A blob with one copy is still being repaired. A blob with none was deleted.
-    if any(len(copies.get(path, ())) == 1 for path in host.blobs_at_damage):
+    replicated = (path for path in host.blobs_at_damage if not _is_fragment(path))
+    if any(len(copies.get(path, ())) == 1 for path in replicated):
         return False
     return all(
         _has_expected_replica(cluster, name, shard, node.shards.replicas.get(shard))
@@ -73,12 +76,16 @@ def _has_expected_replica(cluster: SimCluster, name: str, shard: int, replica: R
 def can_damage(cluster: SimCluster, *candidates: str) -> bool:
     """Return whether damaging `candidates` too leaves every majority intact, before and after any move in progress.
 
-    If more than one node would be damaged, every blob file must also have an intact copy on another node. The
-    voters of each sidecar must keep their majority too. Nodes that have been repaired are unmarked first.
+    If more than one node would be damaged, every blob file must also have an intact copy on another node. Erasure-coded
+    chunks must stay readable, and the voters of each sidecar must keep their majority.
+    Nodes that have been repaired are unmarked first.
     """
     unmark_repaired_nodes(cluster)
     damaged = {*damaged_nodes(cluster), *candidates}
     if len(damaged) > 1 and any(holders <= damaged for holders in _intact_blob_copies(cluster).values()):
+        return False
+    coded = layouts_by_chunk({name: intact_fragments(host) for name, host in cluster.hosts.items()}).values()
+    if any(is_readable(layout) and not is_readable(layout, damaged) for layout in coded):
         return False
     for host in cluster.hosts.values():
         voters = host.sidecar_voters()
@@ -87,6 +94,16 @@ def can_damage(cluster: SimCluster, *candidates: str) -> bool:
     healthy = set(cluster.hosts) - damaged
     groups = (group for shard in range(cluster.shards + 1) for group in cluster.voter_groups(shard))
     return all(group.has_majority_in(healthy) for group in groups)
+
+
+def _is_fragment(path: str) -> bool:
+    return parse_fragment_name(path.removeprefix(BLOB_PREFIX)) is not None
+
+
+def intact_fragments(host: Host) -> list[str]:
+    """Return the names of the erasure-coded blob files on a host's disk."""
+    intact = (path for path in host.storage.blob_paths() if path not in host.storage.corrupted_blobs)
+    return [path.removeprefix(BLOB_PREFIX) for path in intact if _is_fragment(path)]
 
 
 def _intact_blob_copies(cluster: SimCluster) -> dict[str, set[str]]:

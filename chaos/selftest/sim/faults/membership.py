@@ -19,7 +19,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tenfold.chaos.selftest.sim.cluster import SimCluster
-from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage
+from tenfold.chaos.selftest.sim.faults.damage_budget import can_damage, intact_fragments
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, NoTarget, pick
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.cluster.errors import Code, TenfoldError
@@ -135,7 +135,8 @@ async def _drain_and_remove(cluster: SimCluster, name: str) -> None:
     """
     while not await _call_any_node(cluster, "Drain", node_pb2.DrainRequest(node=name)):
         await asyncio.sleep(RETRY_S)
-    while shards_on(cluster.shard_map(), name):
+    # The cluster lets a member go that is down. Its fragments would be lost outside the budget for damage.
+    while shards_on(cluster.shard_map(), name) or intact_fragments(cluster.hosts[name]):
         await asyncio.sleep(RETRY_S)
     await cluster.wait_for_sidecars()
     await _remove(cluster, name)

@@ -32,6 +32,7 @@ class FailureKind(StrEnum):
     TOO_FEW_VOTERS = "enough voters"
     MEMBERSHIP_MISMATCH = "one membership"
     TOO_FEW_CURRENT_COPIES = "good copies"
+    LOWERED_REDUNDANCY = "housekeeping keeps redundancy"
     DISRUPTIVE_REPLICA = "no disturbance"
     DIVERGED_STANDBY = "standbys have a prefix"
     UNAVAILABLE = "a majority answers"

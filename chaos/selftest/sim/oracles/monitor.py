@@ -93,6 +93,10 @@ class Oracles:
         if len(self.violations) < VIOLATIONS_MAX:
             self.violations.append(Failure(kind, self.with_node_names(text)))
 
+    def has_newest_state(self, replica: Replica) -> bool:
+        """Return whether a replica has applied every entry that any replica of its shard ever has."""
+        return not replica.installing and replica.core.applied_index >= self._highest_applied.get(replica.shard, 0)
+
     def with_node_names(self, text: str) -> str:
         """Return the text of a violation with the name of its node in place of each replica's id."""
         shard = SHARD_IN_TEXT.search(text)

@@ -39,6 +39,9 @@ UPLOAD_PAUSE_MAX_S = 2.0
 """The upload of a large value pauses for up to this long, so that garbage collection can overtake it."""
 COPY_FRACTION = 0.25
 """The fraction of puts that write a temporary object and copy it."""
+CODING = "2+1"
+CODED_FRACTION = 0.5
+"""The fraction of keys whose large values are erasure-coded, provided that there are enough nodes."""
 WRITE_COUNT_DIGITS = 8
 """The number of hexadecimal digits at the end of a version id that count the writes to its key."""
 OPERATIONS_PER_KEY = 20
@@ -58,17 +61,20 @@ class BlobRegisters:
 
     def __init__(self, client: Client) -> None:
         self._blob = client.blob
-        self._buckets: dict[int, str] = {}
+        self._buckets: dict[tuple[int, bool], str] = {}
 
     async def _bucket_for(self, key: str) -> str:
         """Return a bucket in the shard that `key` hashes to, creating it on first use."""
         shard = self._blob.shard_of(key)
-        if shard not in self._buckets:
-            candidates = (f"chaos-{number}" for number in count())
+        is_coded = random.Random(key).random() < CODED_FRACTION
+        if (shard, is_coded) not in self._buckets:
+            candidates = (f"chaos-{'coded-' if is_coded else ''}{number}" for number in count())
             name = next(name for name in candidates if self._blob.shard_of(name) == shard)
-            await self._blob.execute(BlobOp.MAKE, name, settings=BUCKET_SETTINGS)  # creates it unless it exists
-            self._buckets[shard] = name
-        return self._buckets[shard]
+            settings = BlobSettings(coding=CODING if is_coded else "")
+            settings.MergeFrom(BUCKET_SETTINGS)
+            await self._blob.execute(BlobOp.MAKE, name, settings=settings)  # creates it unless it exists
+            self._buckets[shard, is_coded] = name
+        return self._buckets[shard, is_coded]
 
     async def put(self, key: str, value: str, *, deadline_s: float) -> int:
         """Write a value, directly or by copying a temporary object, and return the new version."""

@@ -15,9 +15,12 @@ from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ring.shard_map import VOTER, first_map
 from tenfold.cluster.wire.channel import GrpcChannel
+from tenfold.node.engines.blob.audit import Auditor
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.blob.garbage import GarbageCollector
 from tenfold.node.engines.blob.repair import Repairer
+from tenfold.node.replication.slices import TimeSlices
+from tenfold.node.status import Reports
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
@@ -90,6 +93,9 @@ class Nodes:
     def collectors(self):
         return [GarbageCollector(self.blobs[name], self.services[name], self) for name in self.names]
 
+    def auditor(self, name):
+        return Auditor(self.blobs[name], self.services[name], self, self.engine_host(name).node.shards.led_replicas)
+
     def monotonic(self):
         return time.monotonic() + self.ahead_s
 
@@ -104,8 +110,9 @@ class Nodes:
         world = self.shard.world
         applier = SimpleNamespace(machines={"txn": world.follower}, time_ms=world.now_ms)
         replica = SimpleNamespace(applier=applier, state=SimpleNamespace(view=lambda _: world.follower_view))
+        replica.shard, replica.leading, replica.closed = 1, True, False
         config = SimpleNamespace(node=name)
-        ports = SimpleNamespace(clock=self)
+        ports = SimpleNamespace(clock=self, slices=TimeSlices(time.monotonic))
         shards = SimpleNamespace(led_replicas=lambda: [replica])
 
         async def client():
@@ -116,6 +123,8 @@ class Nodes:
         node.faults = SimpleNamespace(disk=None)
         node.peers = SimpleNamespace(all_support=lambda feature: True)
         node.health = SimpleNamespace(hang="")
+        node.incarnation = 1
+        node.reports = Reports()
         node.is_backing_up = False
         return SimpleNamespace(client=client, node=node, peer_streams=None)
 
@@ -130,6 +139,18 @@ class Nodes:
             del shard.replicas[:]
             for node, stage in stages.items():
                 shard.replicas.add(node=node, stage=stage)
+        shard_map.replication_factor = min(3, len(stages))
+        self._publish(shard_map)
+
+    def set_states(self, **states):
+        """Change the placement so that these members have these states, and all others are up."""
+        shard_map = first_map(bytes(16), self._members, 4, 3)
+        for member in shard_map.members:
+            member.state = int(states.get(member.node, 0))
+        self._publish(shard_map)
+
+    def _publish(self, shard_map):
+        shard_map.epoch = self._placement.epoch + 1
         self._placement = Placement(shard_map)
         for blob in self.blobs.values():
             blob.bodies.stores._router.placement = self._placement

@@ -1,6 +1,8 @@
 """Replication, erasure coding, repair and garbage collection of chunk files while nodes and disks fail."""
 
 import asyncio
+import errno
+import os
 import shutil
 from itertools import combinations
 from types import SimpleNamespace
@@ -15,10 +17,11 @@ from tenfold.cluster.formats.chunks import BLOCK_BYTES, fragment_names
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.ring.shard_map import LEARNER, LEAVING, VOTER
 from tenfold.cluster.wire.local import SEND_BUFFER_BYTES
-from tenfold.node.engines.blob import chunk_service
+from tenfold.node.engines.blob import chunk_service, garbage
 from tenfold.node.engines.blob.background import BlobTasks, apply_lifecycle_rules
 from tenfold.node.engines.blob.garbage import READER_GRACE_MAX_S, READER_GRACE_S
 from tenfold.node.engines.blob.repair import FETCH_RETRY_S, Repairer
+from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, Block
 from tests.node.engines.blob.blob_world import DATA, Nodes
 
@@ -97,6 +100,70 @@ async def test_a_read_skips_damaged_and_missing_files_and_triggers_their_repair(
         while not third.exists() or second.read_bytes() != good or third.read_bytes() != good:
             await asyncio.sleep(0.01)
     await cancel_and_wait(work)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("replace", [lambda file: file.symlink_to(file.name), os.mkdir], ids=["loop", "directory"])
+async def test_a_fragment_that_the_file_system_cannot_read_is_restored(nodes, tmp_path, replace):
+    await nodes.client().bodies.store(1, data_blocks(), coding="2+1")
+    (file,) = tmp_path.glob("n1/chunks/*")
+    intact = file.read_bytes()
+    file.unlink()
+    replace(file)
+    await nodes.services["n1"].scrub(1 << 40)
+    assert not nodes.services["n1"].names
+    await nodes.repairers()[0].repair()
+    assert file.read_bytes() == intact
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("code", "times", "is_lost"), [(errno.EIO, 1, False), (errno.EMFILE, 2, False), (errno.EIO, 2, True)]
+)
+async def test_a_read_error_that_passes_does_not_cost_the_only_copy(nodes, monkeypatch, code, times, is_lost):
+    nodes.set_voters("n1")
+    await nodes.client().bodies.store(1, data_blocks())
+    errors = [OSError(code, os.strerror(code))] * times
+    original_read = RealFolder.read
+
+    def read_or_fail(*arguments):
+        if errors:
+            raise errors.pop()
+        return original_read(*arguments)
+
+    monkeypatch.setattr(RealFolder, "read", read_or_fail)
+    service = nodes.services["n1"]
+    await service.scrub(1 << 40)
+    assert bool(service.lost) == is_lost
+    await nodes.repairers()[0].repair()
+    assert service.names and not service.lost
+
+
+@pytest.mark.long
+async def test_a_sweep_asks_only_about_what_has_changed(nodes, monkeypatch):
+    monkeypatch.setattr(garbage, "BODIES_PER_QUERY", 2)
+    nodes.set_voters("n1")
+    blob, collector = nodes.blobs["n1"], nodes.collectors()[0]
+    await blob.create("b-1")
+    for key in range(20):
+        await blob.put("b-1", str(key), DATA[:40_000])
+    await blob.bodies.store(1, data_blocks())  # It is never committed.
+    await collector.sweep()
+    examined = set()
+    ask = garbage._ask_for_garbage
+    monkeypatch.setattr(garbage, "_ask_for_garbage", lambda *call: examined.update(call[-1]) or ask(*call))
+
+    async def collect():
+        await collector.sweep()
+        nodes.ahead_s += READER_GRACE_S
+        return await collector.sweep()
+
+    assert (await collect(), len(examined)) == (0, 0)
+    await blob.delete("b-1", list("01234"))
+    assert (await collect(), len(examined)) == (5, 5)
+    await blob.delete("b-1", "5")
+    await blob.run(blob.op(b"", kind=BlobOp.FLOOR, ms=1 << 44), shard=1)  # This also prunes the record of the deletion.
+    assert await collect() == 2
 
 
 async def test_a_write_fails_if_its_folder_vanishes(nodes, tmp_path):
@@ -181,7 +248,7 @@ async def test_only_an_administrator_can_upload_a_file_that_a_node_has_or_has_lo
     await service.rescan()
     with pytest.raises(TenfoldError, match="is being repaired"):
         await upload(is_admin=False)
-    assert not file.exists() and service.lost == {file.name}
+    assert not file.exists() and list(service.lost) == [file.name]
     await upload(is_admin=True)
     assert file.exists()
 
@@ -409,6 +476,7 @@ async def test_coded_data_survives_a_zone(tmp_path):
 async def test_a_misplaced_fragment_stays_while_an_older_node_may_rely_on_it(tmp_path):
     async with Nodes(tmp_path, zones="abc") as nodes:
         await nodes.client().bodies.store(1, data_blocks(), coding="2+1")
+        nodes.repairers()  # Only a node that repairs confirms its files.
         (fragment,) = nodes.services["n2"].names
         blob, chunks = nodes.blobs["n1"], nodes.services["n1"]
         await chunks.write_file(fragment, blob.bodies.read_for_repair(fragment))

@@ -7,29 +7,25 @@ run in a sidecar, which is a service that the simulator starts inside each node'
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
-from tenfold.chaos.selftest.sim.runtime.disk import SimFolder
+from tenfold.chaos.selftest.sim.services.blob.oracle import CheckedChunkService
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
-from tenfold.client.blob import bodies
+from tenfold.client.blob import bodies, locations
 from tenfold.client.client import Client
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import background, garbage, repair
-from tenfold.node.engines.blob.chunk_service import ChunkService
-from tenfold.node.storage.chunks import ChunkFiles
 
-RESERVE_BYTES = 1 << 16
-"""The free space that chunk files must leave on a disk. It is small because simulated disks are."""
 SCALE_DOWN_PATCHES = (
     Patch(background, "LIFECYCLE_EVERY_S", 0.3),
     Patch(background, "LIFECYCLE_EVERY_MAX_S", 0.3),
     Patch(background, "REPAIR_EVERY_S", 0.3),
+    Patch(background, "AUDIT_EVERY_S", 1.0),
     Patch(background, "SWEEP_EVERY_S", 0.3),
     Patch(background, "SWEEP_EVERY_MAX_S", 0.3),
     Patch(background, "SCRUB_EVERY_S", 1.0),
@@ -40,6 +36,7 @@ SCALE_DOWN_PATCHES = (
     Patch(garbage, "READER_GRACE_S", 0.2),
     Patch(garbage, "READER_GRACE_MAX_S", 0.2),
     Patch(garbage, "UPLOAD_GRACE_MS", 1000),
+    Patch(locations, "CHUNK_BYTES", BLOCK_BYTES),
     Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
 )
 """Periods of minutes to days, and the chunk size of 64 MiB, reduced so that a short run exercises them."""
@@ -53,9 +50,8 @@ class BlobSidecar(Sidecar):
 
     def __init__(self, cluster: SimCluster, host: Host) -> None:
         super().__init__(cluster, host)
-        folder = SimFolder(host.storage, lambda: cluster.loop.now)
-        chunks = ChunkService(ChunkFiles(folder, RESERVE_BYTES), Path(), folder.run)
-        self._background = background.BlobTasks(chunks)
+        self._chunks = CheckedChunkService(cluster, host)
+        self._background = background.BlobTasks(self._chunks)
         self.handlers = self._background.handlers
 
     async def run(self) -> None:
@@ -66,6 +62,7 @@ class BlobSidecar(Sidecar):
 
     def configure_client(self, client: Client) -> None:
         self._background.configure_client(client, self.host.name)
+        self._chunks.stores = client.blob.bodies.stores
 
 
 class SimulatedBlobWorkload(SimulatedWorkload):
