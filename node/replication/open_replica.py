@@ -25,6 +25,7 @@ from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.replication.state_machine.interface import StateMachine
 from tenfold.node.storage.log import RecoveredShard, ShardRound
 from tenfold.node.storage.view import NodeState, ShardState, StateBatch
+from tenfold.node.transport.cluster_clock import ClusterClock
 
 
 class MachineFactory(Protocol):
@@ -56,7 +57,7 @@ class ReplicaOpener:
         state: NodeState,
         batch: StateBatch,
         ready_loop: ReadyLoop,
-        clock: Clock,
+        clock: ClusterClock,
         random: Random,
         limits: Limits,
         all_support: Callable[[str], bool],
@@ -87,7 +88,9 @@ class ReplicaOpener:
         machines = {name: self._create_machine(service) for name, service in self._services.items()}
         applier = Applier(shard, machines, self._limits)
         applier.load(state.view, state.time_ms)
-        return Replica(shard, core, state, applier, self._limits, self._ready_loop.mark_dirty, self._clock.monotonic)
+        replica = Replica(shard, core, state, applier, self._limits, self._ready_loop.mark_dirty, self._clock.monotonic)
+        replica.clock.pace = self._clock.pace
+        return replica
 
     def _create_machine(self, service: MachineFactory) -> StateMachine:
         """Create a service's state machine. Only a `LeaderExecutedFactory` is given a clock and randomness."""

@@ -5,11 +5,14 @@ leader starts from the last committed stamp, and adds the monotonic time since i
 
 - Shard time stands still while there is no leader, so a lease resumes where it was.
 - It advances by at most one election timeout at a time, so a paused leader does not expire everything at once.
+- A leader whose clock runs much faster than those of the other nodes counts at their pace.
 - Time that a leader counted but never committed is dropped with its term. The leaders after it continue from an earlier
   stamp. If it kept that time and led again, the leases that they granted would end early.
 """
 
 from __future__ import annotations
+
+from collections.abc import Callable
 
 
 class ShardClock:
@@ -23,6 +26,7 @@ class ShardClock:
         self.since_ms = 0  # The shard time at which this leader started the clock.
         self.wall_ms = 0  # The Unix time, which `Replica` sets. It is used only for dates that users see.
         self.running = False
+        self.pace: Callable[[float], float] = lambda now: 1.0  # See `ClusterClock.pace`.
         self._step_ms_max = step_ms_max
         self._advanced_at = 0.0
         self._fraction_ms = 0.0  # The part of a millisecond that is carried over to the next `advance`.
@@ -45,7 +49,7 @@ class ShardClock:
         if not self.running:
             return
         assert now >= self._advanced_at, "the monotonic clock went back"
-        step_ms = min((now - self._advanced_at) * 1000 + self._fraction_ms, float(self._step_ms_max))
+        step_ms = min((now - self._advanced_at) * 1000 * self.pace(now) + self._fraction_ms, float(self._step_ms_max))
         self.time_ms += int(step_ms)
         self._fraction_ms = step_ms - int(step_ms)
         self._advanced_at = now

@@ -239,6 +239,7 @@ class BlobObject(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     UPDATES_FIELD_NUMBER: _builtins.int
     UPDATED_MS_FIELD_NUMBER: _builtins.int
+    AGED_FROM_MS_FIELD_NUMBER: _builtins.int
     key: _builtins.str
     version: _builtins.str
     size: _builtins.int
@@ -257,6 +258,8 @@ class BlobObject(_message.Message):
     """how often the description of this version has been changed"""
     updated_ms: _builtins.int
     """the time of the last such change"""
+    aged_from_ms: _builtins.int
+    """if set, lifecycle rules count from this time, because the writer's clock was slow"""
     @_builtins.property
     def about(self) -> Global___BlobAbout: ...
     @_builtins.property
@@ -280,10 +283,11 @@ class BlobObject(_message.Message):
         generation: _builtins.int = ...,
         updates: _builtins.int = ...,
         updated_ms: _builtins.int = ...,
+        aged_from_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["about", b"about"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "age", b"age", "bodies", b"bodies", "etag", b"etag", "generation", b"generation", "key", b"key", "latest", b"latest", "made_ms", b"made_ms", "marker", b"marker", "prefix", b"prefix", "size", b"size", "updated_ms", b"updated_ms", "updates", b"updates", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["about", b"about", "age", b"age", "aged_from_ms", b"aged_from_ms", "bodies", b"bodies", "etag", b"etag", "generation", b"generation", "key", b"key", "latest", b"latest", "made_ms", b"made_ms", "marker", b"marker", "prefix", b"prefix", "size", b"size", "updated_ms", b"updated_ms", "updates", b"updates", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

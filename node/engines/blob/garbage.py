@@ -28,13 +28,12 @@ from tenfold.client.core.tasks import ClientClock
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.cluster.formats.chunks import body_of_file, shard_of_body
 from tenfold.node.engines.background import log_and_skip_errors
+from tenfold.node.engines.blob import references
 from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 
 FLOOR_EVERY_S = 3600.0
 """How often a node advances the floor of each shard for which it has files."""
-UPLOAD_GRACE_MS = 86_400_000
-"""How far the floor stays behind the clock. This is how long the upload of one body may take."""
 READER_GRACE_S = 50.0
 """How long garbage is kept after its deletion, and after a client last read any garbage on this node."""
 READER_GRACE_MAX_S = 3600.0
@@ -172,7 +171,7 @@ class GarbageCollector:
         repeated until none is left.
         """
         # The first argument is the routing key. It is empty, because the shard is given explicitly.
-        op = self._blob.op(b"", kind=BlobOp.FLOOR, ms=self._clock.wall_ms() - UPLOAD_GRACE_MS)
+        op = self._blob.op(b"", kind=BlobOp.FLOOR, ms=self._clock.wall_ms() - references.UPLOAD_GRACE_MS)
         while True:
             (result,) = await self._blob.run(op, shard=shard)
             has_more = result.left

@@ -36,7 +36,7 @@ def expired_versions(rules: Sequence[BlobRule], versions: Sequence[BlobObject], 
     for position, version in enumerate(versions):
         is_noncurrent = position > 0
         if is_noncurrent:
-            superseded_ms = versions[position - 1].made_ms
+            superseded_ms = _aged_from_ms(versions[position - 1])
             expirations = _noncurrent_expirations(rules, version, superseded_ms, newer_count=position)
         elif version.marker and len(versions) > 1:  # Removing this marker would bring an older version back.
             continue
@@ -74,13 +74,18 @@ def upload_expiration(rules: Iterable[BlobRule], upload: BlobUpload, size: int) 
     return min(expirations, default=None)
 
 
+def _aged_from_ms(version: BlobObject) -> int:
+    """Return when a version was created: by its writer's clock, unless the nodes found that clock slow."""
+    return version.aged_from_ms or version.made_ms
+
+
 def _current_expirations(rules: Iterable[BlobRule], version: BlobObject) -> Iterator[Expiration]:
     """Yield each time at which a rule expires the current version of a key."""
     for rule in rules:
         if not _applies(rule, version):
             continue
         if rule.gone_ms:
-            yield Expiration(version.made_ms + rule.gone_ms, rule.id)
+            yield Expiration(_aged_from_ms(version) + rule.gone_ms, rule.id)
         if rule.gone_at_ms:
             yield Expiration(rule.gone_at_ms, rule.id)
         if rule.markers_gone and version.marker:

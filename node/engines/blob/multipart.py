@@ -23,6 +23,7 @@ from tenfold.node.engines.blob.listing import read_page
 from tenfold.node.engines.blob.references import JSON_LIST, s3_error
 from tenfold.node.engines.blob.versions import ObjectVersions
 from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.database.cluster_time import start_of_age_ms
 from tenfold.proto.gen.blob_pb2 import (
     BlobAbout,
     BlobAnswer,
@@ -68,7 +69,7 @@ class MultipartUploads(ObjectVersions):
         (random_hex,) = self._sql("SELECT hex(randomblob(8))").fetchone()
         upload_id = f"{call.now_ms:013x}{random_hex}"
         # The columns are id, bucket, key, made, about and done.
-        row = upload_id, op.bucket, op.key.encode(), op.ms, op.about.SerializeToString()
+        row = upload_id, op.bucket, op.key.encode(), start_of_age_ms(self._sql, op.ms), op.about.SerializeToString()
         self._sql("INSERT INTO upload VALUES(?,?,?,?,?,NULL)", row)
         return BlobResult(upload=upload_id)
 
@@ -159,7 +160,8 @@ class MultipartUploads(ObjectVersions):
         if op.resumable:
             del new.bodies[:]
             result.object.CopyFrom(new)
-        self._sql("UPDATE upload SET done=?, made=? WHERE id=?", (result.SerializeToString(), op.ms, op.upload))
+        done_ms = start_of_age_ms(self._sql, op.ms)
+        self._sql("UPDATE upload SET done=?, made=? WHERE id=?", (result.SerializeToString(), done_ms, op.upload))
         return result
 
     def abort(self, op: BlobOp, call: CallContext) -> BlobResult:

@@ -1,7 +1,7 @@
 """S3 Object Lock: retention periods and legal holds, which prevent the deletion of a version.
 
 The blob store applies these rules when it commits an operation, so they hold for S3 requests, the Python client and
-lifecycle rules alike. Retention periods are compared with `op.ms`, the wall-clock time of the operation's sender. The
+lifecycle rules alike. Retention periods are compared with `now_ms`, a Unix time that the nodes confirm. The
 shard's own clock is not used, because it stands still while the cluster is down.
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/object-lock.html
@@ -47,20 +47,20 @@ def apply_default_retention(settings: BlobSettings, new: BlobObject, now_ms: int
         new.about.lock.until_ms = now_ms + default.days * DAY_MS + default.years * YEAR_MS
 
 
-def is_locked(stored: BlobObject, op: BlobOp) -> bool:
+def is_locked(stored: BlobObject, op: BlobOp, now_ms: int) -> bool:
     """Return whether a legal hold or a retention period forbids this operation to delete a version."""
-    return stored.about.lock.legal_hold == "ON" or _is_retained(stored.about.lock, op)
+    return stored.about.lock.legal_hold == "ON" or _is_retained(stored.about.lock, op, now_ms)
 
 
-def check_deletion(stored: BlobObject, op: BlobOp) -> None:
+def check_deletion(stored: BlobObject, op: BlobOp, now_ms: int) -> None:
     """Raise AccessDenied if the version is locked."""
-    if is_locked(stored, op):
+    if is_locked(stored, op, now_ms):
         lock = stored.about.lock
         reason = "has a legal hold" if lock.legal_hold == "ON" else f"is {_describe_retention(lock)}"
         raise s3_error("AccessDenied", f"Object Lock: version {stored.version!r} of {stored.key!r} {reason}")
 
 
-def merge(old: BlobLock, change: BlobLock, op: BlobOp) -> BlobLock:
+def merge(old: BlobLock, change: BlobLock, op: BlobOp, now_ms: int) -> BlobLock:
     """Return the lock that results from applying `change` to `old`.
 
     If `change` sets the legal hold, only that is replaced. Otherwise only the retention period is replaced.
@@ -70,14 +70,14 @@ def merge(old: BlobLock, change: BlobLock, op: BlobOp) -> BlobLock:
     """
     if change.legal_hold:
         return BlobLock(mode=old.mode, until_ms=old.until_ms, legal_hold=change.legal_hold)
-    if _is_retained(old, op) and (change.mode != old.mode or change.until_ms < old.until_ms):
+    if _is_retained(old, op, now_ms) and (change.mode != old.mode or change.until_ms < old.until_ms):
         raise s3_error("AccessDenied", f"Object Lock: {op.key!r} is {_describe_retention(old)}")
     return BlobLock(mode=change.mode, until_ms=change.until_ms, legal_hold=old.legal_hold)
 
 
-def _is_retained(lock: BlobLock, op: BlobOp) -> bool:
+def _is_retained(lock: BlobLock, op: BlobOp, now_ms: int) -> bool:
     """Return whether a retention period is in force, and the operation does not bypass it."""
-    return lock.until_ms > op.ms and not (lock.mode == GOVERNANCE and op.bypass_governance)
+    return lock.until_ms > now_ms and not (lock.mode == GOVERNANCE and op.bypass_governance)
 
 
 def _describe_retention(lock: BlobLock) -> str:

@@ -37,8 +37,11 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import start_ms_of_body
 from tenfold.node.engines.blob.indexes import UPLOAD_STATES
 from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.database.cluster_time import confirmed_now_ms
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
 
+UPLOAD_GRACE_MS = 86_400_000
+"""How far the floor stays behind cluster time. This is how long the upload of one body may take."""
 PRUNED_ROWS_MAX = 1000
 """How many rows of a table one FLOOR operation deletes."""
 FAR_FUTURE_MS = 86_400_000
@@ -142,11 +145,12 @@ class BodyReferences:
     def floor(self, request: BlobOp | BlobQuery, call: CallContext) -> BlobResult | BlobAnswer:
         """Handle both the query and the operation of the kind FLOOR, which are dispatched to the same method name.
 
-        The query returns the floor, and the operation advances it to `request.ms`.
+        The query returns the floor, and the operation advances it to `request.ms`, as far as cluster time allows.
         """
         if isinstance(request, BlobQuery):
             return BlobAnswer(floor_ms=self.floor_ms)
-        return self._advance_floor(request.ms)
+        now_ms = confirmed_now_ms(self._sql, request.ms + UPLOAD_GRACE_MS)
+        return self._advance_floor(min(request.ms, now_ms - UPLOAD_GRACE_MS))
 
     def _advance_floor(self, time_ms: int) -> BlobResult:
         """Raise the floor to `time_ms`, unless it is already higher, and prune a batch of the rows that are older.

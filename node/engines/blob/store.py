@@ -33,6 +33,7 @@ from tenfold.node.engines.blob.multipart import MultipartUploads
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.blob.versions import AGE_MIN, NULL_VERSION, SELECT_VERSIONS, object_from_row, serialize_rest
 from tenfold.node.engines.database.base import BaseStore, CallContext
+from tenfold.node.engines.database.cluster_time import confirmed_now_ms
 from tenfold.proto.gen.blob_pb2 import (
     BlobAnswer,
     BlobObject,
@@ -235,7 +236,9 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         if "customer_key" in op.fields or op.about.HasField("customer_key"):
             raise invalid("fields", "customer_key cannot be changed")
         if "lock" in op.fields or op.about.HasField("lock"):
-            op.about.lock.CopyFrom(object_lock.merge(stored.about.lock, op.about.lock, op))
+            op.about.lock.CopyFrom(
+                object_lock.merge(stored.about.lock, op.about.lock, op, self._retention_time_ms(op, call))
+            )
             object_lock.check_supported(self._bucket_settings(op.bucket), op.about)
         _replace_fields(stored.about, op.about, op.fields or DESCRIPTIVE_FIELDS)
         stored.updates += 1
@@ -301,6 +304,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         If more uploads remain, `result.upload` is a cursor. A step with it as `op.upload` continues only with those.
         """
         settings = self._bucket_settings(op.bucket)
+        op.ms = confirmed_now_ms(self._sql, op.ms)
         upload_cursor = "" if op.key else self._expire_uploads(op, settings, call)
         first_key = next_covered_key(settings.rules, op.key)
         if op.upload or first_key is None:
@@ -327,7 +331,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         for expired in reversed(list(expired_versions(settings.rules, versions, op.ms))):
             if expired is newest and not expired.marker:
                 target = BlobTarget(key=expired.key)
-            elif object_lock.is_locked(expired, op):
+            elif object_lock.is_locked(expired, op, op.ms):
                 continue
             else:
                 target = BlobTarget(key=expired.key, version=expired.version)

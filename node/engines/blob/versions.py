@@ -21,6 +21,7 @@ from tenfold.node.engines.blob.indexes import NULL_VERSIONS
 from tenfold.node.engines.blob.listing import Row
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.database.cluster_time import confirmed_now_ms, start_of_age_ms
 from tenfold.proto.gen.blob_pb2 import BlobBody, BlobObject, BlobOp, BlobResult, BlobSettings, BlobTarget
 
 AGE_MIN = -(1 << 62)
@@ -155,7 +156,9 @@ class ObjectVersions(BodyReferences):
         enabled.
         """
         object_lock.check_supported(settings, new.about)
-        object_lock.apply_default_retention(settings, new, op.ms)
+        start_ms = start_of_age_ms(self._sql, op.ms)
+        new.aged_from_ms = start_ms if start_ms != op.ms else 0
+        object_lock.apply_default_retention(settings, new, start_ms)
         key = new.key.encode()
         self._assign_generation(new, self._find_version(op.bucket, new.key), call.now_ms)
         is_versioned = settings.versioning == "Enabled"
@@ -173,6 +176,13 @@ class ObjectVersions(BodyReferences):
         version = new.version if settings.versioning else ""
         return BlobResult(version=version, etag=new.etag, marker=new.marker, told=notified)
 
+    def _retention_time_ms(self, op: BlobOp, call: CallContext) -> int:
+        """Return the time by which a retention period ends: both the sender and the cluster must have reached it.
+
+        A prepared transaction has passed this check already, and must not fail if cluster time has gone back since.
+        """
+        return op.ms if call.database.must_apply else min(op.ms, confirmed_now_ms(self._sql, op.ms))
+
     def _delete_version(self, op: BlobOp, key: str, version: str, call: CallContext) -> BlobObject | None:
         """Delete a version permanently and drop its references to its bodies. Return it, or None if it did not exist.
 
@@ -180,7 +190,8 @@ class ObjectVersions(BodyReferences):
         """
         stored = self._find_version(op.bucket, key, version)
         if stored is not None:
-            object_lock.check_deletion(stored, op)
+            if stored.about.HasField("lock"):
+                object_lock.check_deletion(stored, op, self._retention_time_ms(op, call))
             self._sql("DELETE FROM object WHERE bucket=? AND key=? AND age=?", (op.bucket, key.encode(), stored.age))
             self.drop_references(stored.bodies, call.now_ms)
         return stored
@@ -230,6 +241,7 @@ def serialize_rest(stored: BlobObject) -> bytes:
         generation=stored.generation,
         updates=stored.updates,
         updated_ms=stored.updated_ms,
+        aged_from_ms=stored.aged_from_ms,
     ).SerializeToString()
 
 

@@ -15,6 +15,7 @@ from typing import Any
 import apsw
 
 from tenfold.cluster.ports import Clock, Random
+from tenfold.node.engines.database.cluster_time import register_cluster_time
 from tenfold.node.engines.database.deltas import PAGE_BYTES
 from tenfold.node.engines.database.pages import PageStore
 
@@ -125,6 +126,7 @@ def connect(pages: PageStore, clock: Clock | None = None, random: Random | None 
     connection.config(apsw.SQLITE_DBCONFIG_ENABLE_QPSG, 1)
     for pragma in PRAGMAS:
         connection.execute("PRAGMA " + pragma)
+    register_cluster_time(connection, clock)
     if random is not None:
         _replace_random_functions(connection, random)
     return connection

@@ -24,6 +24,7 @@ from typing import NamedTuple, TypeVar
 
 from bson import DatetimeMS
 
+from tenfold.node.engines.database.cluster_time import confirmed_now_ms
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.mongodb import changes
 from tenfold.node.engines.mongodb.collection import ID_BYTES, Collection, Definition, record_range
@@ -293,10 +294,14 @@ def _maintained_collections(sql: Execute) -> Iterator[Collection]:
             yield collection
 
 
+def _confirmed_now_ms(sql: Execute) -> int:
+    return confirmed_now_ms(sql, int(time.time() * 1000))
+
+
 def _abandoned_draft(sql: Execute) -> Collection | None:
     """Return a draft that has expired. None is returned while a prepared commit may be about to publish it."""
     for collection in _marked_collections(sql):
-        if 0 < collection.definition.draft_expiry_ms < time.time() * 1000:
+        if 0 < collection.definition.draft_expiry_ms < _confirmed_now_ms(sql):
             return None if sql("SELECT 1 FROM intent LIMIT 1").get else collection
     return None
 
@@ -313,7 +318,7 @@ def _expired_documents(collection: Collection, count_max: int) -> list[Match]:
             continue
         begin_work()
         (field,) = index.specification["key"]
-        expired_before = DatetimeMS(int((time.time() - seconds) * 1000))
+        expired_before = DatetimeMS(_confirmed_now_ms(collection.sql) - int(seconds * 1000))
         query = {field: {"$lt": expired_before}}
         with suppress(MongoError):
             scan = Scan(collection, Selection(query, sort={}, hint=index.number))

@@ -19,7 +19,7 @@ from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
 from tenfold.client.blob import bodies, locations
 from tenfold.client.client import Client
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
-from tenfold.node.engines.blob import background, garbage, repair
+from tenfold.node.engines.blob import background, garbage, references, repair
 
 SCALE_DOWN_PATCHES = (
     Patch(background, "LIFECYCLE_EVERY_S", 0.3),
@@ -35,7 +35,7 @@ SCALE_DOWN_PATCHES = (
     Patch(garbage, "FLOOR_EVERY_S", 3.0),
     Patch(garbage, "READER_GRACE_S", 0.2),
     Patch(garbage, "READER_GRACE_MAX_S", 0.2),
-    Patch(garbage, "UPLOAD_GRACE_MS", 1000),
+    Patch(references, "UPLOAD_GRACE_MS", 1000),
     Patch(locations, "CHUNK_BYTES", BLOCK_BYTES),
     Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
 )

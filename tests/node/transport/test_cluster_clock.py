@@ -1,0 +1,101 @@
+"""One wrong clock, at either end of an age, deletes nothing. The clocks of a majority do."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.limits import DEFAULT
+from tenfold.node.engines.blob.object_lock import DAY_MS
+from tenfold.node.transport.cluster_clock import WITNESS_S, ClusterClock
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
+from tests.node.cluster_world import ClusterWorld
+
+SKEW_MS = 2 * DAY_MS
+
+
+def test_two_clocks_that_disagree_make_ages_short_and_one_alone_confirms_nothing():
+    now_s = 0.0
+    clock = ClusterClock(SimpleNamespace(monotonic=lambda: now_s, wall_ms=lambda: 9000), has_peers=lambda: True)
+    clock.observe("of an older release", 0, now_s)
+    clock.observe("n2", 5000, now_s)
+    assert (clock.earliest_ms(), clock.latest_ms()) == (5000, 9000)
+    now_s += WITNESS_S
+    assert (clock.earliest_ms(), clock.latest_ms()) == (0, 9000)
+
+
+def test_delayed_heartbeats_and_one_slow_peer_do_not_slow_a_healthy_clock():
+    clock = ClusterClock(SimpleNamespace(monotonic=None, wall_ms=None), has_peers=lambda: True)
+    for number, arrived_s in enumerate([0.25, 0.5, 1.3, 1.3, 1.3, 1.5, 2.4, 2.65, 2.9], 1):
+        clock.observe("n2", 250 * number, arrived_s)
+        clock.observe("slow", 25 * number, arrived_s)
+        assert clock.pace(arrived_s) == 1
+
+
+async def set_skew(world, names, skew_ms):
+    for name in names:
+        world.processes[name].clock.wall_offset_ms = skew_ms
+    await asyncio.sleep(1)
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("at_start_ms", "at_end_ms"), [(0, SKEW_MS), (-SKEW_MS, 0)], ids=["fast", "slow"])
+async def test_blobs_age_by_the_clocks_of_a_majority(at_start_ms, at_end_ms):
+    async with ClusterWorld() as world, world.client() as client:
+        await asyncio.sleep(2)
+        leader = (await world.wait_for_leader()).config.node
+        blob = client.blob
+        blob.now_ms = world.processes[leader].clock.wall_ms  # The leader is also the sender.
+        rules = [{"gone_ms": DAY_MS, "older_gone_ms": DAY_MS, "upload_gone_ms": DAY_MS}]
+        await blob.execute(BlobOp.MAKE, "logs", settings={"versioning": "Enabled", "rules": rules})
+        lock = {"mode": "COMPLIANCE", "days": 1}
+        await blob.execute(BlobOp.MAKE, "vault", settings={"versioning": "Enabled", "object_lock": lock})
+        started_ms = blob.now_ms()
+        await set_skew(world, [leader], at_start_ms)
+        for data in "old", "new":
+            await blob.put("logs", "k", data)
+        await blob.execute(BlobOp.BEGIN, "logs", key="unfinished")
+        locked = [{"key": "k", "version": (await blob.put("vault", "k", "kept")).version}]
+
+        async def survivors():
+            await blob.execute(BlobOp.EXPIRE, "logs")
+            await blob.run(blob.op(b"", kind=BlobOp.FLOOR, ms=blob.now_ms() - DAY_MS), shard=1)
+            versions = (await blob.run_query(BlobQuery.LIST, "logs", versions=True, count=9)).objects
+            return {
+                "object": not versions[0].marker,
+                "old version": versions[-1].age == -1,
+                "multipart upload": bool((await blob.run_query(BlobQuery.UPLOADS, "logs", count=9)).uploads),
+                "uncommitted body": (await blob.run_query(BlobQuery.FLOOR, "logs")).floor_ms < started_ms,
+            }
+
+        await set_skew(world, [leader], at_end_ms)
+        assert all((kept := await survivors()).values()), kept
+        with pytest.raises(TenfoldError, match="retained"):
+            await blob.execute(BlobOp.DELETE, "vault", targets=locked)
+        await set_skew(world, world.names, SKEW_MS)
+        assert not any((kept := await survivors()).values()), kept
+        await blob.execute(BlobOp.DELETE, "vault", targets=locked)
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
+async def test_a_leader_whose_clock_races_keeps_to_the_retention_period():
+    class World(ClusterWorld):
+        def _ports(self, name):
+            """As in a real node, an injected rate does not make the network seem slow."""
+            return super()._ports(name) | {"stopwatch": lambda: self.loop.now}
+
+    async with World(limits=DEFAULT) as world, world.client() as client:
+        await client.queue.create("jobs", retention=30)
+        for body in "first", "second":
+            await client.queue.send("jobs", body)
+        leader = await world.wait_for_leader()
+        world.processes[leader.config.node].clock.set_rate(2)
+        for _ in range(100):  # An idle leader would miss the heartbeats of its followers, and step down.
+            await client.kv.put("busy", "")
+            await asyncio.sleep(0.2)
+        assert await client.queue.receive("jobs") and world.leader(1) is leader
+        await asyncio.sleep(11)
+        assert await client.queue.receive("jobs") is None
