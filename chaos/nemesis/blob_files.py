@@ -11,29 +11,32 @@ The files of a local cluster are inspected on disk, because a node may be wrong 
 from __future__ import annotations
 
 import asyncio
-import math
 import time
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Set
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.nemesis.steps import FaultLog
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
-from tenfold.client.blob.coding import ErasureCode
+from tenfold.client.blob.locations import files_of_body
 from tenfold.client.blob.state import Object, s3_error_name
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
-from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, fragment_names, parse_fragment_name
+from tenfold.cluster.errors import PermissionDenied, TenfoldError
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, body_of_file, parse_fragment_name, shard_of_body
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.folder import RealFolder
-from tenfold.proto.gen.blob_pb2 import BlobBody, BlobQuery
+from tenfold.proto.gen.blob_pb2 import BlobQuery
 
 REPAIR_EVENT = "blob-repaired"
-"""The name of the outcomes of repairs in the history. In a successful one, `version` counts the restored files."""
+"""The name of the outcomes of repairs in the history. In a successful one, `repaired_files` counts them."""
+COLLECTION_EVENT = "blob-collected"
+MOVE_EVENT = "blob-redundant"
+BODIES_PER_QUERY = 200
 POLL_S = 1.0
 REPAIR_TIMEOUT_S = 240.0
 FRUITLESS_S_MIN = 50.0
@@ -72,22 +75,30 @@ class ChunkInspector:
         assert self._layout is not None, "only a local cluster has its folders on this host"
         return self._layout.node_directory(node) / "chunks"
 
-    async def wait_until_intact(self) -> None:
+    def file_names(self, node: str) -> list[str]:
+        """Return the names of the chunk files on a node's disk. The cluster must be local."""
+        return list(filter(FILE_NAME.fullmatch, RealFolder(self.folder(node)).names()))
+
+    async def wait_until_intact(self, damaged: Set[str] = frozenset()) -> None:
         """Wait until every file that an object refers to now is intact on all its holders, or no longer referenced.
 
         The outcome is recorded for the guarantee of repairs. Raises RecoveryError if they stall or take too long.
+        `damaged` names the files that a fault has hit, so that those count which are restored before the first look.
         """
         record = partial(self._recorder.record_probe, f=REPAIR_EVENT)
         fruitless_polls = 0
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
-                names = await self._unrepaired(await self._referenced_files())
+                needed = await self._repairable_files()
+                names = await self._unrepaired(needed)
+                if restored := (needed - names) & damaged:
+                    record("ok", repaired_files=len(restored))
                 give_up_at = time.monotonic() + FRUITLESS_S_MIN
                 while names and (fruitless_polls < FRUITLESS_POLLS_MIN or time.monotonic() < give_up_at):
                     await asyncio.sleep(POLL_S)
                     # This comes before the listing, so that a file which has just become garbage does not count.
                     without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
-                    needed = names & await self._referenced_files()
+                    needed = names & await self._repairable_files()
                     if lost := needed & without_copy:
                         problem = f"no node has an intact copy of {len(lost)} blob files, such as {min(lost)}"
                         record("fail", note=problem)
@@ -119,9 +130,36 @@ class ChunkInspector:
         replicated = (name for name in names if parse_fragment_name(name) is None)
         return {name for name in replicated if not any(self._is_intact_on_disk(node, name) for node in nodes)}
 
-    async def _referenced_files(self) -> set[str]:
-        """Return the chunk files of all versions of all objects."""
-        names: set[str] = set()
+    async def _repairable_files(self) -> set[str]:
+        """Return the referenced files, except those that are garbage all the same, which are recorded as a violation.
+
+        Garbage stays garbage, so an object that refers to it in a later listing has not just been deleted.
+        """
+        names = set(await self.referenced_files())
+        garbage: set[str] = set()
+        with suppress(PermissionDenied):  # Only an administrator may ask.
+            garbage = await self.garbage_among(names)
+        owners = await self.referenced_files() if garbage else {}
+        if doomed := garbage & owners.keys():
+            note = (
+                f"{owners[min(doomed)]} refers to the data {body_of_file(min(doomed))}, which its shard calls garbage"
+            )
+            self._recorder.record_probe("fail", COLLECTION_EVENT, note=note)
+        return names - garbage
+
+    async def garbage_among(self, names: Set[str]) -> set[str]:
+        """Return the files that their shards allow the nodes to collect."""
+        garbage: set[str] = set()
+        for shard in set(map(shard_of_body, names)):
+            bodies = sorted({body_of_file(name) for name in names if shard_of_body(name) == shard})
+            for start in range(0, len(bodies), BODIES_PER_QUERY):
+                query = self._blob.query(b"", kind=BlobQuery.GARBAGE, bodies=bodies[start : start + BODIES_PER_QUERY])
+                garbage.update((await self._blob.ask(query, shard=shard)).garbage)
+        return {name for name in names if body_of_file(name) in garbage}
+
+    async def referenced_files(self) -> dict[str, str]:
+        """Return the chunk files of all versions of all objects, each with an object that refers to it."""
+        owners: dict[str, str] = {}
         for bucket in await self._blob.buckets():
             try:
                 versions = [version async for version in self._blob.scan(bucket.name, versions=True)]
@@ -129,9 +167,10 @@ class ChunkInspector:
                 if s3_error_name(error) != "NoSuchBucket":
                     raise
                 continue
-            for files in await asyncio.gather(*(self._files_of_version(bucket.name, version) for version in versions)):
-                names.update(files)
-        return names
+            files = await asyncio.gather(*(self._files_of_version(bucket.name, version) for version in versions))
+            for version, names in zip(versions, files, strict=True):
+                owners |= dict.fromkeys(names, f"{bucket.name}/{version.key}")
+        return owners
 
     async def _files_of_version(self, bucket: str, version: Object) -> list[str]:
         """Return the chunk files of one version. A small body is stored inline and has none."""
@@ -139,7 +178,7 @@ class ChunkInspector:
             answer = await self._blob.run_query(BlobQuery.GET, bucket, key=version.key, version=version.version)
         except TenfoldError:  # it has been deleted
             return []
-        return [name for body in answer.object.bodies if not body.small for name in _files_of_body(body)]
+        return [file.name for body in answer.object.bodies if not body.small for file in files_of_body(body)]
 
     async def _unrepaired(self, names: set[str]) -> set[str]:
         """Return those of the files that are missing or corrupt on at least one node."""
@@ -203,12 +242,11 @@ class ChunkInspector:
         return True
 
 
-def _files_of_body(body: BlobBody) -> Iterator[str]:
-    """Yield the names of a body's chunk files."""
-    chunk_bytes = ErasureCode(body.coding).chunk_bytes if body.coding else CHUNK_BYTES
-    for number in range(math.ceil(body.size / chunk_bytes)):
-        chunk = f"{body.name}.{number}"
-        if body.coding:  # An erasure-coded chunk is stored as several fragments.
-            yield from fragment_names(chunk, body.coding)
-        else:
-            yield chunk
+@asynccontextmanager
+async def restoring_files(cluster: LocalCluster, recorder: FaultLog, node: str) -> AsyncIterator[None]:
+    """Wait after a block that destroys a node until its files are restored, since one more loss could be fatal."""
+    names = set(RealFolder(cluster.layout.node_directory(node) / "chunks").names())
+    yield
+    if names:
+        async with Client(list(cluster.addresses.values())) as client:
+            await ChunkInspector(cluster, client, recorder).wait_until_intact(names)

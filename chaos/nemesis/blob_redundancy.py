@@ -14,6 +14,11 @@ from tenfold.cluster.formats.chunks import files_of_same_chunk, files_required
 Layout = Mapping[str, Set[str]]
 
 
+def coding_for(replicas: int) -> str:
+    """Return an erasure code that survives the loss of any minority of that many replicas, as a shard does."""
+    return f"2+{max(1, (replicas - 1) // 2)}"
+
+
 def layouts_by_chunk(files_by_node: Mapping[str, Iterable[str]]) -> Mapping[str, Layout]:
     """Return the layout of each chunk, by the name of its first file."""
     layouts: dict[str, dict[str, set[str]]] = defaultdict(dict)

@@ -217,6 +217,7 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     # Events of `PROBE`.
     lost_writes: int = 0
     repaired_files: int = 0
+    removed_files: int = 0
     trial: int = 0
     """Numbers the executions of probes, from 1."""
     call: int = 0

@@ -55,6 +55,7 @@ class HostNode(Protocol):
     """The parts of a node that engines may use. `Node` (node/app.py) implements and describes them."""
 
     config: NodeConfig
+    incarnation: int
     limits: Limits
     ports: Ports
     map: ClusterMap

@@ -39,6 +39,7 @@ def planted_runs():
         names_by_run[workload, "kill", guarantees_of([workload])[name].bug].append(name)
     for bug in ("deletes-always-find-their-key", "abandoned-writes-count-as-failed"):
         names_by_run["kv", "kill", bug].append("kv-linearizable")
+    names_by_run["blob", "wipe", "empty-disks-sleep"].append("blob-repaired")
     bugs_in_ci = {guarantees_of(HEADINGS_BY_WORKLOAD)[name].bug for name in CHECKED_IN_CI}
     for run, names in names_by_run.items():
         marks = () if run[-1] in bugs_in_ci else pytest.mark.extended
@@ -49,7 +50,8 @@ def planted_runs():
 def test_a_planted_bug_violates_its_guarantee(workload, faults, bug, names, tmp_path):
     # The occasions of the other workloads come with the first fault.
     needs_many_faults = workload in ("lock", *APPEND_WORKLOADS) or TRANSPARENCY.keys() & set(names)
-    duration = "15s" if needs_many_faults else "3s"
+    needs_housekeeping = bug in ("copies-need-nothing", "empty-disks-sleep")
+    duration = "15s" if needs_many_faults or needs_housekeeping else "3s"
     code, results, output = run_chaos(
         tmp_path, "--workload", workload, "--faults", faults, "--bug", bug, "--duration", duration
     )

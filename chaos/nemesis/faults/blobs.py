@@ -15,7 +15,6 @@ from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.effects import Effect, Step
 from tenfold.chaos.nemesis.fault import Fault
 from tenfold.chaos.nemesis.schedules.rounds import FaultRounds
-from tenfold.cluster.formats.chunks import FILE_NAME
 
 CORRUPTED_FILES = 100
 """How many files of a node get a flipped bit."""
@@ -51,16 +50,9 @@ class ChunkDamage(FaultRounds):
             self._chunks = ChunkInspector(self._cluster, client, self._recorder)
             with suppress(TimeoutError):
                 async with asyncio.timeout(duration_s / 2):
-                    while min(len(self._file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:
+                    while min(len(self._chunks.file_names(node)) for node in self._cluster.nodes) < CORRUPTED_FILES:
                         await asyncio.sleep(POLL_S)
             await super().run(duration_s / 2, rounds)
-
-    def _file_names(self, node: str) -> list[str]:
-        """Return the names of the chunk files on a node's disk."""
-        folder = self._chunks.folder(node)
-        if not folder.exists():
-            return []
-        return sorted(path.name for path in folder.iterdir() if FILE_NAME.fullmatch(path.name))
 
     async def run_round(self) -> None:
         """Delete one node's folder, wait for the repair, then corrupt files of another node.
@@ -71,30 +63,33 @@ class ChunkDamage(FaultRounds):
         await self._damage_and_wait(first_victim, "lose-chunks", self._remove_folder)
         await self._damage_and_wait(second_victim, "rot-chunks", self._flip_bits)
 
-    async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], None]) -> None:
+    async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], set[str]]) -> None:
         """Once all files are intact, apply `fault` to the node and wait for the repair. Raises RecoveryError.
 
         The history records the fault as `fault_name`, and the wait for the repair as `make-whole`.
         """
-        if not self._file_names(node):
+        if not self._chunks.file_names(node):
             raise RecoveryError(f"{node} has no blob files to damage; use --workload blob or s3")
         await self._chunks.wait_until_intact()
-        await self._steps.run(fault_name, node, self._inject(node, fault))
-        await self._steps.run("make-whole", node, self._chunks.wait_until_intact())
+        damaged = await self._steps.run(fault_name, node, self._inject(node, fault))
+        await self._steps.run("make-whole", node, self._chunks.wait_until_intact(damaged))
 
-    async def _inject(self, node: str, fault: Callable[[str], None]) -> None:
-        """Call `fault` for the node. This wrapper exists because `_steps.run` takes an awaitable."""
-        fault(node)
+    async def _inject(self, node: str, fault: Callable[[str], set[str]]) -> set[str]:
+        """Call `fault`, and return the files that it has hit. This exists because `_steps.run` takes an awaitable."""
+        return fault(node)
 
-    def _remove_folder(self, node: str) -> None:
+    def _remove_folder(self, node: str) -> set[str]:
         """Delete a node's chunk folder. It is renamed first, so that the running node loses all files at once."""
         folder = self._chunks.folder(node)
+        names = set(self._chunks.file_names(node))
         shutil.rmtree(folder.rename(folder.with_name(f"{folder.name}-deleted")))
+        return names
 
-    def _flip_bits(self, node: str) -> None:
+    def _flip_bits(self, node: str) -> set[str]:
         """Flip one random bit in each of up to CORRUPTED_FILES files."""
-        names = self._file_names(node)
-        for name in self._random.sample(names, min(CORRUPTED_FILES, len(names))):
+        names = self._chunks.file_names(node)
+        victims = self._random.sample(names, min(CORRUPTED_FILES, len(names)))
+        for name in victims:
             with suppress(FileNotFoundError), (self._chunks.folder(node) / name).open("r+b") as file:
                 size = file.seek(0, SEEK_END)
                 offset = file.seek(self._random.randrange(size))
@@ -102,6 +97,7 @@ class ChunkDamage(FaultRounds):
                 self._chunks.original_bytes[node, name] = (offset, byte)
                 file.seek(offset)
                 file.write(bytes([byte ^ (1 << self._random.randrange(8))]))
+        return set(victims)
 
 
 class Damage(Fault):

@@ -119,9 +119,10 @@ class DiskLosses(FaultRounds):
         holders = {node for shard, nodes in voters.items() if shard != META_SHARD for node in nodes}
         node = self._random.choice([node for node in self._cluster.nodes if node in holders])
         self._keep_log(node)
-        await self._steps.run("kill", node, self._cluster.destroy(node), note="its disk is deleted")
-        await self._steps.run("restart", node, self._cluster.restart(node))
-        await self._steps.run("refill", node, wait_until_converged(self._cluster, STEP_TIMEOUT_S))
+        async with self._restoring_files(node):
+            await self._steps.run("kill", node, self._cluster.destroy(node), note="its disk is deleted")
+            await self._steps.run("restart", node, self._cluster.restart(node))
+            await self._steps.run("refill", node, wait_until_converged(self._cluster, STEP_TIMEOUT_S))
 
 
 class Wipe(Kill):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Protocol
 
 from tenfold.chaos.base.convergence import wait_until_converged
@@ -93,6 +94,12 @@ class FaultRounds:
     async def run_round(self) -> None:
         """Inject the fault once and wait until the cluster has recovered. Raises RecoveryError."""
         raise NotImplementedError
+
+    def _restoring_files(self, node: str) -> AbstractAsyncContextManager[None]:
+        """Return a context for destroying a node, at whose end its blob files are restored."""
+        from tenfold.chaos.nemesis.blob_files import restoring_files  # The help of the commands loads this module.
+
+        return restoring_files(self._cluster, self._recorder, node)
 
     async def _restart_and_recover(self, *nodes: str) -> None:
         """Start killed nodes, and wait until the cluster is healthy."""

@@ -27,6 +27,9 @@ BACKGROUND_LABELS = {
     Situation.QUEUE_RETENTION: "queue retentions",
     Situation.STREAM_RETENTION: "stream retentions",
     Situation.STREAM_COMPACTION: "stream compactions",
+    Situation.BLOB_COLLECTION: "blob collections",
+    Situation.BLOB_REPAIR: "blob repairs",
+    Situation.BLOB_MOVE: "blob moves",
 }
 """These are counted but not drawn, because they go on all the time."""
 ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)

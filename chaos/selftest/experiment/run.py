@@ -324,11 +324,16 @@ class _Experiment:
         recorder = context.recorder
         worker_pools = [workload for workload in workloads if isinstance(workload, PausableWorkers)]
         nemesis = await self._create_nemesis(recorder, worker_pools)
-        faults = self._observe_faults(nemesis, recorder, workloads)
+        specs = [load_spec(name) for name in self._options.workloads]
+        compares_under_load = self._options.compares_under_load
         try:
-            async with self._monitor.observing(self._progress, compares_under_load=self._options.compares_under_load):
-                await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
-            checks = [check for name in self._options.workloads for check in load_spec(name).final_checks]
+            async with AsyncExitStack() as observers:
+                for observe in dict.fromkeys(observe for spec in specs for observe in spec.observers):
+                    await observers.enter_async_context(observe(context))
+                async with self._monitor.observing(self._progress, compares_under_load=compares_under_load):
+                    faults = self._observe_faults(nemesis, recorder, workloads)
+                    await run_under_load(self._cluster, workloads, recorder, nemesis, faults, self._progress)
+            checks = [check for spec in specs for check in spec.final_checks]
             await run_final_checks(checks, context, self._open_workloads, self._progress)
         except RecoveryError as error:  # recorded, because the verdict comes from the history alone
             recorder.record_fault("fail", "healed", error=str(error))

@@ -23,6 +23,8 @@ FEED_RANGES = {"feed_records_max": (3000, 5000), "feed_bytes_max": (768 * KIB, M
 """The feed must still span a failover, because the checks of locks and watches read it."""
 BACKGROUND_WORK = {"pulse_keys_max": 16}
 """Expiry then takes several log entries. Every replica must stop at the same key."""
+BLOB_PERIODS = {"blob_periods_percent": 5}
+"""Repair then runs four times a second, and the files of a deleted object are gone after about five seconds."""
 SHORT_LOG = {"log_entries_kept_max": (12, 32)}
 LONG_LOG = {"log_entries_kept_max": (2000, 4000)}
 """A leader with a short log sends a snapshot to a node that returns. That would overwrite most mistakes of the node's
@@ -34,7 +36,7 @@ def draw_node_limits(seed: int) -> list[dict[str, int]]:
     rng = Random(f"{seed}/limits")
     feed = _draw(rng, FEED_RANGES)
     logs = rng.sample([SHORT_LOG, SHORT_LOG, LONG_LOG], 3)
-    return [feed | BACKGROUND_WORK | _draw(rng, STORAGE_RANGES | log) for log in logs]
+    return [feed | BACKGROUND_WORK | BLOB_PERIODS | _draw(rng, STORAGE_RANGES | log) for log in logs]
 
 
 def _draw(rng: Random, ranges: Mapping[str, tuple[int, int]]) -> dict[str, int]:

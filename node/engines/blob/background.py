@@ -84,7 +84,7 @@ class BlobTasks(BackgroundTasks):
         host.node.reports.status["chunk files"] = lambda: StatusReply(files=len(self.chunks.names))
         host.node.reports.counters["chunk files"] = lambda: self.chunks.counters
         work = [
-            repeat(lambda: apply_lifecycle_rules(host), LIFECYCLE_EVERY_S * factor, LIFECYCLE_EVERY_MAX_S * factor),
+            repeat(lambda: apply_lifecycle_rules(host), *_scale(LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S, factor)),
             self._maintain_files(host, factor),
         ]
         if host.peer_streams is not None:  # The cluster spans hosts, each with its own master key file.
@@ -132,7 +132,7 @@ class BlobTasks(BackgroundTasks):
         await asyncio.gather(
             repeat(repairer.repair, REPAIR_EVERY_S * factor, wake=self._new_loss_event()),
             repeat(auditor.audit, AUDIT_EVERY_S),
-            repeat(sweep_unless_backing_up, SWEEP_EVERY_S * factor, SWEEP_EVERY_MAX_S * factor),
+            repeat(sweep_unless_backing_up, *_scale(SWEEP_EVERY_S, SWEEP_EVERY_MAX_S, factor)),
             repeat(
                 lambda: chunks.scrub(node.limits.scrub_bytes_per_s), SCRUB_EVERY_S * factor, wake=self._new_loss_event()
             ),
@@ -147,6 +147,11 @@ class BlobTasks(BackgroundTasks):
         self.chunks.on_lost.append(event.set)
         event.set()
         return event
+
+
+def _scale(every_s: float, every_max_s: float, factor: float) -> tuple[float, float]:
+    """Scale the bounds of a task's interval. A shortened one does not grow, or a short test would not see the task."""
+    return every_s * factor, (every_s if factor < 1 else every_max_s) * factor
 
 
 async def apply_lifecycle_rules(host: EngineHost) -> None:

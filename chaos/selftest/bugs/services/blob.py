@@ -15,6 +15,7 @@ from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
+from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.blob.redundancy import Layout
 from tenfold.node.engines.blob.references import BodyReferences
 from tenfold.node.engines.blob.repair import Repairer
@@ -22,10 +23,11 @@ from tenfold.node.engines.blob.store import Store
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.database.base import CallContext
 from tenfold.node.storage import chunks
-from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult, Chunks, ListChunks
 
 ORIGINAL_PUT = Store.put
 ORIGINAL_CONFIRM = handover.Handover._confirm
+ORIGINAL_LIST_CHUNKS = ChunkService.list
 ORIGINAL_LIST = Store.list
 ORIGINAL_REGISTER_BODY = BodyReferences.register_body
 
@@ -87,6 +89,18 @@ async def fragments_pile_up(
     """A fragment is removed once its new node has it, although that node still has another one's only copy."""
     alone = {name: {name: target[name]} for name, target in targets.items()}
     return await ORIGINAL_CONFIRM(mover, alone, survey, epoch, verify=verify)
+
+
+@plant(handover, "is_complete", workload="blob", faults="members")
+def moves_do_not_wait(target: Layout, present: Layout) -> bool:
+    """A misplaced file is removed before the nodes on which it belongs have it."""
+    return True
+
+
+@plant(ChunkService, "list", workload="blob", simulated=False)
+async def empty_disks_sleep(service: ChunkService, request: ListChunks, context: object = None) -> Chunks:
+    """A node without files starts its repair only when a client uploads one."""
+    return await ORIGINAL_LIST_CHUNKS(service, request) if service.in_use.is_set() else Chunks()
 
 
 @plant(Store, "_check_write_conditions", workload="blob")

@@ -1,4 +1,4 @@
-"""The guarantees of blobs, each with the probe that exercises it across a failover. `repairs.py` has one more."""
+"""The guarantees of blobs, each with the probe that exercises it across a failover. `housekeeping.py` has more."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ CONDITIONAL = blob_guarantee(
 )
 NOT_CHECKED = (
     "The scrub finds a damaged copy that nobody reads. `blob-repaired` reads each damaged copy.",
-    "An erasure-coded or encrypted object survives faults.",
+    "An encrypted object survives faults.",
     "Expiration rules and event notifications take effect across a failover.",
     "An interrupted transfer of a large file resumes.",
 )

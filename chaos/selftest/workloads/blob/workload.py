@@ -17,12 +17,14 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+from tenfold.chaos.nemesis.blob_redundancy import coding_for
 from tenfold.chaos.selftest.checkers.coverage import recovery_problems
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
+from tenfold.chaos.selftest.workloads.blob.file_watch import watching_files
+from tenfold.chaos.selftest.workloads.blob.housekeeping import HOUSEKEEPING, with_housekeeping
 from tenfold.chaos.selftest.workloads.blob.probes import NOT_CHECKED, PROBES
-from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic import register
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.client.blob.file_objects import Reader
@@ -39,7 +41,6 @@ UPLOAD_PAUSE_MAX_S = 2.0
 """The upload of a large value pauses for up to this long, so that garbage collection can overtake it."""
 COPY_FRACTION = 0.25
 """The fraction of puts that write a temporary object and copy it."""
-CODING = "2+1"
 CODED_FRACTION = 0.5
 """The fraction of keys whose large values are erasure-coded, provided that there are enough nodes."""
 WRITE_COUNT_DIGITS = 8
@@ -70,7 +71,8 @@ class BlobRegisters:
         if (shard, is_coded) not in self._buckets:
             candidates = (f"chaos-{'coded-' if is_coded else ''}{number}" for number in count())
             name = next(name for name in candidates if self._blob.shard_of(name) == shard)
-            settings = BlobSettings(coding=CODING if is_coded else "")
+            coding = coding_for(self._blob.bodies.stores.placement_inputs().replicas)
+            settings = BlobSettings(coding=coding if is_coded else "")
             settings.MergeFrom(BUCKET_SETTINGS)
             await self._blob.execute(BlobOp.MAKE, name, settings=settings)  # creates it unless it exists
             self._buckets[shard, is_coded] = name
@@ -139,19 +141,20 @@ def check_blobs(history: History, path: Path) -> CheckResult:
     """Check as `check_registers` does, and also report a key whose data is unavailable after healing as lost."""
     was_healed = any((event.f, event.type) == ("healed", "ok") for event in history.faults)
     if recovery_problems(history) and not was_healed:  # The data may be on a node that is down.
-        return with_repairs(check_registers(history, path), history)
+        return with_housekeeping(check_registers(history, path), history)
     final_reads = [read for read in history.operations if read.final]
     readable_keys = {read.key for read in final_reads if read.type == "ok"}
     unavailable_keys = {read.key for read in final_reads if read.error == Code.UNAVAILABLE.name}
-    return with_repairs(
+    return with_housekeeping(
         check_registers(history, path, destroyed_keys=sorted(unavailable_keys - readable_keys)), history
     )
 
 
 WORKLOAD = register.register_spec(BlobRegisters, OPERATIONS_PER_KEY)._replace(
     check=check_blobs,
-    guarantees=(*REGISTER_GUARANTEES, REPAIRED),
+    guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
     probes=PROBES,
     not_checked=NOT_CHECKED,
     final_checks=[INTACT_FILES],
+    observers=[watching_files],
 )

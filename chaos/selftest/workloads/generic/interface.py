@@ -10,6 +10,7 @@ Each `chaos/selftest/workloads/NAME/workload.py` defines a `WorkloadSpec` called
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple
@@ -125,3 +126,5 @@ class WorkloadSpec(NamedTuple):
     canary: Callable[[WorkloadContext], CanaryLine] | None = None
     """Creates a client of its protocol for `cluster-available`."""
     final_checks: Sequence[FinalCheck] = ()
+    observers: Sequence[Callable[[WorkloadContext], AbstractAsyncContextManager[None]]] = ()
+    """They watch real processes from before the faults until after the final reads, once for all workloads."""

@@ -9,8 +9,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tenfold.chaos.selftest.checkers.register import REGISTER_GUARANTEES, check_registers
+from tenfold.chaos.selftest.workloads.blob.file_watch import watching_files
+from tenfold.chaos.selftest.workloads.blob.housekeeping import HOUSEKEEPING, with_housekeeping
 from tenfold.chaos.selftest.workloads.blob.probes import PROBES
-from tenfold.chaos.selftest.workloads.blob.repairs import REPAIRED, with_repairs
 from tenfold.chaos.selftest.workloads.generic.aws_canary import S3Line
 from tenfold.chaos.selftest.workloads.generic.intact_files import INTACT_FILES
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
@@ -48,11 +49,12 @@ class S3Workload(RegisterWorkload):
 
 WORKLOAD = WorkloadSpec(
     S3Workload,
-    lambda history, path: with_repairs(check_registers(history, path), history),
+    lambda history, path: with_housekeeping(check_registers(history, path), history),
     simulated=False,
     canary=S3Line,
     libraries=["boto3"],
-    guarantees=(*REGISTER_GUARANTEES, REPAIRED),
+    guarantees=(*REGISTER_GUARANTEES, *HOUSEKEEPING),
     probes=PROBES,
     final_checks=[INTACT_FILES],
+    observers=[watching_files],
 )

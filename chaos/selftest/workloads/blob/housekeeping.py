@@ -1,0 +1,77 @@
+"""The guarantees of repair, garbage collection and moves. `ChunkInspector` and `FileWatch` record their events."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from tenfold.chaos.base.report.markup import format_count
+from tenfold.chaos.nemesis.blob_files import COLLECTION_EVENT, MOVE_EVENT, REPAIR_EVENT
+from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.guarantees import Guarantee
+from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
+from tenfold.chaos.selftest.history import NEVER_NS, Event, History
+
+REPAIRED = Guarantee(
+    "repaired",
+    "A damaged or missing copy of an object is restored.",
+    "A node's files are deleted or corrupted, and each is then requested from that node.",
+    "add --faults damage",
+    bug="files-are-never-repaired",
+    faults="damage",
+    service="blob",
+)
+ADD_SMALL_LIMITS = "run `tenfold chaos run` on a temporary cluster with small limits"
+COLLECTED = Guarantee(
+    "collected",
+    "Garbage collection removes no data that an object refers to.",
+    "A node removes a file as garbage. At the end, the shards are asked about the data of every object.",
+    ADD_SMALL_LIMITS,
+    bug="copies-need-nothing",
+    is_in_all=False,
+    service="blob",
+)
+REDUNDANT = Guarantee(
+    "redundant",
+    "Moving files never lowers the number of nodes or zones that an object can lose.",
+    "A node removes a file that belongs elsewhere. A few are misplaced at the start, and `members` moves many.",
+    f"{ADD_SMALL_LIMITS}, and add --faults members",
+    bug="moves-do-not-wait",
+    faults="members",
+    is_in_all=False,
+    service="blob",
+)
+HOUSEKEEPING = (REPAIRED, COLLECTED, REDUNDANT)
+
+
+def with_housekeeping(check: CheckResult, history: History) -> CheckResult:
+    """Return the result of a blob workload with the guarantees of housekeeping."""
+    check = _with_repairs(check, history)
+    for guarantee, name, noun in (
+        (COLLECTED, COLLECTION_EVENT, "unreferenced file"),
+        (REDUNDANT, MOVE_EVENT, "misplaced file"),
+    ):
+        events = [event for event in history.probes if event.f == name]
+        files = sum(event.removed_files for event in events)
+        check = _with_row(check, guarantee, events, files, f"the nodes removed {format_count(files, noun)}")
+    return check
+
+
+def _with_repairs(check: CheckResult, history: History) -> CheckResult:
+    events = [event for event in history.probes if event.f == REPAIR_EVENT]
+    # Before any damage, a copy is missing only because it is still being uploaded.
+    damaged_ns = min(
+        (event.time for event in history.faults if has_effect(event.f, Effect.DAMAGES_FILES) and event.type != "info"),
+        default=NEVER_NS,
+    )
+    files = sum(event.repaired_files for event in events if event.type == "ok" and event.time > damaged_ns)
+    return _with_row(
+        check, REPAIRED, events, files, f"the nodes restored {format_count(files, 'missing or corrupt file')}"
+    )
+
+
+def _with_row(check: CheckResult, guarantee: Guarantee, events: list[Event], files: int, evidence: str) -> CheckResult:
+    violations = [Witness(event.note or "", guarantee=guarantee.name) for event in events if event.type == "fail"]
+    undecided = [event.note or "" for event in events if event.type == "info"]
+    row = guarantee.assess(files, evidence, violations, undecided)
+    return replace(check.with_findings(violations, undecided, lost=0), guarantees=[*check.guarantees, row])

@@ -1,0 +1,66 @@
+"""The watch of chunk folders tells harmful moves from safe ones, from garbage collection and from faults."""
+
+import math
+import shutil
+from types import SimpleNamespace
+
+import pytest
+
+from tenfold.chaos.nemesis.blob_files import ChunkInspector
+from tenfold.chaos.selftest.workloads.blob.file_watch import FileWatch
+from tenfold.node.engines.blob.references import BodyReferences
+from tests.node.engines.blob.blob_world import DATA, Nodes
+
+pytestmark = pytest.mark.long
+
+
+@pytest.fixture
+async def world(tmp_path, monkeypatch):
+    """One coded object on three nodes, and the events that a watch has recorded."""
+    monkeypatch.setattr(ChunkInspector, "folder", lambda _, node: tmp_path / node / "chunks")
+    async with Nodes(tmp_path) as nodes:
+        blob, events = nodes.client(), []
+        await blob.create("b-1", coding="2+1")
+        await blob.put("b-1", "k", DATA)
+        recorder = SimpleNamespace(
+            record_probe=lambda type, f, **_: events.append((type, f)), record=lambda *_, **__: 0
+        )
+        arguments = SimpleNamespace(nodes=nodes.names), SimpleNamespace(blob=blob), recorder
+        watch = FileWatch(*arguments)
+        yield SimpleNamespace(blob=blob, events=events, watch=watch, inspector=ChunkInspector(*arguments))
+        watch.close()
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ("pile up", [("fail", "blob-redundant"), ("ok", "blob-redundant")]),
+        ("remove the surplus", [("ok", "blob-redundant")]),
+        ("collect", [("ok", "blob-collected")]),
+        ("destroy the node", []),
+    ],
+)
+async def test_a_removal_is_judged_by_what_it_leaves(world, tmp_path, change, expected):
+    (original,) = tmp_path.glob("n1/chunks/*")
+    surplus = shutil.copy(original, tmp_path / "n2" / "chunks" / original.name)
+    world.watch.observe(0)
+    if change == "collect":
+        await world.blob.delete("b-1", "k")
+    (surplus if change == "remove the surplus" else original).unlink()
+    world.watch.observe(1)
+    if change == "destroy the node":
+        original.parent.rmdir()
+        original.parent.mkdir()
+    world.watch.observe(2)
+    await world.watch.judge(math.inf)
+    assert world.events == expected
+
+
+@pytest.mark.parametrize("counts_copies", [True, False])
+async def test_referenced_garbage_is_reported_before_it_is_collected(world, monkeypatch, counts_copies):
+    if not counts_copies:
+        monkeypatch.setattr(BodyReferences, "add_references", lambda *_: None)
+    await world.blob.copy("b-1", "k", "b-1", "copy")
+    await world.blob.delete("b-1", "k")
+    await world.inspector.wait_until_intact()
+    assert world.events == ([] if counts_copies else [("fail", "blob-collected")])
