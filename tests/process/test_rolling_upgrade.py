@@ -10,12 +10,13 @@ from importlib.util import find_spec
 
 import pytest
 
-from tenfold import LocalCluster
+from tenfold import LocalCluster, SyncClient
 from tenfold.chaos.base.run_directory import RUNS, create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.nemesis.blob_redundancy import count_tolerated_losses, layouts_by_chunk
 from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
-from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_text
+from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
 
@@ -164,3 +165,40 @@ def test_zookeeper_is_served_once_every_node_is_upgraded(old_cluster, commit):
     run_text(old_cluster, *grant)
     with closing(FrameClient(LocalCluster.at(old_cluster).env()["ZOOKEEPER_HOSTS"])) as client:
         assert client.call(*create("/new"))[0] == 0
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("commit", ["e68c64cb"])
+def test_fragments_that_a_release_has_piled_up_are_spread_after_the_upgrade(old_cluster, commit):
+    keys, data = [str(number) for number in range(80)], os.urandom(300_000)
+
+    def count_exposed():
+        files = {
+            folder.parent.name: [file.name for file in folder.glob("*+1")] for folder in old_cluster.glob("n?/chunks")
+        }
+        return sum(count_tolerated_losses(layout) < 1 for layout in layouts_by_chunk(files).values())
+
+    def degraded():
+        return run_json(old_cluster, "status")["degraded_objects"]
+
+    async def add_node_that_stores_no_files():
+        cluster = LocalCluster.at(old_cluster)
+        await cluster.add()
+        await cluster.pause("n4")
+        folder = old_cluster / "n4" / "chunks"
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.symlink_to("a disk that is not mounted")
+        await cluster.resume("n4")
+        await cluster.close()
+
+    with SyncClient.from_directory(old_cluster) as client:
+        client.blob.create("coded", coding="2+1")
+        for key in keys:
+            client.blob.put("coded", key, data)
+        asyncio.run(add_node_that_stores_no_files())
+        wait_until(count_exposed, "the release has piled up no fragments")
+        run_text(old_cluster, "restart", "--rolling")
+        wait_until(lambda: not count_exposed() and not degraded()["count"], "the fragments were not spread")
+        run_text(old_cluster, "kill", "n1")
+        assert all(client.blob.get("coded", key) == data for key in keys)
+        wait_until(lambda: "n1 does not answer" in degraded()["reasons"], "the status names no degraded object")

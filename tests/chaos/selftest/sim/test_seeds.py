@@ -287,7 +287,7 @@ def test_a_hole_in_kafkas_exactly_once_shows_as_a_duplicate(name):
         long("quorums-are-one-too-small", "sql"),
         long("deletions-leave-no-trace", "search"),
         *(
-            (extended if bug.name == "chunks-are-not-synced" else long)(bug.name, "blob")
+            (extended if bug.name in ("chunks-are-not-synced", "moves-do-not-wait") else long)(bug.name, "blob")
             for bug in CATALOGUE.values()
             if bug.workload == "blob"
         ),
