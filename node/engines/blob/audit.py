@@ -61,10 +61,11 @@ class Auditor:
         self._led_replicas = led_replicas
         self._degraded_by_shard: dict[int, Counter[str]] = {}
         self._write_failures: dict[str, str] = {}
-        self._sound_conditions: object = None
-        """The conditions under which the last audit has found nothing."""
+        self._conditions: object = None
+        """The placement, the led shards and the nodes' setbacks at the last audit."""
         self._not_before_s = 0.0
-        self._unprompted_at_s = 0.0
+        self._repeat_at_s = 0.0
+        """When to audit again although the conditions are the same."""
 
     def count_degraded(self) -> Counter[str]:
         """Return how many objects the last audit has found degraded, by reason, in the shards that this node leads."""
@@ -80,20 +81,28 @@ class Auditor:
         survey = Survey(self._stores)
         replies = await survey.ask_each(dict.fromkeys(self._stores.nodes(), (NO_FILE,)))
         self._write_failures = {node: reply.write_failure for node, reply in replies.items() if reply.write_failure}
-        setbacks = {node: (reply.incarnation, reply.setbacks) for node, reply in replies.items()}
+        setbacks = {node: (reply.incarnation, reply.setbacks, reply.write_failure) for node, reply in replies.items()}
         conditions = (self._stores.placement_inputs(), [replica.shard for replica in replicas], setbacks)
         started_s = self._clock.monotonic()
-        if conditions == self._sound_conditions and started_s < self._unprompted_at_s:
+        if conditions == self._conditions and started_s < self._repeat_at_s:
             return
+        previous = self.count_degraded()
         self._degraded_by_shard = {replica.shard: await self._audit_shard(replica, survey) for replica in replicas}
-        # While a holder is silent, each new object lacks a copy.
-        holders = {node for voters in self._stores.placement_inputs().voters for node in voters}
-        is_sound = holders.isdisjoint(survey.silent) and not any(self._degraded_by_shard.values())
-        self._sound_conditions = conditions if is_sound else None
-        ended_s = self._clock.monotonic()
-        duration_s = ended_s - started_s
-        self._not_before_s = ended_s + max(duration_s, min(duration_s / DUTY_CYCLE_MAX, PAUSE_MAX_S))
-        self._unprompted_at_s = ended_s + UNPROMPTED_EVERY_S
+        self._conditions = conditions
+        self._schedule_next(started_s, previous, survey)
+
+    def _schedule_next(self, started_s: float, previous: Counter[str], survey: Survey) -> None:
+        """Audit again soon while the counts change, rarely while a problem merely lasts, and otherwise hardly ever."""
+        now_s = self._clock.monotonic()
+        duration_s = now_s - started_s
+        self._not_before_s = now_s + max(duration_s, min(duration_s / DUTY_CYCLE_MAX, PAUSE_MAX_S))
+        degraded = self.count_degraded()
+        if not degraded and not survey.silent:  # While a node is silent, each new object may lack a copy.
+            self._repeat_at_s = now_s + UNPROMPTED_EVERY_S
+        elif degraded == previous:
+            self._repeat_at_s = now_s + duration_s / DUTY_CYCLE_MAX
+        else:
+            self._repeat_at_s = now_s
 
     async def _audit_shard(self, replica: Replica, survey: Survey) -> Counter[str]:
         degraded: Counter[str] = Counter()

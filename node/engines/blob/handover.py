@@ -63,7 +63,7 @@ class Handover:
             removed += await self._remove_batch(names, survey)
             for name in names:
                 del self.misplaced[name]
-                if self._is_misplaced(name):
+                if name in self._chunks.names:
                     self.misplaced[name] = None  # It goes to the end, so that it holds up no other file.
                     kept += 1
             if kept >= FRUITLESS_FILES_MAX:
