@@ -19,6 +19,7 @@ from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.nemesis.steps import FaultLog
+from tenfold.client.blob.bodies import INLINE_BYTES_MAX
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.locations import files_of_body
 from tenfold.client.blob.state import Object, s3_error_name
@@ -174,6 +175,8 @@ class ChunkInspector:
 
     async def _files_of_version(self, bucket: str, version: Object) -> list[str]:
         """Return the chunk files of one version. A small body is stored inline and has none."""
+        if version.size <= INLINE_BYTES_MAX:
+            return []
         try:
             answer = await self._blob.run_query(BlobQuery.GET, bucket, key=version.key, version=version.version)
         except TenfoldError:  # it has been deleted
