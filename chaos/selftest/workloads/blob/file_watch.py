@@ -2,8 +2,10 @@
 
 The folders are listed several times a second. A file that has disappeared was *collected* if its shard calls it
 garbage, and otherwise *moved*. A move must not lower the redundancy of its chunk, unless the configuration permits no
-more. A fault that deletes files takes their whole folder, so no removal is judged around the time at which a folder
-disappears.
+more.
+
+A fault that deletes files either takes their folder away at once, or kills the node first. A removal is therefore
+judged only once every node has been seen running after it, and only if no folder has disappeared since shortly before.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ from tenfold.proto.gen.blob_pb2 import BlobOp
 LIST_EVERY_S = 0.2
 JUDGE_EVERY_S = 1.0
 SETTLE_S = 3.0
-"""A removal is judged after this long, when a fault or a new configuration that explains it has become visible."""
+"""A removal is judged after this long, when a new configuration that explains it has become visible."""
 UPLOAD_S = 3.0
 """A file that appears this long after the first one of its chunk was fetched by repair."""
 FIRST_COLLECTION_TIMEOUT_S = 20.0
@@ -76,7 +78,7 @@ class FileWatch:
         self._stores = client.blob.bodies.stores
         self._inspector = ChunkInspector(cluster, client, recorder)
         self._folders: dict[str, int] = {}  # An open descriptor keeps a new folder from getting the same inode.
-        self._folder_losses_s: list[float] = []
+        self._folder_lost_s = -math.inf
         self._files: dict[str, set[str]] = {}
         self._first_seen_s: dict[str, float] = {}  # by the first file of a chunk
         self._removals: deque[Removal] = deque()
@@ -99,7 +101,7 @@ class FileWatch:
                 return set(filter(FILE_NAME.fullmatch, os.listdir(path)))
         if node in self._folders:
             os.close(self._folders.pop(node))
-            self._folder_losses_s.append(now_s)
+            self._folder_lost_s = now_s
         return set()
 
     def observe(self, now_s: float) -> None:
@@ -133,11 +135,10 @@ class FileWatch:
     async def judge(self, until_s: float) -> None:
         """Judge the removals that were seen by `until_s`. Raises TenfoldError if that has to be repeated."""
         due = [removal for removal in self._removals if removal.seen_s <= until_s]
-        removals = [
-            removal
-            for removal in due
-            if all(abs(removal.seen_s - lost_s) > SETTLE_S for lost_s in self._folder_losses_s)
-        ]
+        if due and self._cluster.launcher.processes(list(self._folders)).keys() != self._folders.keys():
+            return  # The folder of a node without a process may be half deleted.
+        self._list_folders(until_s + SETTLE_S)
+        removals = [removal for removal in due if removal.seen_s - self._folder_lost_s > SETTLE_S]
         garbage = await self._inspector.garbage_among({removal.name for removal in removals})
         moves = [removal for removal in removals if removal.name not in garbage]
         harms = {move.name: harm for move in moves if (harm := self._describe_harm(move))}

@@ -25,9 +25,13 @@ async def world(tmp_path, monkeypatch):
         recorder = SimpleNamespace(
             record_probe=lambda type, f, **_: events.append((type, f)), record=lambda *_, **__: 0
         )
-        arguments = SimpleNamespace(nodes=nodes.names), SimpleNamespace(blob=blob), recorder
+        running = dict.fromkeys(nodes.names)
+        cluster = SimpleNamespace(nodes=nodes.names, launcher=SimpleNamespace(processes=lambda _: running))
+        arguments = cluster, SimpleNamespace(blob=blob), recorder
         watch = FileWatch(*arguments)
-        yield SimpleNamespace(blob=blob, events=events, watch=watch, inspector=ChunkInspector(*arguments))
+        yield SimpleNamespace(
+            blob=blob, events=events, running=running, watch=watch, inspector=ChunkInspector(*arguments)
+        )
         watch.close()
 
 
@@ -38,6 +42,7 @@ async def world(tmp_path, monkeypatch):
         ("remove the surplus", [("ok", "blob-redundant")]),
         ("collect", [("ok", "blob-collected")]),
         ("destroy the node", []),
+        ("pile up, and restart the node", [("fail", "blob-redundant"), ("ok", "blob-redundant")]),
     ],
 )
 async def test_a_removal_is_judged_by_what_it_leaves(world, tmp_path, change, expected):
@@ -48,10 +53,14 @@ async def test_a_removal_is_judged_by_what_it_leaves(world, tmp_path, change, ex
         await world.blob.delete("b-1", "k")
     (surplus if change == "remove the surplus" else original).unlink()
     world.watch.observe(1)
+    if change.endswith("the node"):
+        del world.running["n1"]
+        await world.watch.judge(60)  # A busy host takes long to delete a folder.
+        world.running["n1"] = None
     if change == "destroy the node":
         original.parent.rmdir()
         original.parent.mkdir()
-    world.watch.observe(2)
+    world.watch.observe(61)
     await world.watch.judge(math.inf)
     assert world.events == expected
 
