@@ -17,8 +17,6 @@ LABELS = {
     Situation.CRASH_IN_SNAPSHOT: "crashes in a snapshot",
     Situation.PARTITION_IN_MOVE: "partitions in a move",
     Situation.WATCHER_BEHIND_FEED: "watchers left behind",
-    Situation.CACHE_EVICTION: "cache evictions",
-    Situation.CACHE_WRITE_BACK: "cache write-backs",
     Situation.IDLE_FAULT: "faults while idle",
 }
 BACKGROUND_LABELS = {
@@ -30,6 +28,8 @@ BACKGROUND_LABELS = {
     Situation.BLOB_COLLECTION: "blob collections",
     Situation.BLOB_REPAIR: "blob repairs",
     Situation.BLOB_MOVE: "blob moves",
+    Situation.CACHE_EVICTION: "cache evictions",
+    Situation.CACHE_WRITE_BACK: "cache write-backs",
 }
 """These are counted but not drawn, because they go on all the time."""
 ALWAYS_SHOWN = (Situation.SNAPSHOT_INSTALLED, Situation.RESTART_FROM_STATE, Situation.TORN_TAIL)

@@ -42,9 +42,10 @@ CURRENT = Guarantee(
     "current",
     "A database in memory may forget a value, a durable one may not. Neither returns an overwritten or deleted one.",
     "A key that was overwritten before a fault is read after it.",
-    advice="use --faults kill, and raise --duration",
+    advice="use --faults kill, on a temporary cluster with small limits",
     bug="cache-ignores-overwrites",
     service="cache",
+    is_in_all=False,
 )
 COHERENT = Guarantee(
     "coherent",
@@ -52,13 +53,16 @@ COHERENT = Guarantee(
     "A key is written through the cache and in the store at once, and then read from both.",
     bug="cache-keeps-stale-copies",
     service="cache",
+    is_in_all=False,
 )
 WRITES_BACK = Guarantee(
     "writes-back",
     "A write-back database stores its writes, and never over a newer value in the store.",
     "A value that was written to the cache is read from the store, which has writers of its own.",
+    advice="raise --duration, on a temporary cluster with small limits",
     bug="cache-never-writes-back",
     service="cache",
+    is_in_all=False,
 )
 GUARANTEES = (CURRENT, COHERENT, WRITES_BACK)
 GUARANTEE_BY_MODE = {"none": CURRENT, "durable": CURRENT, "through": COHERENT, "around": COHERENT, "back": WRITES_BACK}
@@ -77,7 +81,7 @@ class _Proof(NamedTuple):
 
 
 def check_races(history: History, path: Path) -> CheckResult:
-    """Check a history of the racing writers. A guarantee has a row only if one of its databases was used."""
+    """Check a history of the racing writers."""
     by_key: defaultdict[str, list[Operation]] = defaultdict(list)
     for operation in history.operations:
         by_key[operation.key].append(operation)
@@ -107,7 +111,6 @@ def check_races(history: History, path: Path) -> CheckResult:
         guarantees=[
             guarantee.assess(occasions[guarantee], EVIDENCE[guarantee].format(occasions[guarantee]), witnesses)
             for guarantee in GUARANTEES
-            if guarantee in occasions
         ],
     )
 

@@ -184,6 +184,8 @@ class _Lane:
                 for _ in range(FINAL_ATTEMPTS):
                     if await self._read(f, key, final=True) is not None:
                         break
+                else:
+                    return  # The shard has not recovered, which the cluster's own checks report.
         if self._database.write == "back":
             await self._wait_for_write_back(next(self._new_keys))
 

@@ -61,10 +61,10 @@ def test_each_kind_of_database_is_held_to_its_own_promise(script, wrong_in):
     ],
 )
 def test_a_value_that_the_healed_cache_keeps_must_reach_the_store(reads, step_s, result):
-    (row,) = check("back", f"cache-put a; {reads}", final=True, step_s=step_s).guarantees
+    *_, row = check("back", f"cache-put a; {reads}", final=True, step_s=step_s).guarantees
     assert row.result == result
 
 
 def test_writes_that_do_not_overlap_are_no_race():
-    assert check("through", "cache-put a; store-put b").guarantees[0].result == "not-exercised"
-    assert check("through", "cache-put a | store-put b").guarantees[0].result == "held"
+    assert check("through", "cache-put a; store-put b").guarantees[1].result == "not-exercised"
+    assert check("through", "cache-put a | store-put b").guarantees[1].result == "held"

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from tenfold.chaos.selftest.workloads.cache.redis.workload import RedisWorkload
+from tenfold.chaos.selftest.workloads.cache.redis.workload import RedisPyRegisters, connect
 from tenfold.cluster.errors import TenfoldError
 
 REPLIES = {b"HELLO": b"%1\r\n$5\r\nproto\r\n:3\r\n", b"HGET": b"$1\r\n1\r\n"}
@@ -28,8 +28,8 @@ async def test_only_a_transaction_that_the_server_aborted_has_definitely_failed(
     async with await asyncio.start_server(partial(serve_until_exec, exec_reply), "127.0.0.1", 0) as server:
         context = MagicMock(shards=1, seed=1, rate_per_s=1.0)
         context.processes.variables = {"REDIS_URL": f"redis://127.0.0.1:{server.sockets[0].getsockname()[1]}"}
-        workload = RedisWorkload(context)
+        client = connect(context, 0)
         with pytest.raises(TenfoldError) as raised:
-            await workload.compare_and_set("key", "value", version=1, deadline_s=30)
-        await workload.close()
+            await RedisPyRegisters(client).compare_and_set("key", "value", version=1, deadline_s=30)
+        await client.aclose()
     assert raised.value.definite is is_definite
