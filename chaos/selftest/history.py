@@ -307,12 +307,19 @@ class History(msgspec.Struct):
         return list(self.header.options.get("faults", ())) == ["rolling"] and not self.header.options.get("timeline")
 
     def for_workload(self, workload: str) -> History:
-        """Return the operations and events of one workload, together with all faults and the observer's lag."""
+        """Return the operations and events of one workload, with the faults, the cluster's events and the lag."""
         operations = [operation for operation in self.operations if operation.workload == workload]
         feed = [event for event in self.feed if event.workload == workload]
         watch = [event for event in self.watch if event.workload == workload or event.f == "lag"]
         return History(
-            self.header, operations, faults=self.faults, end_ns=self.end_ns, feed=feed, watch=watch, probes=self.probes
+            self.header,
+            operations,
+            faults=self.faults,
+            end_ns=self.end_ns,
+            feed=feed,
+            watch=watch,
+            probes=self.probes,
+            cluster_events=self.cluster_events,
         )
 
 

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.selftest.checkers import register_model as model
-from tenfold.chaos.selftest.checkers.excuses import Excuses, blame_machine
+from tenfold.chaos.selftest.checkers.excuses import SECOND_NS, Excuses, blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.losses import destroyed_shards, find_rolled_back_writes
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
@@ -34,6 +34,7 @@ from tenfold.chaos.selftest.checkers.result import (
     markdown_text,
     one_line,
 )
+from tenfold.chaos.selftest.checkers.stability import CAMPAIGN
 from tenfold.chaos.selftest.history import History, HistoryError, Operation, line_of_event
 
 COUNTEREXAMPLES_MAX = 10
@@ -69,7 +70,7 @@ def check_registers(
 
     A key without a successful final read makes the verdict `unknown`, unless it is among `missing_keys`. Those are
     the keys that a cache no longer holds. `faults_abort_cas` allows a service to refuse any compare-and-set during a
-    fault, as Redis aborts a transaction whose WATCH it can no longer vouch for.
+    fault or a change of leader, as Redis aborts a transaction whose WATCH it can no longer vouch for.
 
     `destroyed_keys` are known to have no data left, so that their acknowledged writes are lost.
 
@@ -184,12 +185,23 @@ def _check_refusals(
     refusals = []
     undecided = []
     for cas in chain.from_iterable(map(model.find_wrong_refusals, keys)):
+        if faults_abort_cas and _has_changed_leader(history, cas):
+            continue
         text = f"key {cas.key}: refused although its version was current: {model.describe(cas)}"
         if not (faults_abort_cas and excuses.with_all_lag.has_node_fault(Effect.DISRUPTS, cas.invoked_ns, cas.done_ns)):
             refusals.append(Witness(text, [cas]))
         elif not excuses.has_node_fault(Effect.DISRUPTS, cas.invoked_ns, cas.done_ns):
             undecided.append(blame_machine(text))
     return refusals, undecided
+
+
+def _has_changed_leader(history: History, cas: Operation) -> bool:
+    """Return whether a campaign that began during the request won its shard. A delayed report dates it late."""
+    return any(
+        cas.invoked_ns <= (event.occurred_ns or 0) <= cas.done_ns + SECOND_NS
+        for event in history.cluster_events
+        if (event.f, event.type, event.shard) == (CAMPAIGN, "ok", cas.shard)
+    )
 
 
 def _describe_losses(

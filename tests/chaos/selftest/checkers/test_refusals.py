@@ -4,7 +4,9 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.chaos.selftest.history import CLUSTER, Event
 from tenfold.chaos.selftest.verdict import check_history
+from tenfold.chaos.selftest.workloads.registry import load_spec
 from tests.chaos.selftest.checkers.fault_stories import history_with_faults, in_seconds
 from tests.chaos.selftest.checkers.register_histories import parse_story
 
@@ -39,6 +41,25 @@ def test_only_redis_may_abort_a_compare_and_set_because_of_a_fault():
     verdicts = [check(name, story, faults).verdict for name, faults in [("redis", KILL), ("redis", ""), ("s3", KILL)]]
     assert verdicts == ["ok", "violation", "violation"]
     assert check("redis", story, "1-1 kill n1; 2-2 restart n1; 2-12 stall").verdict == "unknown"
+
+
+def verdict_with_campaign(workload="redis", outcome="ok", shard=1, began_s=10.5):
+    operations = in_seconds(parse_story("0-1 put a 1 | 10-11 cas b 1 fail | 20-21 get a 1 final"))
+    operations[1].error, operations[1].shard = "CONDITION_FAILED", 1
+    history = history_with_faults(operations, "")
+    history.cluster_events = [Event(0, 0, CLUSTER, outcome, "campaign", shard=shard, occurred_ns=int(began_s * 1e9))]
+    return load_spec(workload).check(history.for_workload(""), Path()).result.verdict
+
+
+def test_redis_may_abort_a_compare_and_set_while_its_shard_returns_to_the_preferred_leader():
+    assert verdict_with_campaign() == "ok"
+
+
+@pytest.mark.parametrize(
+    "difference", [{"outcome": "fail"}, {"shard": 2}, {"began_s": 9}, {"began_s": 13}, {"workload": "mongodb"}]
+)
+def test_no_other_campaign_excuses_an_aborted_compare_and_set(difference):
+    assert verdict_with_campaign(**difference) == "violation"
 
 
 @pytest.mark.parametrize(
