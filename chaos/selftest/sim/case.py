@@ -13,6 +13,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from importlib import metadata
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,8 @@ class ExpectedOutcome(msgspec.Struct, frozen=True):
     reason: str = ""
     trace_hash: str = ""
     """A hash of everything that happened in the run. An exact replay has the same hash."""
+    version: str = ""
+    """The version of Tenfold that wrote the case. Releases up to 0.8.0 did not record it."""
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -87,7 +90,7 @@ def check_bug_name(bug: str) -> None:
 def expected_from(result: SeedResult) -> ExpectedOutcome:
     """Return a result as the expected outcome of a case. Only the first line of its first failure reason is kept."""
     reason = result.reasons[0].splitlines()[0] if result.reasons else ""
-    return ExpectedOutcome(result.verdict, reason, result.trace_hash)
+    return ExpectedOutcome(result.verdict, reason, result.trace_hash, metadata.version("tenfold"))
 
 
 class _CaseFile(msgspec.Struct, forbid_unknown_fields=True):

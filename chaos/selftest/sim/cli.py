@@ -227,7 +227,7 @@ def run(
     )
     if case is not None:
         _reject_options_with_case(context)
-        to_run: Iterable[Case] = [cases.read(case)]
+        to_run: Iterable[Case] = [_read_case(case)]
         run_report = RunReport(str(case))
     else:
         check_minutes(minutes)
@@ -247,6 +247,20 @@ def run(
         for doubt in run_report.doubts():
             note(f"error: {doubt}")
     return run_report.exit_code()
+
+
+def _read_case(path: Path) -> Case:
+    """Read a case file, and adjust its timing if another version wrote it."""
+    from tenfold.chaos.selftest.sim.case import check_bug_name, read
+    from tenfold.chaos.selftest.sim.jobs import Worker
+    from tenfold.chaos.selftest.sim.retiming import needs_retiming, retime
+
+    case = read(path)
+    if not needs_retiming(case):
+        return case
+    check_bug_name(case.bug)
+    with Worker() as worker:
+        return retime(case, worker.run, note)
 
 
 def _run_cases(

@@ -5,6 +5,7 @@ import json
 import msgspec
 import pytest
 
+from tenfold import __version__
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome
@@ -119,7 +120,7 @@ def test_another_verdict_or_kind_is_not_the_same_failure_even_in_the_same_words(
 
     smallest = Shrinker(Case(Options(seed=1, schedule=kills(4))), lambda message: None, 100, run).run()
     assert len(smallest.options.schedule or ()) == 4
-    assert smallest.expected == ExpectedOutcome("violation", "two votes", "")
+    assert smallest.expected == ExpectedOutcome("violation", "two votes", "", __version__)
 
 
 def test_a_good_run_has_nothing_to_shrink_and_tries_are_bounded():
