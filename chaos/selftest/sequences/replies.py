@@ -36,7 +36,8 @@ def refusal_or_raise(error: BaseException) -> str:
     if not isinstance(error, TenfoldError):
         raise error
     is_unavailable = Code.NOT_LEADER <= error.code < Code.INTERNAL
-    if is_unavailable or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
+    is_late_upload = error.message.startswith("SlowDown")
+    if is_unavailable or is_late_upload or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
         raise error
     # The rest of a message may have ids and times.
     protocol_name = re.match(r"(?:[A-Z][a-z]+){2,}\b", error.message)

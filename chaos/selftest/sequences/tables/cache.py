@@ -67,6 +67,7 @@ READS = MappingProxyType(
         b"stream": "XINFO STREAM {} FULL COUNT 0",
     }
 )
+BLOCKING_POPS = ("BL", "BR", "BZ")
 UNORDERED = (b"SMEMBERS", b"SPOP", b"KEYS")
 CLOCK_MS_MIN = 10**11
 """A number in the description of a stream is this large only if it comes from a node's clock."""
@@ -274,6 +275,9 @@ class DurableKeys(StoredKeys):
 
     @operation(Role.FILLS, 25, command=draw_command)
     async def run(self, command: str) -> object:
+        if command.startswith(BLOCKING_POPS):
+            # Its elements return if the node dies before it has confirmed their delivery, as the next write does.
+            return await self._send(command, "SET @popped 1", "DEL @popped")
         return await self._send(command)
 
     @operation(Role.DRAINS, 6, commands=_draw_commands, watches=_seldom)

@@ -46,8 +46,12 @@ class Keys(Table):
 
     def _rank(self, version: int) -> int:
         """A version is an index of the log, which other clients also fill. Only the order of versions is equal."""
-        self._versions.add(version)
         return sum(other < version for other in self._versions)
+
+    def _written(self, version: int) -> int:
+        """Only writes add to the known versions, since a read may fail on one side without ending the sequence."""
+        self._versions.add(version)
+        return self._rank(version)
 
     def _ranked(self, reply: object) -> Json:
         return to_json(reply, {"version": self._rank})
@@ -77,7 +81,7 @@ class Keys(Table):
     @operation(Role.FILLS, 5, key=KEYS, value=VALUE, ttl=TTL, version=Maybe(VERSIONS))
     async def put(self, key: str, value: str, version: str = "", **options: Any) -> object:
         if_version = await self._version(key, version) if version else None
-        return self._rank(await self.client.kv.put(self._tag + key, expand(value), if_version=if_version, **options))
+        return self._written(await self.client.kv.put(self._tag + key, expand(value), if_version=if_version, **options))
 
     @operation(Role.FILLS, count=around(20, 100))
     async def put_many(self, count: int) -> object:
@@ -106,7 +110,7 @@ class Keys(Table):
     @operation(Role.CHANGES, 2, key=KEYS, value=VALUE, version=VERSIONS, ttl=TTL)
     async def compare_and_set(self, key: str, value: str, version: str, **options: Any) -> object:
         options["version"] = await self._version(key, version)
-        return self._rank(await self.client.kv.compare_and_set(self._tag + key, expand(value), **options))
+        return self._written(await self.client.kv.compare_and_set(self._tag + key, expand(value), **options))
 
     @operation(Role.DRAINS, key=KEYS, version=VERSIONS)
     async def compare_and_delete(self, key: str, version: str) -> object:
@@ -161,7 +165,7 @@ class Keys(Table):
                         changes.append((event.change, event.key, event.value))
         except Compacted:
             raise Incomparable("other clients have filled the change feed") from None
-        return self._rank(end), changes
+        return self._written(end), changes
 
 
 TABLES = (Keys,)
