@@ -162,8 +162,9 @@ class ApplyScheduler:
             replica.after_apply()
             if replica.core.has_ready():
                 replica.mark_dirty()
-            if not to_apply:
-                del replicas[replica]
+            del replicas[replica]
+            if to_apply:  # It goes to the back, so that one shard's backlog does not hold up the others.
+                replicas[replica] = None
             if now >= deadline:
                 return now - started_at
         return 0.0

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 LONG_WORK_S = 0.02
 REST_SHARE = 0.1
+REST_S_MAX = 0.05
+"""Limits the rest after work that only seemed long, because the process was paused during it."""
 
 
 def rest_after(work_s: float) -> float:
     """Return how long to sleep after `work_s` seconds in which no other task could run. Short work needs no rest."""
-    return work_s * REST_SHARE if work_s > LONG_WORK_S else 0.0
+    return min(work_s * REST_SHARE, REST_S_MAX) if work_s > LONG_WORK_S else 0.0

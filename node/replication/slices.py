@@ -24,8 +24,6 @@ PIECES_MAX = 1024
 """A slice also ends after this many pieces, because a virtual clock may stand still while they run."""
 WOKEN_MAX = 64
 """How many waiting tasks are woken for one slice. Those that find it used up keep their places."""
-REST_S_MAX = 0.05
-"""Limits the rest after a slice that only seemed long, because the process was paused during it."""
 
 
 class TimeSlices:
@@ -84,7 +82,7 @@ class TimeSlices:
     def _rest(self, started_at: float) -> None:
         """End the slice, after a pause if it took long and more work is waiting."""
         if self._waiting and (rest_s := rest_after(self._now() - started_at)):
-            asyncio.get_running_loop().call_later(min(rest_s, REST_S_MAX), self._end_slice)
+            asyncio.get_running_loop().call_later(rest_s, self._end_slice)
         else:
             self._end_slice()
 

@@ -13,6 +13,7 @@ from tenfold.client.client import Client
 from tenfold.client.kv.results import Delete
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.services import kv
 from tenfold.node.services.node_service import NodeService
@@ -61,6 +62,33 @@ async def test_many_full_batches_of_deletes_cause_no_election(monkeypatch, owner
             await deleting
             await world.advance_time(3)
             assert terms(world) == before
+
+
+@pytest.mark.parametrize("consistency", ["linearizable", "stale"])
+async def test_slow_reads_of_many_shards_do_not_block_the_node_together(monkeypatch, consistency):
+    async with ClusterWorld(nodes=1, shards=8, limits=LIMITS) as world, world.client() as client:
+        await client.kv.count()
+        charge(monkeypatch, world, KvMachine, "query", lambda: 0.05)
+        counting = asyncio.create_task(client.kv.count(consistency=consistency))
+        while not counting.done():
+            slept_at = world.loop.time()
+            await asyncio.sleep(0.001)
+            assert world.loop.time() - slept_at < 0.2
+        assert await counting == 0
+
+
+async def test_a_backlog_of_one_shard_does_not_hold_up_another(monkeypatch):
+    limits = replace(LIMITS, entry_requests_max=1)
+    async with ClusterWorld(nodes=1, shards=2, limits=limits) as world, world.client() as client:
+        key_in = {shard_of(key, 2): key for key in (b"%d" % number for number in range(20))}
+        await client.kv.put(key_in[2], "warm")
+        charge(monkeypatch, world, KvMachine, "apply", lambda: 0.03)
+        backlog = asyncio.gather(*(world.put(key_in[1], b"value") for _ in range(30)))
+        waiting = world.leader(1).shards.replicas[1].to_apply
+        await world.until(lambda: waiting, "the backlog is committed")
+        await client.kv.put(key_in[2], "value")
+        assert len(waiting) > 10
+        await backlog
 
 
 async def test_idle_waiters_get_no_messages_while_their_shard_is_busy():
