@@ -19,6 +19,7 @@ from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.client.kv.results import Delete, Put
+from tenfold.client.lock import Held, LockOptions
 from tenfold.cluster.errors import TenfoldError
 
 DEADLINE_S = 120.0
@@ -135,6 +136,33 @@ class Keys(Dataset):
         if (count := await self.client.kv.count()) != len(stored):
             raise WrongDataError(f"{self.name}: the count is {count}, but a scan returns {len(stored)} keys")
         return stored
+
+
+class Locks(Dataset):
+    """Held locks, each with a lease of its own that outlasts every fault. A record's content is the metadata."""
+
+    async def create(self) -> None:
+        self._held: dict[int, Held] = {}
+
+    async def read(self, number: int) -> None:
+        await self.client.lock.check(f"{self.name}/{self.key(number)}")
+
+    async def _write(self, numbers: range) -> None:
+        async def acquire(number: int) -> None:
+            how = LockOptions(metadata=self.content(number))
+            name = f"{self.name}/{self.key(number)}"
+            self._held[number] = await self.client.lock.acquire(name, ttl=DEADLINE_S, wait="forever", how=how)
+
+        await asyncio.gather(*map(acquire, numbers))
+
+    async def _delete(self, numbers: range) -> None:
+        await asyncio.gather(*(self._held.pop(number).release() for number in numbers))
+
+    async def _read_all(self) -> Mapping[str, bytes | None]:
+        prefix = f"{self.name}/"
+        return {
+            lock.name.removeprefix(prefix): lock.holders[0].metadata for lock in await self.client.lock.list(prefix)
+        }
 
 
 class Messages(Dataset):

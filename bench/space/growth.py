@@ -1,6 +1,7 @@
 """`tenfold bench growth`: what each service costs at one and at ten times the size, and whether deletes free the disk.
 
 Each service has a cluster of one node to itself. They run side by side, since only CPU time and sizes are measured.
+The shapes (shapes/catalog.py) need a quiet host, so they run one at a time, while those clusters wait for their disks.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from tenfold.bench.space.cassandra_rows import CassandraRows
 from tenfold.bench.space.datasets import Dataset, RedisKeys
 from tenfold.bench.space.graphs import MEASURED_RELATIONSHIPS, measure_graphs
 from tenfold.bench.space.mongo_documents import MongoDocuments
+from tenfold.bench.space.shapes.catalog import SHAPES
+from tenfold.bench.space.shapes.runner import GROWTH, ShapeResult, measure_shape, render_shapes
 from tenfold.bench.space.usage import MIB, disk_mib_by_folder
 from tenfold.bench.targets import Target, describe_missed, render_targets
 from tenfold.client.cli.command import command
@@ -28,19 +31,18 @@ from tenfold.client.cli.output import Output, note
 from tenfold.client.client import Client
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.validation import require_in_range
 
 app = typer.Typer()
 
 KIB = 1024
-GROWTH = 10
-"""The larger size of a dataset is this many times its smaller size."""
 BATCH_RECORDS = 250
 MEASURED_WRITES_SHARE = 0.75
 """The number of writes that are measured at each size, as a share of the smaller size."""
 READS = 300
 QUICK_DIVISOR = 20
 SETTLE_S = 120.0
-"""The time between the last delete and the measurement of the disk."""
+"""The least time between the last delete and the measurement of the disk."""
 CPU_RESOLUTION_S = 0.01
 """The step of the system's CPU clock. A cost counts as at least one step, so that no ratio divides by zero."""
 
@@ -74,7 +76,9 @@ SERVICES = {
     "mongodb": Service(MongoDocuments, 2000, KIB // 2),
 }
 GRAPHS = "graphs"
-NAMES = (*SERVICES, GRAPHS)
+GROUPS = {"services": (*SERVICES, GRAPHS), "shapes": tuple(SHAPES)}
+NAMES = (*GROUPS, *SERVICES, GRAPHS, *SHAPES)
+NODES_MAX = 5
 
 
 async def _in_batches(change: Callable[[int], Awaitable[None]], count: int) -> None:
@@ -152,15 +156,17 @@ async def _measure_graphs(divisor: int) -> list[Target]:
     return targets + _cpu_growth_targets(GRAPHS, small_us, large_us)
 
 
-async def measure_service(name: str, *, quick: bool) -> list[Target]:
+async def measure_service(name: str, settle: Callable[[], Awaitable[None]], *, quick: bool) -> list[Target]:
     """Measure one service in a cluster of its own. Raises WrongDataError if it loses or changes a record.
 
-    After measuring both sizes, this deletes down to the smaller one, waits `SETTLE_S`, and measures the disk. `quick`
-    divides the sizes and the number of reads by `QUICK_DIVISOR`, and omits the wait.
+    After measuring both sizes, this deletes down to the smaller one, awaits `settle`, and measures the disk. `quick`
+    divides the sizes and the number of reads by `QUICK_DIVISOR`.
     """
     divisor = QUICK_DIVISOR if quick else 1
     if name == GRAPHS:
-        return await _measure_graphs(divisor)
+        targets = await _measure_graphs(divisor)
+        await settle()
+        return targets
     service = SERVICES[name]
     service = service._replace(records=service.records // divisor)
     async with AsyncExitStack() as stack:
@@ -181,7 +187,7 @@ async def measure_service(name: str, *, quick: bool) -> list[Target]:
         await dataset.create()
         targets = await _measure_sizes(cluster, dataset, service, READS // divisor)
         await _in_batches(dataset.remove, len(dataset.live) - service.records)
-        await asyncio.sleep(0 if quick else SETTLE_S)
+        await settle()
         by_folder = disk_mib_by_folder(cluster, cluster.nodes[0])
         await dataset.verify()
     bound_mib = round(DISK_AMPLIFICATION_MAX * service.records * service.record_bytes / MIB + DISK_ALLOWANCE_MIB)
@@ -190,19 +196,67 @@ async def measure_service(name: str, *, quick: bool) -> list[Target]:
     return [*targets, disk]
 
 
+async def _measure_all(names: list[str], nodes: int, *, quick: bool) -> tuple[list[Target], list[ShapeResult]]:
+    """Measure the services side by side, and the shapes while all services are idle."""
+    services = [name for name in names if name not in SHAPES]
+    all_idle = asyncio.Barrier(len(services) + 1)
+    settled = asyncio.Event()
+
+    async def settle() -> None:
+        await all_idle.wait()
+        await settled.wait()
+
+    async def measure_shapes() -> list[ShapeResult]:
+        await all_idle.wait()
+        clock = asyncio.get_running_loop().time
+        settled_at = clock() + (0 if quick or SERVICES.keys().isdisjoint(names) else SETTLE_S)
+        results = []
+        for name in filter(SHAPES.__contains__, names):
+            shape = SHAPES[name]._replace(size=SHAPES[name].size // (QUICK_DIVISOR if quick else 1))
+            results.append(await measure_shape(name, shape, nodes))
+        await asyncio.sleep(settled_at - clock())
+        settled.set()
+        return results
+
+    measuring_services = asyncio.gather(*(measure_service(name, settle, quick=quick) for name in services))
+    by_service, shapes = await asyncio.gather(measuring_services, measure_shapes())
+    return [target for targets in by_service for target in targets], shapes
+
+
+def _select(only: str) -> list[str]:
+    """Return the services and the shapes that the option `--only` names. Raises InvalidArgument."""
+    selected: list[str] = []
+    for name in only.split(",") if only else GROUPS:
+        if name not in NAMES:
+            raise invalid("only", f"{name!r} is not one of {', '.join(NAMES)}")
+        selected += GROUPS.get(name, [name])
+    return list(dict.fromkeys(selected))
+
+
 @command(app)
 async def growth(
     output: Output,
     out: OutOption = DEFAULT_OUT,
-    only: Annotated[str, typer.Option("--only", help=f"Measure only one of: {', '.join(NAMES)}.")] = "",
+    only: Annotated[
+        str, typer.Option("--only", help=f"Measure only these, separated by commas: {', '.join(NAMES)}.")
+    ] = "",
     quick: QuickOption = False,
+    nodes: Annotated[int, typer.Option("--nodes", help="Run each shape on a cluster of this many nodes.")] = 3,
 ) -> None:
-    """Measure CPU per operation at one and ten times the size, disk use after deletes, and the memory of a backup."""
-    if only and only not in NAMES:
-        raise invalid("only", f"{only!r} is not one of {', '.join(NAMES)}")
-    names = [only] if only else list(NAMES)
-    by_service = await asyncio.gather(*(measure_service(name, quick=quick) for name in names))
-    targets = [target for service_targets in by_service for target in service_targets]
-    document = {"quick": quick, "findings": [target.to_document() for target in targets]}
-    failure = "" if quick else describe_missed(targets)  # A quick run is too small to judge.
-    publish(output, out, "growth", document, render_targets(targets), failure)
+    """Measure what operations cost at one and ten times the size, and whether requests at the limits stall a node."""
+    require_in_range("nodes", nodes, 1, NODES_MAX)
+    service_targets, shapes = await _measure_all(_select(only), nodes, quick=quick)
+    targets = service_targets + [target for shape in shapes for target in shape.targets()]
+    document = {
+        "quick": quick,
+        "nodes": nodes,
+        "findings": [target.to_document() for target in targets],
+        "shapes": [shape.to_document() for shape in shapes],
+    }
+    failures = [shape.problem for shape in shapes]
+    if not quick:  # A quick run is too small to judge.
+        failures.append(describe_missed(targets))
+    tables = [render_targets(service_targets)] if service_targets else []
+    if shapes:
+        tables.append(render_shapes(shapes))
+    publish(output, out, "growth", document, "\n\n".join(tables), "; ".join(filter(None, failures)))

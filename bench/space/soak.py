@@ -1,7 +1,9 @@
-"""`tenfold bench soak`: a long run of writes, deletes and faults, in which disk and memory use must level off.
+"""`tenfold bench soak`: a long run of writes, deletes and faults, in which disk, memory and CPU use must level off.
 
 Every service gets new records at a fixed rate and loses its oldest ones, so the live data stays the same size. Nodes
 are killed, paused and partitioned in turn. The first node is never killed, because a restart would hide a memory leak.
+
+The services take turns within a round, so the CPU time of the nodes during a turn is the cost of that service.
 """
 
 from __future__ import annotations
@@ -9,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import itertools
 import math
-from collections.abc import Sequence
-from contextlib import closing
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from statistics import linear_regression, median, stdev
@@ -22,7 +24,7 @@ from tenfold.bench.faults import injected
 from tenfold.bench.report import DEFAULT_OUT, OutOption, publish
 from tenfold.bench.space import datasets
 from tenfold.bench.space.datasets import Dataset, RedisKeys, WrongDataError
-from tenfold.bench.space.usage import MIB, disk_mib_by_folder, memory_mib
+from tenfold.bench.space.usage import MIB, cpu_seconds_by_pid, disk_mib_by_folder, memory_mib
 from tenfold.bench.targets import Target, describe_missed, render_targets
 from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
 from tenfold.chaos.selftest.duration import parse_duration
@@ -47,6 +49,7 @@ PERIODS_PER_RUN_MIN = 4
 FAULT_S = 10.0
 FAULT_LENGTHS_PER_INTERVAL_MIN = 3
 """In a short run, a fault shrinks to a third of the interval, which leaves the cluster time to recover."""
+ALL_WORK = "all services, with background work"
 SAMPLES = 180
 SAMPLES_PER_PROGRESS_LINE = 6
 
@@ -55,6 +58,7 @@ JUDGED_DURATION_S_MIN = 15 * 60
 TOO_SHORT = f"needs {JUDGED_DURATION_S_MIN // 60} minutes"
 DISK_GROWTH_MAX = 1.2
 MEMORY_GROWTH_MAX = 1.1
+CPU_GROWTH_MAX = 1.25
 """The bounds for the median in the last third of the run, relative to the median in the middle third."""
 DISK_PEAK_MIB_MAX = 250.0
 MEMORY_PEAK_MIB_MAX = 500.0
@@ -68,7 +72,7 @@ LEAK_STANDARD_ERRORS = 3
 
 
 Points = Sequence[tuple[float, float]]
-"""Seconds into the run, and MiB."""
+"""Seconds into the run, and a measurement."""
 
 
 class Load(NamedTuple):
@@ -100,12 +104,15 @@ class Results:
     """Wrong data, and requests that failed although a majority was up."""
     written_mib: float = 0.0
     live_mib: float = 0.0
+    cpu_us_per_record: dict[str, list[tuple[float, float]]] = field(default_factory=dict)
+    """For each dataset and for `ALL_WORK`, the CPU time of all nodes for replacing one record, over the run."""
 
 
 def _plan_loads(client: Client, redis_keys: RedisKeys) -> list[Load]:
     """Return a dataset for each service, with the number of records that it gets per round."""
     return [
         Load(datasets.Keys(client, "keys", KIB), 100),
+        Load(datasets.Locks(client, "locks", KIB // 8), 20),
         Load(datasets.Messages(client, "messages", KIB), 50),
         Load(datasets.StreamRecords(client, "records", KIB), 100),
         Load(datasets.Items(client, "items", KIB), 40),
@@ -130,28 +137,43 @@ class Soak:
         """Run the loads and the faults for the whole duration while sampling the nodes, and return the results."""
         await asyncio.gather(*(load.dataset.create() for load in loads))
         self._started_at = self._clock()
-        await asyncio.gather(self._inject_faults(), self._sample_periodically(), *map(self._write_and_verify, loads))
+        records_per_s = sum(load.records_per_round for load in loads) / ROUND_S
+        writers = [self._write_and_verify(load, ROUND_S * turn / len(loads)) for turn, load in enumerate(loads)]
+        await asyncio.gather(self._inject_faults(), self._sample_periodically(records_per_s), *writers)
         return self._results
 
     async def _sleep_until(self, time_s: float) -> None:
         """Sleep until `time_s` seconds after the start of the run."""
         await asyncio.sleep(self._started_at + time_s - self._clock())
 
-    async def _write_and_verify(self, load: Load) -> None:
+    @contextmanager
+    def _measuring_cpu(self, name: str, records: float) -> Iterator[None]:
+        """Record the nodes' CPU time per record in the block, unless a node is down or restarts."""
+        before = cpu_seconds_by_pid(self._cluster)
+        yield
+        after = cpu_seconds_by_pid(self._cluster)
+        if len(before) == NODES and after.keys() == before.keys():
+            cpu_us = (sum(after.values()) - sum(before.values())) / records * 1e6
+            self._results.cpu_us_per_record.setdefault(name, []).append((self._clock() - self._started_at, cpu_us))
+
+    async def _write_and_verify(self, load: Load, turn_s: float) -> None:
         """Add and remove records in a fixed number of rounds, then verify the data and record any problem.
 
-        Rounds that a fault has delayed run at once afterwards.
+        Its turn is `turn_s` into each round. Rounds that a fault has delayed run at once afterwards.
         """
         dataset, count = load
         lifetime_s = min(LIFETIME_S, self._duration_s / PERIODS_PER_RUN_MIN)
         live_count = count * math.ceil(lifetime_s / ROUND_S)
         try:
             for round_number in range(math.ceil(self._duration_s / ROUND_S)):
-                await self._sleep_until(round_number * ROUND_S)
-                await dataset.add(count)
-                await dataset.read(dataset.live[-1])
-                if len(dataset.live) > live_count:
-                    await dataset.remove(count)
+                await self._sleep_until(round_number * ROUND_S + turn_s)
+                with self._measuring_cpu(dataset.name, count):
+                    await dataset.add(count)
+                    await dataset.read(dataset.live[-1])
+                    for query in dataset.further_queries().values():
+                        await query()
+                    if len(dataset.live) > live_count:
+                        await dataset.remove(count)
             await self._sleep_until(self._duration_s)
             written_records = dataset.live.stop  # Records are numbered from 0.
             self._results.written_mib += written_records * dataset.record_bytes / MIB
@@ -178,12 +200,13 @@ class Soak:
             async with injected(self._cluster, fault, node):
                 await asyncio.sleep(min(FAULT_S, interval_s / FAULT_LENGTHS_PER_INTERVAL_MIN))
 
-    async def _sample_periodically(self) -> None:
-        """Record each node's disk and memory use at even intervals, and print the progress now and then."""
+    async def _sample_periodically(self, records_per_s: float) -> None:
+        """Record the nodes' disk, memory and CPU use at even intervals, and print the progress now and then."""
         count = min(SAMPLES, math.ceil(self._duration_s))
         for number in range(1, count + 1):
             time_s = self._duration_s * number / count
-            await self._sleep_until(time_s)
+            with self._measuring_cpu(ALL_WORK, records_per_s * self._duration_s / count):
+                await self._sleep_until(time_s)
             samples = await asyncio.to_thread(self._sample_nodes, time_s)
             self._results.samples += samples
             if number % SAMPLES_PER_PROGRESS_LINE == 0:
@@ -218,14 +241,24 @@ def judge_levelling(samples: Sequence[Sample], duration_s: float) -> list[Target
     return targets
 
 
-def _growth_target(resource: str, points: Points, bound: float, duration_s: float) -> Target:
+def judge_costs(cpu_us_per_record: Mapping[str, Points], duration_s: float) -> list[Target]:
+    """Judge whether each cost has stopped growing."""
+    return [
+        _growth_target(f"CPU per record of {name}", points, CPU_GROWTH_MAX, duration_s, unit="us")
+        for name, points in cpu_us_per_record.items()
+    ]
+
+
+def _growth_target(resource: str, points: Points, bound: float, duration_s: float, unit: str = "mib") -> Target:
     """Compare the medians in the last and the middle third of the run. The first third is the warm-up."""
     name = f"median {resource}, last third over middle third"
     if duration_s < JUDGED_DURATION_S_MIN:
         return Target(name, "times", bound, at_least=False, skip_reason=TOO_SHORT)
-    middle = [mib for time_s, mib in points if duration_s / 3 < time_s <= 2 * duration_s / 3]
-    last = [mib for time_s, mib in points if time_s > 2 * duration_s / 3]
-    peaks = {"middle_peak_mib": max(middle), "last_peak_mib": max(last)}
+    middle = [value for time_s, value in points if duration_s / 3 < time_s <= 2 * duration_s / 3]
+    last = [value for time_s, value in points if time_s > 2 * duration_s / 3]
+    if not middle or not last:  # The service or the node has failed.
+        return Target(name, "times", bound, at_least=False)
+    peaks = {f"middle_peak_{unit}": max(middle), f"last_peak_{unit}": max(last)}
     return Target(name, "times", bound, at_least=False, figure=median(last) / median(middle), rounds=[peaks])
 
 
@@ -281,7 +314,7 @@ async def soak(
     out: OutOption = DEFAULT_OUT,
     duration: Annotated[str, typer.Option("--duration", help="Run for this long, such as 90s or 2h.")] = "30m",
 ) -> None:
-    """Write and delete in every service under faults, and check that disk and memory use level off."""
+    """Write and delete in every service under faults, and check that disk, memory and CPU use level off."""
     duration_s = parse_duration(duration)
     async with (
         LocalCluster(nodes=NODES, shards=SHARDS, protocols=["redis", "elasticsearch"]) as cluster,
@@ -289,7 +322,7 @@ async def soak(
     ):
         with closing(RedisKeys(client, "redis", KIB, cluster.env()["REDIS_URL"])) as redis_keys:
             results = await Soak(cluster, duration_s).run(_plan_loads(client, redis_keys))
-    targets = judge_levelling(results.samples, duration_s)
+    targets = judge_levelling(results.samples, duration_s) + judge_costs(results.cpu_us_per_record, duration_s)
     summary = (
         f"{results.written_mib:.0f} MiB written, {results.live_mib:.0f} MiB live, {len(results.faults)} faults; "
         f"{'; '.join(results.problems) or 'all data is correct'}"

@@ -1,4 +1,4 @@
-"""The disk space and the memory that a node uses."""
+"""The disk space, the memory and the CPU time that a node uses."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 
 import psutil
 
+from tenfold.bench.load import ProcessUsage
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 MIB = 1024 * 1024
@@ -51,3 +52,12 @@ def memory_mib(cluster: LocalCluster, node: str) -> float | None:
     except psutil.NoSuchProcess:
         return None
     return rss_bytes / MIB if rss_bytes else None  # A killed process has no memory while it waits to be reaped.
+
+
+def cpu_seconds_by_pid(cluster: LocalCluster) -> dict[int, float]:
+    """Return the CPU time of each node's process, without those that are gone."""
+    seconds = {}
+    for run_file in filter(None, map(cluster.layout.read_run, cluster.nodes)):
+        with suppress(psutil.NoSuchProcess, OSError):
+            seconds[run_file.pid] = ProcessUsage([run_file.pid]).exact_cpu_seconds()
+    return seconds

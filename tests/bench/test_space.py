@@ -1,12 +1,17 @@
 """`tenfold bench soak` and `tenfold bench growth` run, and the soak test notices growth."""
 
+import asyncio
 import json
 import subprocess
 import sys
 
 import pytest
 
-from tenfold.bench.space.soak import Sample, judge_levelling
+from tenfold.bench.space.shapes.bystander import LEASE_S
+from tenfold.bench.space.shapes.catalog import SHAPES
+from tenfold.bench.space.shapes.runner import measure_shape
+from tenfold.bench.space.shapes.trial import Shape
+from tenfold.bench.space.soak import ALL_WORK, Sample, judge_costs, judge_levelling
 
 
 def run_bench(name, directory, *options):
@@ -40,12 +45,23 @@ def test_growth_that_the_medians_hide_misses_a_target(memory_mib, missed):
     assert ", ".join(names) == (missed or "")
 
 
+def test_a_rising_cost_misses_the_target_and_spikes_during_faults_do_not():
+    times_s = range(2, 1201, 2)
+    costs = {
+        "rising": [(time_s, 300 + time_s) for time_s in times_s],
+        "spikes": [(time_s, 50 * time_s if time_s % 90 < 15 else 300) for time_s in times_s],
+        "failed early": [(2, 300)],
+    }
+    assert [target.met for target in judge_costs(costs, 1200)] == [False, True, None]
+
+
 @pytest.mark.extended
 @pytest.mark.timed
 def test_a_short_soak_injects_each_fault_and_verifies_the_data(tmp_path):
     report = run_bench("soak", tmp_path, "--duration", "5s")
     assert report["faults"] == ["kill n2", "pause n1", "partition n3"]
     assert report["problems"] == [] and report["written_mib"] > report["live_mib"] > 0
+    assert all(cpu_us > 0 for _, cpu_us in report["cpu_us_per_record"][ALL_WORK])
 
 
 @pytest.mark.extended
@@ -60,3 +76,34 @@ def test_a_quick_growth_run_measures_cpu_disk_and_backups(tmp_path):
 def test_a_quick_growth_run_measures_graphs(tmp_path):
     findings = run_bench("growth", tmp_path, "--quick", "--only", "graphs")["findings"]
     assert [finding["unit"] for finding in findings] == ["ms of CPU", "MiB", "times"]
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+@pytest.mark.parametrize("name", SHAPES)
+def test_a_quick_growth_run_measures_a_shape(tmp_path, name):
+    (shape,) = run_bench("growth", tmp_path, "--quick", "--only", name, "--nodes", "1")["shapes"]
+    assert shape["large"]["cpu_us"] > 0 and shape["large"]["peak_memory_mib"] > 0
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_a_shape_that_stalls_the_nodes_shows_an_election_and_a_lost_lease():
+    async def stall_at_full_size(trial, size):
+        cluster = trial.cluster
+        async with trial.measuring(size):
+            await trial.client.kv.put("key", "value")
+            if size > 1:
+                leader = (await cluster.leaders())[1]
+                await cluster.pause(*cluster.nodes)
+                await asyncio.sleep(LEASE_S)
+                await cluster.resume(*set(cluster.nodes) - {leader})
+                await trial.client.kv.put("key", "needs a new leader")
+                await cluster.resume(leader)
+
+    result = await measure_shape("stall", Shape(stall_at_full_size, 10, "stall"), nodes=3)
+    assert not result.problem
+    healthy, stalled = result.measurements
+    assert (healthy.elections, healthy.lost_leases) == (0, 0)
+    assert stalled.elections > 0 and stalled.lost_leases == 1
+    assert result.to_row()[-1] == "NOT MET"
