@@ -32,7 +32,9 @@ from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.replication.ready_loop import Job, ReadyLoop
 from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.replication.snapshot_pace import SnapshotPace
+from tenfold.node.replication.state_machine.interface import PreloadingMachine
 from tenfold.node.storage.snapshot import STALL_RETRY_S
 from tenfold.node.storage.view import NodeState, SnapshotSink
 from tenfold.node.transport.codec import from_wire
@@ -112,6 +114,7 @@ class SnapshotInstaller:
         state: NodeState,
         start_task: Callable[[Job, str], None],
         pace: SnapshotPace,
+        slices: TimeSlices,
         limits: Limits,
     ) -> None:
         self.installed = 0  # How many snapshots have been installed.
@@ -119,6 +122,7 @@ class SnapshotInstaller:
         self._state = state
         self._start_task = start_task
         self._pace = pace
+        self._slices = slices
         self._limits = limits
         self._incoming: dict[int, IncomingSnapshot] = {}  # By shard.
         self._closing = False
@@ -338,18 +342,32 @@ class SnapshotInstaller:
             if not installation.done():
                 installation.set_result(reason)
 
+    async def _preload(self, snapshot: IncomingSnapshot) -> list[Callable[[], None]]:
+        """Let the state machines read the snapshot while Raft keeps running. Raises TenfoldError on a failure."""
+        replica = snapshot.replica
+        try:
+            return [
+                await self._slices.run(machine.preload(replica.state.incoming_view(snapshot.sink, name)))
+                for name, machine in replica.applier.machines.items()
+                if isinstance(machine, PreloadingMachine)
+            ]
+        except StorageFailed as error:
+            self.report_storage_failure(error)
+            raise TenfoldError(Code.UNAVAILABLE, "the storage failed") from None
+
     async def _switch_with_retries(self, snapshot: IncomingSnapshot) -> bool:
         """Run `_switch` between rounds, and return False if the snapshot is no longer needed.
 
         It is retried while the state engine stalls. Raises TenfoldError(OVERLOADED) after `snapshot_idle_ms` of that.
         """
+        preloaded = await self._preload(snapshot)
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self._limits.snapshot_idle_ms / 1000
         switched = False
 
         async def job() -> None:
             nonlocal switched
-            switched = await self._switch(snapshot)
+            switched = await self._switch(snapshot, preloaded)
 
         while True:
             try:
@@ -360,7 +378,7 @@ class SnapshotInstaller:
                     raise
             await asyncio.sleep(STALL_RETRY_S)
 
-    async def _switch(self, snapshot: IncomingSnapshot) -> bool:
+    async def _switch(self, snapshot: IncomingSnapshot, preloaded: list[Callable[[], None]]) -> bool:
         """Make the snapshot the replica's state, and flush it. Returns False if it is no longer needed.
 
         Raises TenfoldError(OVERLOADED), without a change, if the state engine is stalled.
@@ -375,6 +393,8 @@ class SnapshotInstaller:
         assert not replica.to_apply, "committed entries are applied before a job runs"
         assert message.configuration is not None, "a snapshot carries the configuration at its index"
         snapshot.sink.commit(message.index, message.log_term, time_ms, message.configuration)
+        for use in preloaded:
+            use()
         replica.applier.load(replica.state.view, time_ms)
         replica.core.step(message)  # This bypasses the inbox, so that no other message can come in between.
         assert replica.core.commit_index == message.index, "a wanted snapshot is accepted"

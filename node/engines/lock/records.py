@@ -28,6 +28,7 @@ import struct
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from io import BytesIO
+from itertools import groupby, starmap
 
 from tenfold.cluster.ports import ReadView
 from tenfold.proto.gen.lock_pb2 import EXCLUSIVE, LockHolder, LockMode, LockWaiter
@@ -266,12 +267,12 @@ def read_headers(view: ReadView) -> Iterator[Lock]:
         yield Lock(key[1:].decode(), header=record, last_token=last_token, delay_until_ms=delay_until_ms)
 
 
-def read_claims(view: ReadView) -> list[Claim]:
-    """Return all holders in token order, followed by each lock's waiters in log order."""
-    holders = [decode_claim(key, record) for key, record in _scan_prefix(HOLDER_PREFIX, view)]
-    holders.sort(key=lambda claim: (claim.token, claim.key))
-    waiters = [decode_claim(key, record) for key, record in _scan_prefix(WAITER_PREFIX, view)]
-    return holders + waiters
+def read_claims(view: ReadView) -> Iterator[Claim]:
+    """Yield each lock's holders in token order, and then each lock's waiters in log order."""
+    all_holders = starmap(decode_claim, _scan_prefix(HOLDER_PREFIX, view))
+    for _, holders in groupby(all_holders, key=lambda claim: claim.lock.name):
+        yield from sorted(holders, key=lambda claim: (claim.token, claim.key))
+    yield from starmap(decode_claim, _scan_prefix(WAITER_PREFIX, view))
 
 
 def decode_claim(key: bytes, record: bytes) -> Claim:

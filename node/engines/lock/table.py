@@ -22,12 +22,13 @@ semaphore. An "actor" is the identity under which a claim takes part in deadlock
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import chain, islice
 
 from sortedcontainers import SortedList
 
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.pieces import Pieces, run_at_once
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.lock import records
 from tenfold.node.engines.lock.events import emit_attempt_event, emit_holder_changed
@@ -50,23 +51,48 @@ class LockTable:
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
+        self._preloaded: LockTable | None = None
 
     def load(self, view: ReadView) -> None:
-        """Rebuild the table from the stored records."""
-        self.leases = {lease.id: lease for lease in records.read_leases(view)}
-        self.locks = {lock.name: lock for lock in records.read_headers(view)}
+        """Rebuild the table from the stored records, unless `preload` has done that."""
+        if self._preloaded is None:
+            run_at_once(self._read_records(view))
+        else:
+            vars(self).update(vars(self._preloaded))  # This also resets `_preloaded`.
+
+    def preload(self, view: ReadView) -> Pieces[Callable[[], None]]:
+        """See `PreloadingMachine`. Decoding a full table takes about an election timeout."""
+        table = LockTable(self.limits)
+        yield from table._read_records(view)
+
+        def use() -> None:
+            self._preloaded = table
+
+        return use
+
+    def _read_records(self, view: ReadView) -> Pieces[None]:
+        self.leases: dict[int, Lease] = {}
+        for lease in records.read_leases(view):
+            self.leases[lease.id] = lease
+            yield
+        self.locks: dict[str, Lock] = {}
+        for lock in records.read_headers(view):
+            self.locks[lock.name] = lock
+            yield
         self.waiters: dict[ClaimKey, Claim] = {}
         self.waiters_by_actor: dict[str, dict[ClaimKey, Claim]] = {}
         for claim in records.read_claims(view):
             claim.lock = self.locks.setdefault(claim.lock.name, claim.lock)
             claim.lease = self.leases.setdefault(claim.lease.id, claim.lease)
             self._add_to_indexes(claim)
+            yield
         self.sorted_names = SortedList(self.locks)
         self.unsettled: dict[Lock, bool] = {}
         """The locks that `settle` must look at, each with whether its holders have changed."""
         self.delayed_locks = {name: lock for name, lock in self.locks.items() if lock.delay_until_ms}
         self.lingering_locks = {name: lock for name, lock in self.locks.items() if lock.is_free()}
         """Free locks that are kept only because their last token is ahead of the log."""
+        yield
         self.lease_deadlines = Deadlines(self.leases, lambda lease: lease.expires_ms)
         self.wait_deadlines = Deadlines(self.waiters, lambda claim: claim.until_ms)
         self.delay_deadlines = Deadlines(self.delayed_locks, lambda lock: lock.delay_until_ms)

@@ -9,12 +9,13 @@ memory only what `load` can rebuild from the view.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol, TypeAlias, runtime_checkable
 
 from google.protobuf.message import Message
 
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView, View
 from tenfold.proto.gen.entry_pb2 import Ran
 from tenfold.proto.gen.reset_pb2 import RestoredRows, ShardWipe
@@ -78,6 +79,14 @@ class StateMachine(Protocol):
 
     def check_invariants(self, view: ReadView) -> None:
         """Raise AssertionError if an invariant is broken. This reads everything and is meant for tests."""
+
+
+@runtime_checkable
+class PreloadingMachine(Protocol):
+    """A state machine whose `load` can take too long for a node that is serving other shards."""
+
+    def preload(self, view: ReadView) -> Pieces[Callable[[], None]]:
+        """Read a received snapshot, and change nothing. After a call of the result, the next `load` uses that work."""
 
 
 class RestorableMachine(StateMachine, Protocol):

@@ -1,10 +1,13 @@
 """Locks on a whole node: how requests share log entries, lease ownership, and failover."""
 
+from dataclasses import replace
+
 import pytest
 
 from tenfold.cluster.errors import Code
+from tenfold.node.engines.lock import records
 from tenfold.proto.gen import lock_pb2, node_pb2
-from tests.node.cluster_world import ClusterWorld, Context
+from tests.node.cluster_world import FAST, ClusterWorld, Context, first_replica
 
 pytestmark = pytest.mark.virtual_time
 
@@ -63,3 +66,29 @@ async def test_a_failover_does_not_restart_a_lease(world):
         await world.restart((await world.wait_for_leader()).config.node, keep=True)
     await world.call(acquire(world, "b", 2))
     assert (await holders_of(world, "a"))[0].remaining_ms < 35_000
+
+
+@pytest.mark.long
+async def test_a_received_snapshot_is_decoded_while_the_event_loop_runs(monkeypatch):
+    async with ClusterWorld(limits=replace(FAST, log_entries_kept_max=4)) as world:
+        leader = await world.wait_for_leader()
+        name = next(name for name in world.names if name != leader.config.node)
+        await world.crash(name)
+        await world.advance_time(3)
+        for lease in range(1, 31):
+            await world.call(acquire(world, f"lock {lease}", lease))
+        decode_claim = records.decode_claim
+        in_this_iteration, runs = [], []
+
+        def decode_slowly(key, record):
+            world.loop.spend(0.005)
+            world.loop.call_soon(in_this_iteration.clear)
+            in_this_iteration.append(key)
+            runs.append(len(in_this_iteration))
+            return decode_claim(key, record)
+
+        monkeypatch.setattr(records, "decode_claim", decode_slowly)
+        await world.start(name)
+        await world.until(lambda: world.nodes[name].snapshots.installer.installed, "the snapshot is installed")
+        assert len(runs) == 30 and max(runs) <= 2
+        first_replica(world.nodes[name]).applier.check_invariants()
