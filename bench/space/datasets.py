@@ -19,7 +19,8 @@ from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.client.kv.results import Delete, Put
-from tenfold.client.lock import Held, LockOptions
+from tenfold.client.lock.arguments import LockOptions
+from tenfold.client.lock.held import Held
 from tenfold.cluster.errors import TenfoldError
 
 DEADLINE_S = 120.0
