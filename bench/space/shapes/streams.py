@@ -34,7 +34,10 @@ async def _create_topic(trial: Trial, *, partitions: int = 1, compacted: bool = 
     """Create the trial's topic, and return its leader. All its partitions are in the one shard."""
     await trial.client.stream.create(trial.name, partitions=partitions, compacted=compacted)
     host, _, port = trial.cluster.env()["KAFKA_BOOTSTRAP_SERVERS"].split(",")[0].rpartition(":")
-    metadata = await _call(Broker(trial, host, int(port)), "METADATA", 8, topics=[{"name": trial.name}])
+    bootstrap = Broker(trial, host, int(port))
+    await _call(bootstrap, "API_VERSIONS", 0)  # This starts the protocol, during which a busy host may move leaders.
+    await trial.cluster.wait_for_preferred_leaders()
+    metadata = await _call(bootstrap, "METADATA", 8, topics=[{"name": trial.name}])
     (leader,) = (node for node in metadata.brokers if node.node_id == metadata.topics[0].partitions[0].leader_id)
     return Broker(trial, leader.host, leader.port)
 
