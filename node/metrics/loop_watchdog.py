@@ -8,7 +8,8 @@ A timer on the loop, the *pulse*, notices afterwards that it has run late. A thr
   hangs. A loop that computes, or waits for a core or for the GIL, is only busy.
 
 To learn what blocks the loop, the thread sends it a signal, like a sampling profiler. The handler runs on the loop's
-own thread, where it can safely read the stack. Requests therefore pay nothing for being named.
+own thread, where it can safely read the stack. Requests therefore pay nothing for being named. If the loop has
+hardly run, it has waited for the GIL, and the stall is named after the *worker*, the thread that has computed most.
 
 The thread never logs or imports, because it would then hang with the file system. It reports a frozen loop by taking a
 name that `tenfold status` looks for. It cannot run while a call into a C extension holds the GIL.
@@ -20,6 +21,7 @@ import asyncio
 import math
 import os
 import signal
+import sys
 import threading
 import time
 from collections import Counter, deque
@@ -29,6 +31,7 @@ from pathlib import Path
 from types import FrameType
 from typing import NamedTuple
 
+import psutil
 import structlog
 
 from tenfold.cluster.local.hanging_disk import BLOCKED_THREAD_NAME, HANGING_THREAD_NAME
@@ -63,24 +66,28 @@ class Activity(NamedTuple):
 
 
 UNKNOWN_ACTIVITY = Activity("node", "unknown", "")
+UNKNOWN_WORKER = Activity("node", "worker thread", "")
 
 
 class LoopWatchdog:
     """Watches the event loop of the main thread.
 
-    `identify` names the activity of a stack. The thread calls `waits_for_disk`, and calls `while_frozen` at each poll
-    once the loop has been frozen for `frozen_after_s`.
+    `identify` names the activity of the loop's stack, and `identify_worker` that of another thread's. The watchdog's
+    thread calls `waits_for_disk`, and `while_frozen` at each poll once the loop has been frozen for `frozen_after_s`.
     """
 
     def __init__(
         self,
         *,
         identify: Callable[[FrameType], Activity],
+        identify_worker: Callable[[FrameType], Activity],
         waits_for_disk: Callable[[], bool],
         frozen_after_s: float,
         while_frozen: Callable[[], None],
     ) -> None:
         self._identify = identify
+        self._identify_worker = identify_worker
+        self._thread_cpu_s: dict[int, float] = {}  # By native id, at the last search for a worker.
         self._waits_for_disk = waits_for_disk
         self._frozen_after_polls = math.ceil(frozen_after_s / POLL_S)
         self._while_frozen = while_frozen
@@ -117,6 +124,7 @@ class LoopWatchdog:
         """Measure the block that has delayed this pulse, and schedule the next."""
         pulse = self._pulse
         now = time.monotonic()
+        self._sample_worker(pulse)
         core_wait_s = self._read_core_wait_s()
         cpu_s = time.process_time() - pulse.cpu_s  # All threads count, since the loop may have waited for the GIL.
         # The polls miss the beginning and the end of a freeze, which a pause of the whole process has none of.
@@ -127,7 +135,11 @@ class LoopWatchdog:
         asyncio.get_running_loop().call_later(delay_s, self._on_pulse)
         self._recent_blocks.append((now, block_s))
         self._longest_block_s = max(self._longest_block_s, block_s)
-        if block_s >= STALL_S:
+        if block_s < STALL_S:
+            return
+        if pulse.has_waited_for_gil():
+            self._record_stall(block_s, [pulse.worker or UNKNOWN_WORKER])
+        else:
             self._record_stall(block_s, pulse.samples or [UNKNOWN_ACTIVITY])
 
     def _is_busy(self, now: float) -> bool:
@@ -152,6 +164,23 @@ class LoopWatchdog:
         if frame is not None and pulse.is_overdue():
             with suppress(Exception):  # It would be raised inside the interrupted code.
                 pulse.samples.append(self._identify(frame))
+                self._sample_worker(pulse)
+
+    def _sample_worker(self, pulse: _Pulse) -> None:
+        """Record the worker's activity, if one delays the pulse and has not finished yet."""
+        if pulse.worker is not None or not (pulse.is_overdue() and pulse.has_waited_for_gil()):
+            return
+        # The stacks come first, because reading the threads' times lets them continue.
+        activities = {ident: self._identify_worker(frame) for ident, frame in sys._current_frames().items()}
+        others = [thread for thread in threading.enumerate() if thread.ident != self._loop_thread]
+        before_s = self._thread_cpu_s
+        with suppress(OSError, psutil.Error):
+            self._thread_cpu_s = {task.id: task.user_time + task.system_time for task in psutil.Process().threads()}
+        used_s = {task: cpu_s - before_s.get(task, 0.0) for task, cpu_s in self._thread_cpu_s.items()}
+        worker = max(others, key=lambda thread: used_s.get(thread.native_id or 0, 0.0), default=None)
+        if worker is not None and worker.name != THREAD_NAME:
+            activity = activities.get(worker.ident or 0)
+            pulse.worker = None if activity == UNKNOWN_ACTIVITY else activity
 
     def _read_core_wait_s(self) -> float:
         """Return for how long the loop's thread has waited for a core in all."""
@@ -195,6 +224,8 @@ class _Pulse:
     def __init__(self, delay_s: float, core_wait_s: float) -> None:
         self.due_at = time.monotonic() + delay_s
         self.cpu_s = time.process_time()
+        self.loop_cpu_s = time.thread_time()
+        self.worker: Activity | None = None
         self.core_wait_s = core_wait_s
         self.samples: list[Activity] = []
         self.polled_cpu_s = 0.0
@@ -202,3 +233,9 @@ class _Pulse:
 
     def is_overdue(self) -> bool:
         return time.monotonic() - self.due_at >= POLL_S / 2
+
+    def has_waited_for_gil(self) -> bool:
+        """Return whether other threads have computed far more than the loop's, which must be the caller."""
+        own_s = time.thread_time() - self.loop_cpu_s
+        others_s = time.process_time() - self.cpu_s - own_s
+        return not self.frozen_polls and others_s > max(POLL_S, 2 * own_s)

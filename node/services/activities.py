@@ -24,28 +24,35 @@ from tenfold.proto.gen.node_pb2 import WatchRequest
 SERVICE_PACKAGES = ("tenfold.node.engines.", "tenfold.node.protocols.")
 SHARED_PACKAGES = ("database", "two_phase_commit", "endpoints", "http", "aws")
 """These work for several services."""
+REDIS_COMMANDS_PACKAGE = "tenfold.node.engines.cache.commands."
 COMMAND_NAME_BYTES_MAX = 32
 
 
 def identify_activity(innermost: FrameType) -> Activity:
     """Return the activity of a stack of the calling thread."""
-    frames = [frame for frame in _outwards(innermost) if _module(frame).startswith("tenfold.")]
+    activity = identify_by_code(innermost)
+    request = next(filter(None, map(_request_in, _own_frames(innermost))), None)
+    return activity if request is None else Activity(*request, activity.location)
+
+
+def identify_by_code(innermost: FrameType) -> Activity:
+    """Return the activity of a stack without reading its variables, which another thread may be changing."""
+    frames = list(_own_frames(innermost))
     if not frames:
         return UNKNOWN_ACTIVITY
     location = f"{_module(frames[0]).removeprefix('tenfold.')}:{frames[0].f_code.co_qualname}"
-    for frame in frames:
-        if request := _request_in(frame):
-            return Activity(*request, location)
     service = next(filter(None, map(_service_of, frames)), "")
     if not service:
         return Activity(UNKNOWN_ACTIVITY.service, frames[0].f_code.co_qualname, location)
-    entry = next(frame for frame in reversed(frames) if _service_of(frame) == service)
+    in_commands = [frame for frame in frames if _module(frame).startswith(REDIS_COMMANDS_PACKAGE)]
+    entry = next(frame for frame in reversed(in_commands or frames) if _service_of(frame) == service)
     return Activity(service, entry.f_code.co_qualname, location)
 
 
-def _outwards(frame: FrameType | None) -> Iterator[FrameType]:
+def _own_frames(frame: FrameType | None) -> Iterator[FrameType]:
     while frame is not None:
-        yield frame
+        if _module(frame).startswith("tenfold."):
+            yield frame
         frame = frame.f_back
 
 

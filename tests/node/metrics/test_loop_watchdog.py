@@ -13,6 +13,7 @@ from tenfold.node.metrics.loop_watchdog import Activity, LoopWatchdog
 frozen = threading.Event()
 watchdog = LoopWatchdog(
     identify=lambda frame: Activity("test", frame.f_code.co_name, ""),
+    identify_worker=lambda frame: Activity("worker", frame.f_code.co_name, ""),
     waits_for_disk=lambda: False,
     frozen_after_s=0.5,
     while_frozen=frozen.set,
@@ -22,6 +23,11 @@ def compute():
     until = time.thread_time() + 1
     while time.thread_time() < until:
         pass
+
+def hold_gil():
+    sum(range(80_000_000))
+    while watchdog.status().last_stall.operation == "compute":
+        time.sleep(0.05)
 
 async def status_after_pulse():
     await asyncio.sleep(0.3)  # Timers run in order.
@@ -37,6 +43,9 @@ async def main():
     status = await status_after_pulse()
     assert status.last_stall.operation == "compute" and not frozen.is_set(), "a busy loop is not frozen"
     assert 0.5e6 < status.counters["loop_block_us_max"] < 1.5e6
+
+    await asyncio.to_thread(hold_gil)
+    assert watchdog.status().last_stall.service == "worker" and not frozen.is_set(), "the loop is not to blame"
 
     assert frozen.wait(30) and describe_hang(os.getpid()) == LOOP_IS_BLOCKED
     assert (await status_after_pulse()).last_stall.operation == "wait"
