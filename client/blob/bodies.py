@@ -33,6 +33,8 @@ from tenfold.proto.gen.blob_pb2 import BlobBody, Key, KeyRequest
 
 INLINE_BYTES_MAX = 32 * 1024
 """A body of up to this size has no chunk files. It is committed through the Raft log with its object."""
+FILE_BYTES_MAX = CHUNK_BYTES
+"""No file is longer. The simulator shrinks only replicated chunks, so this must not shrink with them."""
 CHUNKS_IN_FLIGHT_MAX = 2
 """One chunk becomes durable while the next is written."""
 
@@ -269,9 +271,8 @@ class Bodies:
         """
         fragment = parse_fragment_name(name)
         offset = 0
-        # No file is longer than CHUNK_BYTES, so this reads to its end.
         download = ChunkDownload(
-            self.stores, [name], required=1, start=0, end=CHUNK_BYTES, excluded_nodes=self.stores.local
+            self.stores, [name], required=1, start=0, end=FILE_BYTES_MAX, excluded_nodes=self.stores.local
         )
         try:
             async for (block,) in download.blocks():
@@ -283,7 +284,7 @@ class Bodies:
                 raise
         code = ErasureCode(fragment.coding)
         others = [other for other in files_of_same_chunk(name) if other != name]
-        async for blocks in ChunkDownload(self.stores, others, code.data_fragments, offset, CHUNK_BYTES).blocks():
+        async for blocks in ChunkDownload(self.stores, others, code.data_fragments, offset, FILE_BYTES_MAX).blocks():
             yield code.reconstruct(fragment.number, blocks)
 
 

@@ -93,6 +93,11 @@ def test_a_run_ends_well_though_floors_are_raised_more_often_than_followers_hear
 
 
 @pytest.mark.long
+def test_coded_objects_survive_moves_and_damage():
+    run_passing_seed(2, 15.0, kinds=expand_groups(("all",)), workload="blob")
+
+
+@pytest.mark.long
 def test_a_follower_catches_up_though_an_append_is_larger_than_what_may_wait_for_a_peer():
     run_passing_seed(154, 12.0, kinds=GROUPS["all"], workload="queue")
 
