@@ -59,7 +59,10 @@ ADAPTERS = (
     "examples/",
     "tests/",
 )
-"""Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it."""
+"""Code that uses the real event loop, threads or processes. The simulator replaces it or does not run it.
+
+The cache is simulated all the same: it iterates over no result of `asyncio.wait`, and its threads are waited for.
+"""
 
 FILE_OPENERS = (
     ".ci/install.py",

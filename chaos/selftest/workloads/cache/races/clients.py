@@ -149,7 +149,7 @@ class _Lane:
             self.disconnect()
         uses_store = self._database.store and rng.random() < STORE_SHARE
         # A read finds each writer a working connection.
-        await run_together([self._first.call(CACHE_GET, key), self._read(STORE_GET if uses_store else CACHE_GET, key)])
+        await asyncio.gather(self._first.call(CACHE_GET, key), self._read(STORE_GET if uses_store else CACHE_GET, key))
         first = CACHE_DELETE if rng.random() < DELETE_SHARE else CACHE_PUT
         second = CACHE_PUT
         if uses_store:
