@@ -126,6 +126,7 @@ class Limits:
     apply_slice_ms: int = limit(2, 1, 2)
     scrub_bytes_per_s: int = limit(4 * MIB, 64 * KIB, 4 * MIB)  # read rate of the background checksum scan
     scrub_every_ms: int = limit(3_600_000, 2000, 3_600_000)  # interval between full scans
+    topic_compaction_ms: int = limit(5000, 500, 5000)  # interval between passes over the compacted topics
     # Scales the periods of the blob store's repair, garbage collection, scrub and lifecycle rules.
     blob_periods_percent: int = limit(100, 5, 100)
     # Free space that object data must leave for the log and the state, whose writes cannot be rejected.

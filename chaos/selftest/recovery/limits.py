@@ -21,7 +21,7 @@ STORAGE_RANGES = {
 }
 FEED_RANGES = {"feed_records_max": (3000, 5000), "feed_bytes_max": (768 * KIB, MIB)}
 """The feed must still span a failover, because the checks of locks and watches read it."""
-BACKGROUND_WORK = {"pulse_keys_max": 16}
+BACKGROUND_WORK = {"pulse_keys_max": 16, "topic_compaction_ms": 1000}
 """Expiry then takes several log entries. Every replica must stop at the same key."""
 BLOB_PERIODS = {"blob_periods_percent": 5}
 """Repair then runs four times a second, and the files of a deleted object are gone after about five seconds."""

@@ -65,8 +65,8 @@ RARELY_DRAWN = frozenset({"feed_bytes_max", "feed_records_max"})
 A short feed lets a partitioned watcher skip events, which weakens the check of watches.
 """
 RARELY_DRAWN_SHARE = 0.15
-NEVER_DRAWN = frozenset({"blob_periods_percent"})
-"""The simulated workloads shorten these periods themselves, and much further."""
+NEVER_DRAWN = frozenset({"blob_periods_percent", "topic_compaction_ms"})
+"""The simulated workloads shorten these periods themselves, or do not depend on them."""
 
 
 NO_RANGES: LimitRanges = MappingProxyType({})
