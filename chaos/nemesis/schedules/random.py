@@ -53,6 +53,8 @@ AIMED_TURN = 1
 """The kill after each staged one is aimed at a flush and a snapshot."""
 REPEATED_FAILOVERS_MAX = 6
 """On a busy host, a probe can miss its occasion in several failovers in a row."""
+REPEATING_S_MAX = 60.0
+"""A host on which the repeats take longer is too busy for them to succeed."""
 RESERVED_PAUSES = 2
 LAST_SHARD_DRAW = 0.999
 
@@ -246,8 +248,10 @@ class RandomSchedule:
         has_paused = Pause in self._kinds_run
         if self._probes is None or not (has_paused or self.has_killed):
             return
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + REPEATING_S_MAX * self._target.failover_unit_s
         for attempt in range(REPEATED_FAILOVERS_MAX):
-            if not await self._probes.have_missed(is_pause=has_paused):
+            if loop.time() > deadline or not await self._probes.have_missed(is_pause=has_paused):
                 return
             # Only a kill leaves unconfirmed writes on purpose. The last attempts are kept for probes that need a pause.
             may_kill = self.has_killed and attempt < REPEATED_FAILOVERS_MAX - RESERVED_PAUSES

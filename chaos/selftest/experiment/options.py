@@ -89,6 +89,11 @@ class Options(msgspec.Struct, frozen=True):
         return REDUCED_INTENSITY if self.rate is None or self.is_crowded else SELF_PACED_INTENSITY
 
     @property
+    def storage_scale(self) -> int:
+        """Many workloads store megabytes. In the smallest chunks, their snapshot would take a minute on a busy host."""
+        return 1 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX else len(self.workloads)
+
+    @property
     def workload_rate_per_s(self) -> float:
         """The operations per second of each workload."""
         return (self.rate or self.intensity * RATE_PER_S) / len(self.workloads)

@@ -99,7 +99,7 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
             if options.has_effect(Effect.LOSES_UNSYNCED_DATA) or not options.sync:
                 prepare_for_power_cuts(cluster.launcher, sync=options.sync)
             if options.small_limits:
-                use_small_limits(cluster.launcher, options.seed)
+                use_small_limits(cluster.launcher, options.seed, options.storage_scale)
             if options.bug:
                 _plant_bug(options.bug, cluster, stack)
             twin = create_twin(options)

@@ -31,20 +31,21 @@ LONG_LOG = {"log_entries_kept_max": (2000, 4000)}
 own recovery, so some nodes keep a log from which it can catch up."""
 
 
-def draw_node_limits(seed: int) -> list[dict[str, int]]:
-    """Return the limits that the nodes take in turn."""
+def draw_node_limits(seed: int, scale: int = 1) -> list[dict[str, int]]:
+    """Return the limits that the nodes take in turn. `scale` multiplies the sizes of `STORAGE_RANGES`."""
     rng = Random(f"{seed}/limits")
     feed = _draw(rng, FEED_RANGES)
     logs = rng.sample([SHORT_LOG, SHORT_LOG, LONG_LOG], 3)
-    return [feed | BACKGROUND_WORK | BLOB_PERIODS | _draw(rng, STORAGE_RANGES | log) for log in logs]
+    storage = {name: (scale * low, scale * high) for name, (low, high) in STORAGE_RANGES.items()}
+    return [feed | BACKGROUND_WORK | BLOB_PERIODS | _draw(rng, storage | log) for log in logs]
 
 
 def _draw(rng: Random, ranges: Mapping[str, tuple[int, int]]) -> dict[str, int]:
     return {name: rng.randint(low, high) for name, (low, high) in ranges.items()}
 
 
-def use_small_limits(launcher: Launcher, seed: int) -> None:
+def use_small_limits(launcher: Launcher, seed: int, scale: int = 1) -> None:
     """Make the nodes of a new cluster run with small limits. A later `tenfold up` ends that."""
     choose_settings = launcher.choose_settings
-    node_limits = draw_node_limits(seed)
+    node_limits = draw_node_limits(seed, scale)
     launcher.choose_settings = lambda stored: msgspec.structs.replace(choose_settings(stored), node_limits=node_limits)
