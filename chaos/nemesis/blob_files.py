@@ -175,7 +175,7 @@ class ChunkInspector:
 
     async def _files_of_version(self, bucket: str, version: Object) -> list[str]:
         """Return the chunk files of one version. A small body is stored inline and has none."""
-        if version.size <= INLINE_BYTES_MAX:
+        if (version.size or 0) <= INLINE_BYTES_MAX:  # A delete marker has no size.
             return []
         try:
             answer = await self._blob.run_query(BlobQuery.GET, bucket, key=version.key, version=version.version)
