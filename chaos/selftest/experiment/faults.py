@@ -110,9 +110,21 @@ class FaultPhase:
             await timeline.settle()
         if duration_s >= AIMED_RUN_S_MIN:
             await schedule.add_aimed_kill()
-        await schedule.repeat_missed_failovers()
-        if schedule.has_killed and self._has_idle_faults:
-            await inject_while_idle(self.workloads, schedule.add_plain_kill, self.recorder)
+        await self._finish_schedule(schedule)
+
+    async def _finish_schedule(self, schedule: RandomSchedule) -> None:
+        """Repeat the failovers that probes have missed, and kill a leader of idle services.
+
+        The workloads rest for the repeats too, because their load is what makes a probe late.
+        """
+
+        async def repeat_and_kill() -> bool:
+            await schedule.repeat_missed_failovers()
+            return await schedule.add_plain_kill()
+
+        wants_idle_kill = schedule.has_killed and self._has_idle_faults
+        if not (wants_idle_kill and await inject_while_idle(self.workloads, repeat_and_kill, self.recorder)):
+            await schedule.repeat_missed_failovers()
 
     @property
     def _has_idle_faults(self) -> bool:

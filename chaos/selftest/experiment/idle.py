@@ -18,8 +18,11 @@ DRAIN_TIMEOUT_S = 10.0
 
 async def inject_while_idle(
     workloads: Sequence[BaseWorkload], inject: Callable[[], Awaitable[bool]], recorder: Recorder
-) -> None:
-    """Make the workloads idle, and if any is, call `inject`. That returns after the recovery, or False for no fault."""
+) -> bool:
+    """Make the workloads idle, and call `inject`. If none becomes idle, return False instead.
+
+    `inject` waits for the recovery, and returns whether it has injected a fault.
+    """
     idle_names: list[str] = []
 
     async def drain(workload: BaseWorkload) -> None:
@@ -31,7 +34,7 @@ async def inject_while_idle(
     try:
         await run_together(map(drain, workloads))
         if not idle_names:
-            return
+            return False
         idle_ns = recorder.now_ns()
         await asyncio.sleep(QUIESCING_S)
         if await inject():
@@ -42,3 +45,4 @@ async def inject_while_idle(
         for workload in workloads:
             workload.quiet = False
     await asyncio.sleep(AFTERMATH_S)
+    return True

@@ -150,7 +150,7 @@ async def read_from_deposed_leader(trial: Trial) -> None:
     key = trial.new_name()
 
     async def read(connection: Connection) -> None:
-        with suppress(TenfoldError):  # An error is a refusal.
+        with suppress(TenfoldError, ConnectionError):  # An error is a refusal, and so is a node that hangs up.
             (value,) = await connection.execute(_command(f"GET {key}"))
             expect(value, b"new", f"while a deposed leader was cut off, the reply to GET {key}")
 
