@@ -7,8 +7,9 @@ sub-request. The sub-requests of all shards that a node leads go into one call, 
 Each group of commands carries a session ID and a sequence number, so that the shard applies it at most once however
 often it is resent. session.py has the sessions.
 
-A sub-request is retried until its deadline if its error is retriable or its attempt has timed out (retry.py). The retry
-leaves at once if the reply has named the leader, and otherwise after a backoff, which the queue's `Breaker` times.
+A sub-request is retried until its deadline if its attempt has timed out, or if cluster/errors.py lists its error as
+retriable, as it does NOT_LEADER and UNAVAILABLE (retry.py). The queue's `Breaker` times the retry: usually at once if
+the reply has named the leader, and otherwise after a backoff.
 
 gRPC's cost is per call, not per operation. So a request waits only while a call to its node is in flight, never for a
 timer, and everything queued in one iteration of the event loop is sent together.

@@ -2,7 +2,7 @@
 
 retry.py decides whether a request is retried at all. If so, the next call to its shard starts:
 
-- at once, if the reply has named a usable leader, up to REDIRECTS_MAX times in a row;
+- at once, if the reply has named a usable leader and the nodes are not congested, up to REDIRECTS_MAX times in a row;
 - otherwise after an exponential backoff with jitter, during which the breaker is *open*;
 - or as soon as a new shard map moves the shard, if the reply has blamed the old map.
 
@@ -77,9 +77,9 @@ class Breaker:
         """Remember whether the error that is being retried blames the shard map."""
         self._needs_new_map = TABLE[code].refresh is Refresh.MAP
 
-    def take_redirect(self) -> bool:
-        """Count a leader hint that is followed at once, or return False if too many have been."""
-        if self._redirects >= REDIRECTS_MAX:
+    def take_redirect(self, *, despite_congestion: bool = False) -> bool:
+        """Count a leader hint that is followed at once, or return False if a backoff has to come first."""
+        if self._redirects >= REDIRECTS_MAX or (self.is_congested and not despite_congestion):
             return False
         self._redirects += 1
         return True

@@ -310,7 +310,7 @@ class ShardQueue:
             self.stale_node = self._router.any_replica(self.shard, excluding=node)
             return False
         hint_is_usable = self._router.note_not_leader(self.shard, node, leader_hint)
-        return hint_is_usable and not self.breaker.is_congested and self.breaker.take_redirect()
+        return hint_is_usable and self.breaker.take_redirect()
 
     # -- Deadlines and shutdown ----------------------------------------------------------------------------------------
 
@@ -394,4 +394,4 @@ class HedgeQueue(ShardQueue):
         self._named_leader = leader_hint
         if leader_hint and leader_hint == self._usual.called_node:
             self._router.relays.suspect(leader_hint)
-        return leader_hint == self.target and self.breaker.take_redirect()
+        return leader_hint == self.target and self.breaker.take_redirect(despite_congestion=True)

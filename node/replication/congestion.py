@@ -1,4 +1,4 @@
-"""Decides when election timeouts stretch. No other module does.
+"""Decides when election timeouts stretch. The Raft core only applies its warnings.
 
 Raft takes silence for a failure. A node is *congested* if it knows another reason for which heartbeats may be late. An
 election would then add to the load, and so cause further elections. There are four such reasons:
@@ -12,6 +12,9 @@ election would then add to the load, and so cause further elections. There are f
 A warned follower waits about five election timeouts before it campaigns, and a leader before it steps down. A warning
 lasts for one election timeout, and changes no lease (see `RaftCore.note_congestion`). A replica is *awake* unless its
 shard is idle and has stopped its timers.
+
+The core drops a warning once the connection to the leader breaks. Without any warning, it does not count the ticks that
+its own process has missed (see `tick_election`).
 """
 
 from __future__ import annotations

@@ -55,7 +55,7 @@ class Options(msgspec.Struct, frozen=True):
     sync: bool = True
     """Whether the nodes sync their logs before they acknowledge a write."""
     small_limits: bool = False
-    """Whether a temporary cluster gets the limits of `recovery/limits.py`."""
+    """Whether a temporary cluster gets the limits of `recovery/limits.py`. Checks that must reach a limit need it."""
     aims_faults: bool = False
     """Whether some faults wait for a sync, a flush or a snapshot. That needs a temporary cluster."""
     compares_under_load: bool = False
