@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncIterator, Set
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
@@ -36,6 +36,7 @@ from tenfold.proto.gen.blob_pb2 import BlobQuery
 REPAIR_EVENT = "blob-repaired"
 """The name of the outcomes of repairs in the history. In a successful one, `repaired_files` counts them."""
 COLLECTION_EVENT = "blob-collected"
+"""A successful one either counts `removed_files`, or says that no object refers to garbage."""
 MOVE_EVENT = "blob-redundant"
 BODIES_PER_QUERY = 200
 POLL_S = 1.0
@@ -137,15 +138,18 @@ class ChunkInspector:
         Garbage stays garbage, so an object that refers to it in a later listing has not just been deleted.
         """
         names = set(await self.referenced_files())
-        garbage: set[str] = set()
-        with suppress(PermissionDenied):  # Only an administrator may ask.
+        try:
             garbage = await self.garbage_among(names)
+        except PermissionDenied:  # Only an administrator may ask.
+            return names
         owners = await self.referenced_files() if garbage else {}
         if doomed := garbage & owners.keys():
             note = (
                 f"{owners[min(doomed)]} refers to the data {body_of_file(min(doomed))}, which its shard calls garbage"
             )
             self._recorder.record_probe("fail", COLLECTION_EVENT, note=note)
+        else:
+            self._recorder.record_probe("ok", COLLECTION_EVENT)
         return names - garbage
 
     async def garbage_among(self, names: Set[str]) -> set[str]:

@@ -47,14 +47,18 @@ HOUSEKEEPING = (REPAIRED, COLLECTED, REDUNDANT)
 def with_housekeeping(check: CheckResult, history: History) -> CheckResult:
     """Return the result of a blob workload with the guarantees of housekeeping."""
     check = _with_repairs(check, history)
-    for guarantee, name, noun in (
-        (COLLECTED, COLLECTION_EVENT, "unreferenced file"),
-        (REDUNDANT, MOVE_EVENT, "misplaced file"),
-    ):
-        events = [event for event in history.probes if event.f == name]
-        files = sum(event.removed_files for event in events)
-        check = _with_row(check, guarantee, events, files, f"the nodes removed {format_count(files, noun)}")
-    return check
+    check = _with_collections(check, history)
+    moves = [event for event in history.probes if event.f == MOVE_EVENT]
+    files = sum(event.removed_files for event in moves)
+    return _with_row(check, REDUNDANT, moves, files, f"the nodes removed {format_count(files, 'misplaced file')}")
+
+
+def _with_collections(check: CheckResult, history: History) -> CheckResult:
+    events = [event for event in history.probes if event.f == COLLECTION_EVENT]
+    # A removal proves nothing until the objects have been checked after it.
+    checked_ns = max((event.time for event in events if not event.removed_files), default=0)
+    files = sum(event.removed_files for event in events if event.time < checked_ns)
+    return _with_row(check, COLLECTED, events, files, f"the nodes removed {format_count(files, 'unreferenced file')}")
 
 
 def _with_repairs(check: CheckResult, history: History) -> CheckResult:

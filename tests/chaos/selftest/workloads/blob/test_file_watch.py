@@ -71,5 +71,7 @@ async def test_referenced_garbage_is_reported_before_it_is_collected(world, monk
         monkeypatch.setattr(BodyReferences, "add_references", lambda *_: None)
     await world.blob.copy("b-1", "k", "b-1", "copy")
     await world.blob.delete("b-1", "k")
+    await world.blob.create("marked", versions=True)
+    await world.blob.delete("marked", "k")  # A delete marker has no size.
     await world.inspector.wait_until_intact()
-    assert world.events == ([] if counts_copies else [("fail", "blob-collected")])
+    assert world.events == [("ok" if counts_copies else "fail", "blob-collected")]
