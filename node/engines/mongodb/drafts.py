@@ -17,6 +17,7 @@ from __future__ import annotations
 import time
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.database.cluster_time import start_of_age_ms
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.mongodb import catalog, changes
 from tenfold.node.engines.mongodb.collection import Collection, Definition, decode_definition
@@ -32,6 +33,11 @@ ABANDONED_S = 600
 
 def _deadline_ms(duration_s: float) -> int:
     return int((time.time() + duration_s) * 1000)
+
+
+def _draft_expiry_ms(sql: Execute) -> int:
+    """Maintenance judges this by cluster time, which may be far ahead of this host's clock."""
+    return start_of_age_ms(sql, int(time.time() * 1000)) + ABANDONED_S * 1000
 
 
 def _require_ready(collection: Collection) -> None:
@@ -73,7 +79,7 @@ def begin(sql: Execute, target: str, op: MongoOp) -> None:
     elif existing is not None:
         _require_ready(existing)
         definition = existing.definition._replace(frozen_until_ms=0, uuid=b"")
-    Collection.create(sql, op.draft, definition._replace(draft_expiry_ms=_deadline_ms(ABANDONED_S)))
+    Collection.create(sql, op.draft, definition._replace(draft_expiry_ms=_draft_expiry_ms(sql)))
 
 
 def _may_replace(target: Collection, op: MongoOp) -> bool:
@@ -83,7 +89,7 @@ def _may_replace(target: Collection, op: MongoOp) -> bool:
 def renew(sql: Execute, name: str) -> None:
     """Note that a draft is still in use. Raises MongoError if it has been dropped."""
     draft = catalog.require_collection(sql, name)
-    draft.redefine(draft.definition._replace(draft_expiry_ms=_deadline_ms(ABANDONED_S)))
+    draft.redefine(draft.definition._replace(draft_expiry_ms=_draft_expiry_ms(sql)))
 
 
 def publish(sql: Execute, target: str, op: MongoOp, *, must_apply: bool) -> None:

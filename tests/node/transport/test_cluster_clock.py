@@ -1,6 +1,7 @@
 """One wrong clock, at either end of an age, deletes nothing. The clocks of a majority do."""
 
 import asyncio
+import time
 from types import SimpleNamespace
 
 import pytest
@@ -8,8 +9,11 @@ import pytest
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.blob.object_lock import DAY_MS
+from tenfold.node.engines.mongodb.replacing import Draft
+from tenfold.node.engines.mongodb.router import Router
 from tenfold.node.transport.cluster_clock import WITNESS_S, ClusterClock
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
+from tenfold.proto.gen.mongodb_pb2 import MongoOp
 from tests.node.cluster_world import ClusterWorld
 
 SKEW_MS = 2 * DAY_MS
@@ -99,3 +103,15 @@ async def test_a_leader_whose_clock_races_keeps_to_the_retention_period():
         assert await client.queue.receive("jobs") and world.leader(1) is leader
         await asyncio.sleep(11)
         assert await client.queue.receive("jobs") is None
+
+
+@pytest.mark.long
+@pytest.mark.virtual_time
+async def test_a_new_mongodb_draft_is_not_abandoned_because_its_host_is_behind_cluster_time():
+    async with ClusterWorld() as world, world.client() as client:
+        await asyncio.sleep(2)
+        host_lead_ms = int(time.time() * 1000) - world.processes["n1"].clock.wall_ms()
+        await set_skew(world, world.names, host_lead_ms + SKEW_MS)
+        router = Router(client.txn)
+        async with Draft(router, "shop.totals", None, drops_target=True).publishing():
+            await router.run("", MongoOp(kind=MongoOp.MAINTAIN), 1)
