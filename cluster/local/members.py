@@ -18,7 +18,7 @@ from tenfold.cluster.local.launcher import Launcher, poll_until
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import POLL_S, PlacementOperations
 from tenfold.cluster.ring.shard_map import first_map
-from tenfold.proto.gen import meta_pb2, node_pb2
+from tenfold.proto.gen import meta_pb2
 
 JOIN_TIMEOUT_S = 60.0
 LEADER_TIMEOUT_S = 10.0
@@ -107,13 +107,13 @@ class MemberOperations(PlacementOperations):
     async def _remove_from_map(self, node: str) -> None:
         """Remove `node` from the shard map. A node that has not joined yet is stopped, so that it cannot join later."""
         try:
-            await self._admin.call("Remove", node_pb2.RemoveRequest(node=node))
+            await self._remove_member(node)
         except TenfoldError as error:
             if error.code is not Code.INVALID_ARGUMENT or await self._is_member(node):
                 raise
             await self.launcher.stop([node])
             if await self._is_member(node):  # It joined just before it stopped.
-                await self._admin.call("Remove", node_pb2.RemoveRequest(node=node))
+                await self._remove_member(node)
 
     async def _is_member(self, node: str) -> bool:
         """Wait for the metadata leader, then return whether `node` is a member in the newest map."""

@@ -25,6 +25,7 @@ from tenfold.cluster.local.moves import (
     move_source,
 )
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.local.remaining_files import RemainingFiles
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.ring.shard_map import is_changing, shards_on, staying_replicas
 from tenfold.cluster.validation import require_in_range
@@ -84,10 +85,13 @@ class PlacementOperations:
         `begin` is called first with the planned moves. `progress` is called with the number finished, the total and
         a description. Raises Unavailable if the moves stall, and MAP_CHANGED if `keep` cancels the drain.
 
-        This waits for the blob data only while `node` responds, because only that node reports how much is left.
+        It also raises Unavailable if `node` does not answer and may have the only copy of an object.
         """
         self._check_node_name(node)
-        initial_count = len(shards_on(await self.shard_map(), node))
+        before = await self.shard_map()
+        initial_count = len(shards_on(before, node))
+        remaining_files = RemainingFiles(self._node_client, node)
+        await remaining_files.ask_node(before)  # It may fall silent while its replicas move.
         epoch = (await self._admin.call("Drain", node_pb2.DrainRequest(node=node))).epoch
         if begin is not None:
             status = await self.driver_status()
@@ -101,8 +105,7 @@ class PlacementOperations:
                 raise TenfoldError(Code.MAP_CHANGED, f"{node} stays in the cluster: its drain was cancelled")
             replicas_left = len(shards_on(shard_map, node))
             total = max(initial_count, replicas_left)  # The node may turn out to hold more than it did at first.
-            files = 0 if replicas_left else await self._count_remaining_files(shard_map, node)
-            obstacle = f"the files of {node} have not been copied to other nodes yet" if files else status.stuck
+            files, obstacle = (0, "") if replicas_left else await remaining_files.count(shard_map)
             activity = _describe_activity(status, shard_map)
             return _RemainingWork(
                 replicas=replicas_left,
@@ -110,23 +113,25 @@ class PlacementOperations:
                 total=total,
                 activity=activity,
                 is_idle=not status.moving,
-                obstacle=obstacle,
+                obstacle=obstacle if files else status.stuck,
                 files=files,
             )
 
         await self._wait_for_moves(poll, progress)
         return initial_count
 
-    async def _count_remaining_files(self, shard_map: meta_pb2.ShardMap, node: str) -> int:
-        """Count the files that must still be copied off `node`, or return 0 if it does not reply.
+    async def _remove_member(self, node: str) -> None:
+        """Remove `node` from the shard map. Raises MEMBER_BUSY if it has replicas, or reports files.
 
-        A protocol whose data other nodes still need, such as Postgres, counts as one file.
+        The metadata leader checks that too, but takes a node that is cut off or has a full disk for a dead one.
         """
-        address = next((member.address for member in shard_map.members if member.node == node), "")
-        status = await self._node_client.status(address) if address else None
-        if status is None or status.node != node:
-            return 0
-        return status.files + len(status.behind)  # `behind` lists the protocols that have not caught up.
+        shard_map = await self.shard_map()
+        if not shards_on(shard_map, node):
+            status = await RemainingFiles(self._node_client, node).ask_node(shard_map)
+            if status is not None and status.files:
+                message = f"{status.files} files of {node} are still moving to other nodes; try again later"
+                raise TenfoldError(Code.MEMBER_BUSY, message)
+        await self._admin.call("Remove", node_pb2.RemoveRequest(node=node))
 
     async def keep(self, node: str) -> bool:
         """Cancel the drain of `node` and return whether it was draining.

@@ -365,7 +365,7 @@ class RemoteCluster(ClusterHandle):
             return
         self._check_node_name(node)
         address = self.addresses[node]
-        await self._admin.call("Remove", node_pb2.RemoveRequest(node=node))
+        await self._remove_member(node)
         with suppress(TenfoldError):
             if self.undo_actions.pop(node, None) is Action.RESUME:  # A paused node cannot stop.
                 host, _ = split_address(address)

@@ -21,7 +21,7 @@ from tenfold.client.blob import Blob
 from tenfold.client.blob.bodies import INLINE_BYTES_MAX
 from tenfold.client.blob.locations import files_of_body
 from tenfold.client.core.tasks import ClientClock
-from tenfold.cluster.formats.chunks import parse_fragment_name
+from tenfold.cluster.formats.chunks import parse_fragment_name, unreadable_without
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.node.engines.background import DUTY_CYCLE_MAX, local_sql, log_and_skip_errors
 from tenfold.node.engines.blob.chunk_service import NAMES_PER_SLICE, ChunkService
@@ -134,8 +134,9 @@ class Auditor:
             return ""
         lacking = sorted({node for name in target for node in target[name] if node not in layout[name]})
         if redundancy.nodes < 0:
-            silent = ", ".join(sorted(survey.silent))
-            return f"unreadable without {silent}" if silent else "too few intact files are left to restore the data"
+            if survey.silent:
+                return unreadable_without(survey.silent)
+            return "too few intact files are left to restore the data"
         for node in lacking:
             if node in survey.silent:
                 return f"{node} does not answer"

@@ -61,6 +61,8 @@ class FakeChannel(Channel):
     async def call(self, service, method, request, *, timeout_s):
         if method == "DriverStatus":
             return node_pb2.DriverStatusReply(epoch=self._launcher.map.epoch)
+        if method == "Status":
+            return node_pb2.StatusReply()
         assert method == "Remove"
         members = self._launcher.map.members
         if request.node not in {member.node for member in members}:

@@ -1,12 +1,14 @@
 """The placement driver and the admin RPCs on complete nodes."""
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.chunks import unreadable_without
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import PlacementOperations
@@ -114,6 +116,57 @@ async def test_cancelling_a_stuck_drain_fails_its_waiter():
         await world.until(lambda: world.state("n4") == UP, "it is back")
         replica_count = world.replica_count("n1")
         assert replica_count and await members.drain("n1") == replica_count and not world.replica_count("n1")
+
+
+def operations_of(world):
+    operations = PlacementOperations(
+        NodeClient(world.dial(world.process("admin"))), lambda: [node.address for node in world.nodes.values()]
+    )
+    operations._check_node_name = lambda node: None
+    return operations
+
+
+def report(world, node, **fields):
+    world.nodes[node].reports.status["blobs"] = lambda: node_pb2.StatusReply(**fields)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("replicas", "audit", "refusal"),
+    [
+        (1, "", "may have their only copies"),
+        (3, unreadable_without(["n4"]), "objects are unreadable without it"),
+        (3, "n4 does not answer", None),
+    ],
+)
+async def test_a_drain_does_not_take_silence_for_moved_files(replicas, audit, refusal, monkeypatch):
+    monkeypatch.setattr("tenfold.cluster.local.placement.STUCK_S", 3)
+    monkeypatch.setattr("tenfold.cluster.local.remaining_files.AUDITED_AFTER_S", 2)
+    async with DrivenWorld(nodes=4) as world:
+        await world.fill(1)
+        operations = operations_of(world)
+        await operations.set_replicas(replicas)
+        report(world, "n4", files=5)
+        drained = asyncio.create_task(operations.drain("n4"))
+        await world.until(lambda: world.state("n4") == LEAVING and not world.replica_count("n4"), "only files are left")
+        await world.crash("n4")
+        await asyncio.sleep(1)  # The audit lags.
+        report(world, "n1", degraded_objects={audit: 2} if audit else {})
+        with refused(Code.UNAVAILABLE, refusal) if refusal else nullcontext():
+            await drained
+        await operations._remove_member("n4")
+
+
+@pytest.mark.long
+async def test_a_node_with_files_is_not_removed_while_only_its_peers_miss_it(monkeypatch):
+    async with DrivenWorld(nodes=4) as world:
+        await world.fill(1)
+        operations = operations_of(world)
+        await operations.drain("n4")
+        report(world, "n4", files=5)
+        monkeypatch.setattr(type(world.nodes["n1"].driver), "_is_reachable", lambda _, node: node != "n4")
+        with refused(Code.MEMBER_BUSY, "5 files of n4"):
+            await operations._remove_member("n4")
 
 
 async def test_the_replication_factor_changes_and_the_data_stays():
