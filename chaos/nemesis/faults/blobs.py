@@ -35,6 +35,7 @@ class ChunkDamage(FaultRounds):
     evidence = "rot-chunks"
     first_sign = "make-whole"
     repeats_idle = True
+    is_slow_under_load = True
 
     async def run(self, duration_s: float, rounds: int = 0) -> None:
         """Wait until every node has enough files to corrupt, for at most half of the time, then run the rounds.

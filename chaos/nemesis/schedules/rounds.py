@@ -48,6 +48,8 @@ class FaultRounds:
     """Its share of a run's duration, relative to that of all scheduled faults together."""
     repeats_idle = False
     """Whether one more round follows while the workloads are idle."""
+    is_slow_under_load = False
+    """Whether many workloads should rest for all its rounds, because they would starve its checks."""
     probes: FailoverObserver | None = None
     """The probes for which a subclass may stage its faults."""
     ambush: RoundAmbush | None = None

@@ -81,9 +81,14 @@ class FaultPhase:
             rounds.ambush = ambush
             effects = step_named(rounds.evidence).effects
             await run_together(workload.before_rounds(effects) for workload in self.workloads)
+            plain_rounds = partial(_run_plain_rounds, rounds, options.rounds or 1)
+            # Without a schedule before them, the workloads would rest before they have stored anything.
+            runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and has_schedule
+            if runs_only_idle and await inject_while_idle(self.workloads, plain_rounds, self.recorder):
+                continue
             await rounds.run(rounds.weight * phase_s, options.rounds)
             if rounds.repeats_idle and self._has_idle_faults and not options.rounds:
-                await inject_while_idle(self.workloads, partial(_run_plain_round, rounds), self.recorder)
+                await inject_while_idle(self.workloads, plain_rounds, self.recorder)
         if self.clocks is not None:
             await self.clocks.reset()
 
@@ -138,7 +143,7 @@ class FaultPhase:
         return Ambush(self.nemesis, self.cluster, options.seed, self.monitor.record_hit, may_partition=may_partition)
 
 
-async def _run_plain_round(rounds: FaultRounds) -> bool:
+async def _run_plain_rounds(rounds: FaultRounds, count: int) -> bool:
     rounds.ambush = None  # An idle node reaches no flush or sync.
-    await rounds.run(0.0, rounds=1)
+    await rounds.run(0.0, count)
     return True

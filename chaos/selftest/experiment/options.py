@@ -78,20 +78,24 @@ class Options(msgspec.Struct, frozen=True):
         return any(has_effect(name, effects) for name in self.all_faults)
 
     @property
+    def has_many_workloads(self) -> bool:
+        return len(self.workloads) > FULL_RATE_WORKLOADS_MAX
+
+    @property
     def is_crowded(self) -> bool:
         return len(self.workloads) >= CROWDED_WORKLOADS_MIN
 
     @property
     def intensity(self) -> float:
         """The share of its usual rate at which a workload runs, unless `rate` sets its pace."""
-        if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX:
+        if not self.has_many_workloads:
             return 1.0
         return REDUCED_INTENSITY if self.rate is None or self.is_crowded else SELF_PACED_INTENSITY
 
     @property
     def storage_scale(self) -> int:
         """Many workloads store megabytes. In the smallest chunks, their snapshot would take a minute on a busy host."""
-        return 1 if len(self.workloads) <= FULL_RATE_WORKLOADS_MAX else len(self.workloads)
+        return len(self.workloads) if self.has_many_workloads else 1
 
     @property
     def workload_rate_per_s(self) -> float:
