@@ -27,6 +27,8 @@ FEATURE_MEMCACHED = "memcached items"
 """Announced in the same way. A node without it can neither serve memcached items nor take them over as leader."""
 FEATURE_TRACKING = "redis client tracking"
 """Announced in the same way. A node without it does not report the keys that change."""
+FEATURE_HANDOVER_PARTS = "redis handover of all types in parts"
+"""Announced in the same way. A node without it cannot join the parts of a stream or of a hash with expiring fields."""
 
 
 class RedisMachine:

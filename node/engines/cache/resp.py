@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine, Iterable
+from itertools import islice
 from types import MappingProxyType
 from typing import Any
 
@@ -15,6 +16,7 @@ from hiredis import Reader, pack_command
 
 from tenfold.node.engines.cache.errors import RedisError, printable
 from tenfold.node.engines.cache.set_order import in_order
+from tenfold.node.replication.slices import TimeSlices
 
 Result = Any
 """What a command returns and `decode` yields: bytes, a number, None, or any nesting of collections of these.
@@ -141,20 +143,22 @@ def is_long(value: object) -> bool:
     return isinstance(value, list | set | dict) and len(value) > SLICE_ELEMENTS
 
 
-def encode_in_slices(value: Result, proto: int) -> Coroutine[object, None, bytes]:
-    """Return a coroutine that encodes a long collection, and yields to the event loop between slices.
+def encode_in_slices(value: Result, proto: int, slices: TimeSlices) -> Coroutine[object, None, bytes]:
+    """Return a coroutine that encodes a long collection in the node's time slices.
 
     The collection is copied at once. It may be a stored container, which can change before the coroutine starts.
     """
     kind = type(value)
-    copy = list(value.items() if isinstance(value, dict) else in_order(value))
+    remaining = (
+        zip(list(value), list(value.values()), strict=True) if isinstance(value, dict) else iter(list(in_order(value)))
+    )
 
     async def encode_copy() -> bytes:
-        """Encode the copied collection one slice at a time, yielding to the event loop after each."""
         parts = []
-        for start in range(0, len(copy), SLICE_ELEMENTS):
-            parts.append(encode(kind(copy[start : start + SLICE_ELEMENTS]), proto))
-            await asyncio.sleep(0)
+        while elements := list(islice(remaining, SLICE_ELEMENTS)):
+            await slices.turn()
+            parts.append(encode(kind(elements), proto))
+            await asyncio.sleep(0)  # Short commands need not wait for the end of the time slice.
         return concatenate(parts)
 
     return encode_copy()

@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Protocol
 
-from tenfold.node.engines.cache.commands.glob import compile_glob
+from tenfold.node.engines.cache.commands.glob import GlobSet
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, encode
 
@@ -44,6 +44,7 @@ class Channels:
         """By kind, and then by channel or pattern. The innermost dicts are ordered sets."""
         self.subscriptions: dict[Subscriber, dict[Subscription, None]] = {}
         """Each subscriber's subscriptions, as an ordered set. A subscriber without any has no entry."""
+        self._patterns = GlobSet()
         self._shard_channel_counts: Counter[Subscriber] = Counter()
         self._subscribed_at: dict[Subscriber, float] = {}
 
@@ -65,6 +66,8 @@ class Channels:
         """Add a subscription to a channel or pattern, unless it exists."""
         if kind == SHARD_CHANNEL and (kind, name) not in self.subscriptions_of(subscriber):
             self._shard_channel_counts[subscriber] += 1
+        if kind == PATTERN:
+            self._patterns.add(name)
         self._subscribers[kind].setdefault(name, {})[subscriber] = None
         self.subscriptions.setdefault(subscriber, {})[kind, name] = None
         self._subscribed_at.setdefault(subscriber, self._monotonic())
@@ -79,6 +82,8 @@ class Channels:
         del self._subscribers[kind][name][subscriber]
         if not self._subscribers[kind][name]:
             del self._subscribers[kind][name]
+            if kind == PATTERN:
+                self._patterns.remove(name)
         if not self.subscriptions[subscriber]:
             del self.subscriptions[subscriber]
             del self._subscribed_at[subscriber]
@@ -113,9 +118,8 @@ class Channels:
         The words are `message`, or `pmessage` and the pattern. A client appears once for each matching subscription.
         """
         receivers = [(subscriber, [b"message"]) for subscriber in self._subscribers[CHANNEL].get(channel, ())]
-        for glob, subscribers in self._subscribers[PATTERN].items():
-            if compile_glob(glob).match(channel):
-                receivers += [(subscriber, [b"pmessage", glob]) for subscriber in subscribers]
+        for glob in self._patterns.matching(channel):
+            receivers += [(subscriber, [b"pmessage", glob]) for subscriber in self._subscribers[PATTERN][glob]]
         return receivers
 
     async def on_publish(self, context: Context, channel: bytes, message: bytes) -> bytes:

@@ -11,6 +11,7 @@ invalidation for a value that is still current, but never keeps one that is not:
 
 from __future__ import annotations
 
+from bisect import bisect_left, bisect_right
 from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
@@ -100,9 +101,10 @@ class Tracker:
         skipped_author = own_session if self.skips_own_writes else None
         if self.mode is Mode.BROADCAST:
             changed = sorted(key for key, author in authors.items() if author != skipped_author)
-            by_prefix = ([key for key in changed if key.startswith(prefix)] for prefix in self.prefixes)
-            return list(filter(None, by_prefix))
-        return [[self._forget(key)] for key in authors if key in self._keys and authors[key] != skipped_author]
+            return [keys for prefix in self.prefixes if (keys := _with_prefix(changed, prefix))]
+        fewer, more = (authors, self._keys) if len(authors) <= len(self._keys) else (self._keys, authors)
+        concerned = [key for key in fewer if key in more and authors[key] != skipped_author]
+        return [[self._forget(key)] for key in concerned]
 
     def _forget(self, key: bytes) -> bytes:
         del self._keys[key]
@@ -112,6 +114,11 @@ class Tracker:
     def forget_all(self) -> None:
         self._keys.clear()
         self._bytes = 0
+
+
+def _with_prefix(sorted_keys: list[bytes], prefix: bytes) -> list[bytes]:
+    end = bisect_right(sorted_keys, prefix, key=lambda key: key[: len(prefix)])
+    return sorted_keys[bisect_left(sorted_keys, prefix) : end]
 
 
 def _read_keys(args: list[bytes]) -> list[bytes]:

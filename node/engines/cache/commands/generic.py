@@ -23,7 +23,7 @@ from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.sizes import estimate_bytes
 from tenfold.node.engines.cache.memory.stream import Stream
-from tenfold.node.engines.cache.memory.values import TYPE_NAMES, SortedSet, Value, elements, pack, unpack
+from tenfold.node.engines.cache.memory.values import SortedSet, Value, elements, pack, unpack
 from tenfold.node.engines.cache.resp import OK
 
 SECOND_MS = 1000
@@ -50,7 +50,7 @@ def delete(space: Keyspace, first: bytes, *more: bytes) -> int:
     """Delete keys and return how many existed. Syntax: `DEL key...`."""
     deleted = 0
     for key in (first, *more):
-        if space.find(key) is not None:
+        if space.type_of(key) is not None:
             space.drop(key)
             deleted += 1
     return deleted
@@ -59,7 +59,7 @@ def delete(space: Keyspace, first: bytes, *more: bytes) -> int:
 @command("EXISTS", keys=ALL_KEYS)
 def exists(space: Keyspace, first: bytes, *more: bytes) -> int:
     """Return how many of the keys exist. Syntax: `EXISTS key...`."""
-    return sum(space.find(key) is not None for key in (first, *more))
+    return sum(space.type_of(key) is not None for key in (first, *more))
 
 
 @command("UNLINK", keys=ALL_KEYS, write=True)
@@ -90,8 +90,7 @@ def store(space: Keyspace, key: bytes, value: Value) -> int:
 @command("TYPE")
 def type_name(space: Keyspace, key: bytes) -> str:
     """Return the type of a key's value, or `none`. Syntax: `TYPE key`."""
-    value = space.find(key)
-    return "none" if value is None else TYPE_NAMES[type(value)]
+    return space.type_of(key) or "none"
 
 
 def expiry_time(amount: int, unit_ms: int, base_ms: int, name: str) -> int:

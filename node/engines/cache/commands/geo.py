@@ -6,7 +6,6 @@ arguments that must be present. `slow=True` lets a command run on a thread if it
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice, takewhile
@@ -249,10 +248,10 @@ class Search:
         if self.members is None:
             return
         assert self.centre is not None and self.shape is not None
-        entries = self.members.order  # The sorted list of (score, member) pairs.
+        entries = self.members.order  # The sorted (score, member) pairs.
         for score_range in geohash.covering_ranges(self.centre, self.shape.enclosing_box()):
             # The empty member sorts before all others with the same score.
-            start, stop = (bisect_left(entries, (bound, b"")) for bound in (score_range.start, score_range.stop))
+            start, stop = (entries.count_below((bound, b"")) for bound in (score_range.start, score_range.stop))
             for score, member in entries[start:stop]:
                 position = geohash.decode(score)
                 if self.shape.contains(self.centre, position):

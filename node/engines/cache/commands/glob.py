@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from functools import lru_cache
 
 STAR = ord("*")
@@ -46,6 +47,47 @@ def compile_glob(glob: bytes) -> re.Pattern[bytes]:
     middle = b"".join(b"(?>.*?%b)" % segment for segment in rest[:-1])
     last = b".*" + rest[-1] if rest else b""
     return re.compile(first + middle + last + rb"\Z", re.DOTALL)
+
+
+class GlobSet:
+    """Patterns, indexed by their literal prefixes, so that a name is tested only against those that it may match."""
+
+    def __init__(self) -> None:
+        self._by_prefix: dict[bytes, dict[bytes, re.Pattern[bytes] | None]] = {}
+        """A pattern is compiled when it is first needed."""
+        self._prefix_lengths: Counter[int] = Counter()
+
+    def add(self, glob: bytes) -> None:
+        prefix = _literal_prefix(glob)
+        if prefix not in self._by_prefix:
+            self._by_prefix[prefix] = {}
+            self._prefix_lengths[len(prefix)] += 1
+        self._by_prefix[prefix].setdefault(glob)
+
+    def remove(self, glob: bytes) -> None:
+        """Remove a pattern that is present."""
+        prefix = _literal_prefix(glob)
+        del self._by_prefix[prefix][glob]
+        if not self._by_prefix[prefix]:
+            del self._by_prefix[prefix]
+            self._prefix_lengths -= Counter([len(prefix)])
+
+    def matching(self, name: bytes) -> list[bytes]:
+        """Return the patterns that match a name."""
+        globs = []
+        for length in self._prefix_lengths:
+            candidates = self._by_prefix.get(name[:length], {}) if length <= len(name) else {}
+            for glob, expression in candidates.items():
+                if expression is None:
+                    expression = candidates[glob] = compile_glob(glob)
+                if expression.match(name):
+                    globs.append(glob)
+        return globs
+
+
+def _literal_prefix(glob: bytes) -> bytes:
+    """Return what precedes a pattern's first special character."""
+    return re.split(rb"[*?\[\\]", glob, maxsplit=1)[0]
 
 
 def _character_class(glob: bytes, position: int) -> tuple[bytes, int]:

@@ -71,7 +71,7 @@ def _expire(space: Keyspace, name: str, key: bytes, words: Sequence[bytes], unit
             replies.append(DELETED)
         else:
             if not isinstance(fields, ExpiringHash):
-                fields = ExpiringHash(fields.items())
+                fields = ExpiringHash.from_plain(fields)
                 space.replace_value(key, fields)
             fields.set_expiry(field, expiry_ms)
             space.members_changed(key, [field])

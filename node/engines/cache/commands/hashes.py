@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from tenfold.node.engines.cache.commands import long_double
-from tenfold.node.engines.cache.commands.arguments import add_integers, integer, scan_cursor, scan_options
+from tenfold.node.engines.cache.commands.arguments import add_integers, integer, scan_cursor
+from tenfold.node.engines.cache.commands.member_scan import scan_members
 from tenfold.node.engines.cache.commands.sampling import parse_sample, random_member, sample
 from tenfold.node.engines.cache.commands.spec import command
 from tenfold.node.engines.cache.errors import error, wrong_arity
@@ -151,25 +152,17 @@ def hlen(space: Keyspace, key: bytes) -> int:
 def hrandfield(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[bytes] | Pairs | None:
     """Return random fields; a negative count allows repeats. Syntax: `HRANDFIELD key [count [WITHVALUES]]`."""
     if not words:
-        return random_member(space.memory.random, _hash_or_empty(space, key))
+        return random_member(space, key, _hash_or_empty(space, key))
     count, with_values = parse_sample(words, b"WITHVALUES")
     fields = _hash_or_empty(space, key)
-    chosen = sample(space.memory.random, fields, count)
+    chosen = sample(space, key, fields, count)
     return Pairs((field, fields[field]) for field in chosen) if with_values else chosen
 
 
-@command("HSCAN", slow=True)
+@command("HSCAN")
 def hscan(space: Keyspace, key: bytes, cursor: bytes, *words: bytes) -> tuple[bytes, list[bytes]]:
-    """List matching fields with their values. Syntax: `HSCAN key cursor [MATCH pattern] [COUNT count]`.
-
-    This returns everything in one page, as Redis does for a small value.
-    """
-    scan_cursor(cursor)  # Only validates the cursor, since there is never a second page.
+    """List matching fields with their values. Syntax: `HSCAN key cursor [MATCH pattern] [COUNT count]`."""
+    position = scan_cursor(cursor)
     fields = _hash_or_empty(space, key)
-    # As in Redis, the options are not validated if the key is missing.
-    options = scan_options(words if fields else ())
-    page: list[bytes] = []
-    for field, value in fields.items():
-        if options.matches(field):
-            page += (field, value)
-    return b"0", page
+    next_cursor, page = scan_members(space, key, fields, position, words)
+    return next_cursor, [word for field in page for word in (field, fields[field])]

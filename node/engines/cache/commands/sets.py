@@ -6,14 +6,14 @@
 from __future__ import annotations
 
 from tenfold.node.engines.cache import set_order
-from tenfold.node.engines.cache.commands.arguments import Options, at_least, non_negative, scan_cursor, scan_options
+from tenfold.node.engines.cache.commands.arguments import Options, at_least, non_negative, scan_cursor
 from tenfold.node.engines.cache.commands.generic import store
+from tenfold.node.engines.cache.commands.member_scan import scan_members
 from tenfold.node.engines.cache.commands.sampling import parse_sample, random_member, sample
 from tenfold.node.engines.cache.commands.spec import ALL_KEYS, TWO_KEYS, CountedKeys, command
 from tenfold.node.engines.cache.errors import error, syntax_error
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.resp import SLICE_ELEMENTS
-from tenfold.node.engines.cache.set_order import in_order
 
 
 def _members(space: Keyspace, key: bytes) -> set[bytes]:
@@ -81,9 +81,9 @@ def spop(space: Keyspace, key: bytes, *words: bytes) -> bytes | set[bytes] | Non
     count = non_negative(words[0]) if words else 1
     members = _members(space, key)
     if len(members) <= SLICE_ELEMENTS or set_order.IS_REPEATABLE:
-        removed = set(sample(space.memory.random, members, count))
+        removed = set(sample(space, key, members, count))
     else:
-        # `sample` would copy a large set on every call. `pop` takes members in hash order, which is random enough.
+        # `sample` would need an index of a large set. `pop` takes members in hash order, which is random enough.
         removed = {members.pop() for _ in range(min(count, len(members)))}
     _remove(space, key, members, removed)  # After `pop` they are already gone, and this only reports the change.
     if words:
@@ -97,9 +97,9 @@ def srandmember(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[byte
     if len(words) > 1:
         raise syntax_error()
     if not words:
-        return random_member(space.memory.random, _members(space, key))
+        return random_member(space, key, _members(space, key))
     count, _ = parse_sample(words)
-    return sample(space.memory.random, _members(space, key), count)
+    return sample(space, key, _members(space, key), count)
 
 
 @command("SMOVE", keys=TWO_KEYS, write=True)
@@ -170,14 +170,8 @@ def sintercard(space: Keyspace, numkeys: bytes, first: bytes, *more: bytes) -> i
     return min(size, limit) if limit else size
 
 
-@command("SSCAN", slow=True)
+@command("SSCAN")
 def sscan(space: Keyspace, key: bytes, cursor: bytes, *words: bytes) -> tuple[bytes, list[bytes]]:
-    """List matching members. Syntax: `SSCAN key cursor [MATCH pattern] [COUNT count]`.
-
-    This returns everything in one page, as Redis does for a small value.
-    """
-    scan_cursor(cursor)  # Only validates the cursor.
-    members = _members(space, key)
-    # As in Redis, the options are not validated if the key is missing.
-    options = scan_options(words if members else ())
-    return b"0", [member for member in in_order(members) if options.matches(member)]
+    """List matching members. Syntax: `SSCAN key cursor [MATCH pattern] [COUNT count]`."""
+    position = scan_cursor(cursor)
+    return scan_members(space, key, _members(space, key), position, words)

@@ -6,15 +6,15 @@ its range before it looks up its key. The parsers raise RedisError for an invali
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Callable
 
 from tenfold.node.engines.cache.commands.arguments import index_range, integer, strtod
 from tenfold.node.engines.cache.errors import error
+from tenfold.node.engines.cache.memory.sorted_chunks import SortedChunks
 
 Entry = tuple[float, bytes]
 """A score and a member. A sorted set keeps its entries in this order: by score, then by member."""
-Selector = Callable[[list[Entry]], slice]
+Selector = Callable[[SortedChunks[Entry]], slice]
 """Takes a sorted set's entries in ascending order, and returns the slice of them that is within a range."""
 EntryTest = Callable[[Entry], bool]
 
@@ -26,10 +26,9 @@ def _between(reaches_range: EntryTest, is_past_range: EntryTest) -> Selector:
     `is_past_range` is true. Each test must be false up to some entry, and true from there on.
     """
 
-    def select(entries: list[Entry]) -> slice:
-        # False sorts before True, so a search for True finds the first entry that passes a test.
-        start = bisect_left(entries, True, key=reaches_range)
-        return slice(start, max(start, bisect_left(entries, True, key=is_past_range)))
+    def select(entries: SortedChunks[Entry]) -> slice:
+        start = entries.first_position(reaches_range)
+        return slice(start, max(start, entries.first_position(is_past_range)))
 
     return select
 
@@ -88,7 +87,7 @@ def parse_rank_range(start: bytes, stop: bytes, *, reverse: bool = False) -> Sel
     first = integer(start)
     last = integer(stop)
 
-    def select(entries: list[Entry]) -> slice:
+    def select(entries: SortedChunks[Entry]) -> slice:
         span = index_range(len(entries), first, last)
         return slice(len(entries) - span.stop, len(entries) - span.start) if reverse else span
 

@@ -1,7 +1,7 @@
 """The Redis commands on sorted sets, except unions, intersections and differences (see `sorted_set_algebra.py`).
 
-A `SortedSet` maps members to scores. Its list `order` holds the same data as entries, which are (score, member) pairs,
-in ascending order. A `Selector` is a parsed range: it takes that list and returns the slice that is within the range.
+A `SortedSet` maps members to scores. Its `order` holds the same data as entries, which are (score, member) pairs,
+in ascending order. A `Selector` is a parsed range: it takes `order` and returns the slice that is within the range.
 
 The function of a blocking command never waits: it returns a null reply, and its caller waits and tries again. See
 `spec.py`.
@@ -9,7 +9,6 @@ The function of a blocking command never waits: it returns a null reply, and its
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -24,11 +23,11 @@ from tenfold.node.engines.cache.commands.arguments import (
     multi_pop,
     non_negative,
     scan_cursor,
-    scan_options,
     timeout_seconds,
 )
 from tenfold.node.engines.cache.commands.generic import store
 from tenfold.node.engines.cache.commands.lists import KEYS_BEFORE_TIMEOUT, first_argument_timeout, last_argument_timeout
+from tenfold.node.engines.cache.commands.member_scan import scan_members
 from tenfold.node.engines.cache.commands.sampling import parse_sample, random_member, sample
 from tenfold.node.engines.cache.commands.sorted_set_ranges import (
     Entry,
@@ -151,7 +150,7 @@ def _run_rank(space: Keyspace, key: bytes, member: bytes, words: Sequence[bytes]
     members = _sorted_set(space, key)
     if member not in members:
         return NULL_ARRAY if with_score else None
-    rank = bisect_left(members.order, (members[member], member))
+    rank = members.order.count_below((members[member], member))
     if name == "ZREVRANK":
         rank = len(members) - 1 - rank
     return (rank, members[member]) if with_score else rank
@@ -459,25 +458,17 @@ def bzmpop(space: Keyspace, timeout: bytes, numkeys: bytes, first: bytes, second
 def zrandmember(space: Keyspace, key: bytes, *words: bytes) -> bytes | list[bytes] | Pairs | None:
     """Return random members; a negative count allows repeats. Syntax: `ZRANDMEMBER key [count [WITHSCORES]]`."""
     if not words:
-        return random_member(space.memory.random, _sorted_set(space, key))
+        return random_member(space, key, _sorted_set(space, key))
     count, with_scores = parse_sample(words, b"WITHSCORES")
     members = _sorted_set(space, key)
-    chosen = sample(space.memory.random, members, count)
+    chosen = sample(space, key, members, count)
     return Pairs((member, members[member]) for member in chosen) if with_scores else chosen
 
 
-@command("ZSCAN", slow=True)
+@command("ZSCAN")
 def zscan(space: Keyspace, key: bytes, cursor: bytes, *words: bytes) -> tuple[bytes, list[bytes]]:
-    """List matching members with their scores. Syntax: `ZSCAN key cursor [MATCH pattern] [COUNT count]`.
-
-    This returns everything in one page, as Redis does for a small value.
-    """
-    scan_cursor(cursor)  # Only validates the cursor.
-    order = _sorted_set(space, key).order
-    # As in Redis, the options are not validated if the key is missing.
-    options = scan_options(words if order else ())
-    page: list[bytes] = []
-    for score, member in order:
-        if options.matches(member):
-            page += (member, format_score(score))
-    return b"0", page
+    """List matching members with their scores. Syntax: `ZSCAN key cursor [MATCH pattern] [COUNT count]`."""
+    position = scan_cursor(cursor)
+    members = _sorted_set(space, key)
+    next_cursor, page = scan_members(space, key, members, position, words)
+    return next_cursor, [word for member in page for word in (member, format_score(members[member]))]

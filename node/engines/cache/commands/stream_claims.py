@@ -6,7 +6,6 @@ a consumer group together with its stream and keyspace. Its methods change the g
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -162,7 +161,7 @@ def xautoclaim(
     limit = _parse_autoclaim_options(claim, words)
     opened = open_group(space, key, group)
     attempts = limit * ATTEMPTS_PER_CLAIM
-    first_position = bisect_left(opened.group.pending_ids, low)
+    first_position = opened.group.pending_ids.count_below(low)
     # One extra candidate is fetched but not examined. Its id tells the client where to continue.
     candidates = opened.group.pending_ids[first_position : first_position + attempts + 1]
     claimed: list[bytes | Entry] = []

@@ -39,7 +39,6 @@ from tenfold.node.engines.cache.memory.stream import (
     PendingEntry,
     Stream,
     StreamId,
-    positions_between,
 )
 from tenfold.node.engines.cache.resp import NULL_ARRAY, OK, NullArray, PairMap
 
@@ -242,7 +241,7 @@ def _delete_consumer(opened: OpenGroup, name: bytes) -> int:
     group = opened.group
     if group.consumers.pop(name, None) is None:
         return 0
-    pending_ids = list(group.pending_ids_by_consumer.get(name, ()))
+    pending_ids = list(group.pending_ids_of(name))
     for entry_id in reversed(pending_ids):  # Removing from the end of the sorted id lists is cheapest.
         opened.acknowledge(entry_id)
     opened.space.groups_changed(opened.key, [GroupPart(group.name, consumer=name)])
@@ -279,7 +278,7 @@ def _deliver_again(
     An entry that was deleted from the stream has no fields, and is not counted.
     """
     space, _, stream, group = opened
-    ids = ids_after(group.pending_ids_by_consumer.get(request.consumer, []), after, request.limit)
+    ids = ids_after(group.pending_ids_of(request.consumer), after, request.limit)
     for entry_id in ids:
         if entry_id in stream:
             opened.assign(entry_id, request.consumer, space.clock(), group.pending[entry_id].deliveries + 1)
@@ -385,13 +384,13 @@ def xpending(space: Keyspace, key: bytes, name: bytes, *words: bytes) -> list[ob
     group = open_group(space, key, name).group
     if query is None:
         return _summarize_pending(group)
-    ids = group.pending_ids if query.consumer is None else group.pending_ids_by_consumer.get(query.consumer, [])
+    ids = group.pending_ids if query.consumer is None else group.pending_ids_of(query.consumer)
     now_ms = space.clock()
     listed: list[object] = []
-    for index in positions_between(ids, query.low, query.high):
-        if len(listed) == query.limit:
+    for entry_id in ids.items_from(query.low):
+        if len(listed) == query.limit or entry_id > query.high:
             break
-        entry = group.pending[ids[index]]
+        entry = group.pending[entry_id]
         idle_ms = max(0, now_ms - entry.delivered_ms)
         if idle_ms >= query.min_idle_ms:
             listed.append([format_id(entry.entry_id), entry.consumer, idle_ms, entry.deliveries])

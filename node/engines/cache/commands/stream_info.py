@@ -119,7 +119,7 @@ def _describe_consumers(group: Group, now_ms: int) -> list[Description]:
     return [
         {
             b"name": name,
-            b"pending": len(group.pending_ids_by_consumer.get(name, ())),
+            b"pending": len(group.pending_ids_of(name)),
             b"idle": max(0, now_ms - consumer.seen_ms),
         }
         for name, consumer in sorted(group.consumers.items())
@@ -151,7 +151,7 @@ def _describe_group_fully(stream: Stream, group: Group, limit: int | None) -> De
 
 def _describe_consumer_fully(group: Group, consumer: Consumer, limit: int | None) -> Description:
     """Describe a consumer with up to `limit` of its pending entries. `pel-count` is not limited."""
-    ids = group.pending_ids_by_consumer.get(consumer.name, [])
+    ids = group.pending_ids_of(consumer.name)
     pending = [group.pending[entry_id] for entry_id in ids[:limit]]
     return {
         b"name": consumer.name,

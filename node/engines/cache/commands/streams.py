@@ -9,7 +9,6 @@ In a command's docstring, "Lacks" introduces what only Redis supports. `spec.py`
 from __future__ import annotations
 
 import re
-from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 from math import inf
@@ -21,6 +20,7 @@ from tenfold.node.engines.cache.errors import RedisError, error, syntax_error, w
 from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
 from tenfold.node.engines.cache.memory.events import EventClass
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.sorted_chunks import SortedChunks
 from tenfold.node.engines.cache.memory.stream import FIRST_ID, Stream, StreamId, positions_between
 from tenfold.node.engines.cache.resp import NULL_ARRAY, OK, NullArray, PairMap
 
@@ -55,9 +55,9 @@ def format_id(entry_id: StreamId) -> bytes:
     return b"%d-%d" % entry_id
 
 
-def ids_after(ids: list[StreamId], position: StreamId, limit: int | None) -> list[StreamId]:
-    """Return up to `limit` ids of an ascending list that are greater than `position`. None means no limit."""
-    start = bisect_right(ids, position)
+def ids_after(ids: SortedChunks[StreamId], position: StreamId, limit: int | None) -> list[StreamId]:
+    """Return up to `limit` ids that are greater than `position`. None means no limit."""
+    start = ids.count_up_to(position)
     return ids[start:] if limit is None else ids[start : start + limit]
 
 
@@ -143,7 +143,7 @@ class Trim:
         if self.max_length is not None:
             count = max(0, len(stream) - self.max_length)
         else:  # MINID deletes the entries with a lower id.
-            count = bisect_left(stream.ids, self.min_id or FIRST_ID)
+            count = stream.ids.count_below(self.min_id or FIRST_ID)
         if self.limit:  # LIMIT 0 means no limit.
             count = min(count, self.limit)
         return _report_removal(space, key, stream.delete_oldest(count), b"xtrim")
@@ -312,9 +312,11 @@ def _entries_in_range(
 ) -> list[Entry]:
     """Return up to `limit` entries from `low` to `high`, inclusive, newest first if `reverse` is true."""
     positions = positions_between(stream.ids, low, high)
+    if limit is not None:
+        positions = positions[max(0, len(positions) - limit) :] if reverse else positions[:limit]
+    ids = stream.ids[positions.start : positions.stop]
     if reverse:
-        positions = positions[::-1]
-    ids = map(stream.ids.__getitem__, positions[:limit])
+        ids.reverse()
     return [(format_id(entry_id), stream[entry_id]) for entry_id in ids]
 
 

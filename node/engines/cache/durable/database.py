@@ -89,6 +89,7 @@ class Database:
             table.tokens,
             table.require_upgraded_nodes,
             table.changes,
+            table.slices,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters
@@ -382,7 +383,11 @@ class Database:
         while waiters.ready_keys:  # Serving a client, as with BLMOVE, can make further keys ready.
             key = next(iter(waiters.ready_keys))
             del waiters.ready_keys[key]
+            drained_groups: set[bytes] = set()
             for waiter in waiters.waiting_for(key):
+                if waiter.group in drained_groups:
+                    continue
+                await self._table.slices.turn()
                 value = space.find(key)
                 if value is None:  # Nothing is left for the remaining waiters.
                     break
@@ -393,6 +398,8 @@ class Database:
                     response = self._try_blocking_command(waiter)
                     if response is not None:
                         waiters.finish(waiter, Outcome(response, space.open_batch))
+                    elif waiter.group is not None:
+                        drained_groups.add(waiter.group)
         self._executor.session = session
 
     # Commit
@@ -425,11 +432,11 @@ class Database:
         async with self._exclusive:
             self._commit_wanted.clear()
             executor.begin_request()
-            executor.delete_expired()
+            await executor.delete_expired()
             batch = space.open_batch
             space.committing = batch
             space.open_batch = Batch()
-            encoder = Encoder(space)
+            encoder = Encoder(space, self._table.slices)
             await encoder.encode(batch)
             self.receipts.move_changes_to(encoder.atomic)
             expiries = [ms for ms in (executor.next_expiry_ms, encoder.earliest_expiry_ms) if ms is not None]

@@ -32,9 +32,13 @@ from tenfold.node.engines.cache.errors import RedisError, syntax_error
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
 from tenfold.node.engines.cache.memory.scratch import copy_back, snapshot_if_large
 from tenfold.node.engines.cache.resp import OK, SLICE_ELEMENTS, Result, encode, encode_in_slices, is_long
+from tenfold.node.replication.slices import TimeSlices
 
 WATCHED_MAX = 20_000
 """The most keys that are watched at once. With more, the key that was watched longest ago counts as changed."""
+KEYS_PER_TURN = 100
+TYPE_ONLY_COMMANDS = frozenset(("DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE"))
+"""These look their keys up with `type_of`."""
 YIELD_INTERVAL_S = 0.005
 """Execution yields to the event loop this often, so that a long request does not hold up Raft."""
 
@@ -57,7 +61,9 @@ class Executor:
         tokens: Iterator[int],
         require_upgraded_nodes: Callable[[str, str], None],
         changes: ChangeFeed,
+        slices: TimeSlices,
     ) -> None:
+        self._slices = slices
         self._changes = changes
         self.session = UNKNOWN_AUTHOR
         """The session whose commands are running."""
@@ -124,10 +130,10 @@ class Executor:
         else:
             self.space.exists(key)  # Unlike `find`, this does not load the value.
 
-    def delete_expired(self) -> None:
+    async def delete_expired(self) -> None:
         """Delete a limited number of the keys on disk that have expired, and update `next_expiry_ms`."""
         if self.next_expiry_ms is not None and self.next_expiry_ms <= self.space.now_ms:
-            self.next_expiry_ms = delete_expired(self.space, self.next_expiry_ms)
+            self.next_expiry_ms = await delete_expired(self.space, self.next_expiry_ms, self._slices)
 
     async def publish(self, channel: bytes, message: bytes) -> int:
         """Queue a message to be published after the commit, and return the current number of its subscribers."""
@@ -150,7 +156,7 @@ class Executor:
                 value = await self._run_on_keys(command, args)
         except RedisError as failure:
             return encode(failure, proto)
-        return await encode_in_slices(value, proto) if is_long(value) else encode(value, proto)
+        return await encode_in_slices(value, proto, self._slices) if is_long(value) else encode(value, proto)
 
     def try_plain_set(self, key: bytes, value: bytes) -> bool:
         """Run a SET without options in a fraction of the time of `call`. Returns whether it did so.
@@ -175,11 +181,14 @@ class Executor:
 
     async def preload(self, command: Command, args: list[bytes]) -> None:
         """Bring a command's keys into memory, and yield to the event loop while reading large ones."""
-        for key in command.keys(args):
-            if key in self.space.data:
-                self.space.note_use(key)  # This delays the eviction of a large container.
-            else:
-                await self.space.preload(key)
+        space = self.space
+        for position, key in enumerate(command.keys(args), 1):
+            if position % KEYS_PER_TURN == 0:
+                await self._slices.turn()
+            if type(space.data.get(key)) is not bytes:
+                space.note_use(key)  # This delays the eviction of a large container.
+                only_type = command.name in TYPE_ONLY_COMMANDS and not space.notifier.enabled
+                await space.preload(key, self._slices, only_type=only_type)
 
     def run(self, command: Command, args: list[bytes], function: Callable[..., Result] | None = None) -> Result:
         """Run a command without yielding, and return its result. An error reply is raised as RedisError.
@@ -288,6 +297,7 @@ class Executor:
         for key, _, tags in listed:
             is_selected = (name in tags) if is_by_tag else key.startswith(name)
             if is_selected:
+                await self._slices.turn()
                 dropped += await self._run_on_keys(delete, [b"DEL", key])
         # The Python client's `Cache.load` watches a key while it computes the value, and that value is now stale. Such
         # a key has no tags yet, so dropping by tag must break every watch.

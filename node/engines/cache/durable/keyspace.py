@@ -13,14 +13,15 @@ FLUSHDB deletes them at once by starting a new generation. `layout.py` describes
 from __future__ import annotations
 
 import asyncio
-from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
-from itertools import chain, count
+from functools import partial
+from itertools import count
 
 from msgspec import msgpack
 
 from tenfold.cluster.limits import MIB
+from tenfold.cluster.pieces import Pieces, run_at_once
 from tenfold.cluster.ports import ReadView
 from tenfold.node.engines.cache.durable.layout import (
     FORMAT,
@@ -34,30 +35,26 @@ from tenfold.node.engines.cache.durable.layout import (
     scan_records,
 )
 from tenfold.node.engines.cache.errors import error
+from tenfold.node.engines.cache.memory.assembly import assemble
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
 from tenfold.node.engines.cache.memory.sizes import STRING_KEY_OVERHEAD_BYTES
-from tenfold.node.engines.cache.memory.stream import GroupPart, Stream, stream_from_rows
+from tenfold.node.engines.cache.memory.stream import GroupPart, Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.memory.values import (
     ElementId,
     Value,
-    from_elements,
     unpack,
 )
-from tenfold.node.engines.cache.resp import SLICE_ELEMENTS, Result
+from tenfold.node.engines.cache.resp import Result
+from tenfold.node.replication.slices import TimeSlices
 
-SLICE_BYTES = 4 * MIB
-"""Loading a value yields to the event loop after this many bytes."""
 LARGE_ELEMENTS = 10_000
 LARGE_RETENTION_S = 30.0
 """A container with more than LARGE_ELEMENTS is slow to load, so it stays in memory this long after its last use."""
 ID_COUNTER_BITS = 8 * ID_BYTES // 2
 """The lower half of an id is a counter. The upper half is a log index that only this leader has."""
-
-Row = tuple[bytes, bytes]
-"""The name of a row within its value (see `layout.row_name`), and its data."""
 
 
 class Batch:
@@ -187,11 +184,11 @@ class DurableKeyspace(Keyspace):
         """Hold keyspace notifications back until the open batch is committed."""
         self.open_batch.notifications += messages
 
-    def members_changed(self, key: bytes, members: Iterable[ElementId]) -> None:
+    def members_changed(self, key: bytes, members: Collection[ElementId]) -> None:
         """Add the key to the open batch, and record which of its elements' rows must be written."""
         if isinstance(stored := self.stored.get(key), StoredContainer):
             stored.changes.members_changed(members)
-        self.mark_modified(key, replaced=False)
+        super().members_changed(key, members)
 
     def list_changed(self, key: bytes, *, left: int = 0, right: int = 0, indexes: Collection[int] = ()) -> None:
         """Add the key to the open batch, and record which rows of the list must be written.
@@ -245,10 +242,8 @@ class DurableKeyspace(Keyspace):
 
     def _empty_memory(self) -> None:
         """Remove all keys from memory without reporting changes."""
-        self.close()
-        self.size_estimates.clear()
+        self.unload_all()
         self.stored.clear()
-        self.pool.spaces[self] = None  # `close` has unregistered this keyspace, but it stays in use.
 
     # Reading
 
@@ -283,21 +278,29 @@ class DurableKeyspace(Keyspace):
         Returns its value, or None if the key does not exist or has expired. An expired key is deleted.
         """
         head = self._head_to_load(key)
-        return None if head is None else self._install(head, list(chain.from_iterable(self._row_slices(head))))
+        return None if head is None else run_at_once(self._read_value(head))
 
-    async def preload(self, key: bytes) -> None:
-        """Read a key into memory unless it is there already, and yield to the event loop while reading a large one."""
+    def type_of(self, key: bytes) -> str | None:
+        """Return the name of a key's type, or None if it does not exist. A large value stays on disk if possible."""
         head = None if key in self.data else self._head_to_load(key)
-        if head is None:
-            return
-        rows: list[Row] = []
-        for rows_slice in self._row_slices(head):
-            if rows:
-                await asyncio.sleep(0)
-            rows += rows_slice
-        # A value with many rows is assembled in a thread. `_install` assembles any other.
-        value = await asyncio.to_thread(_assemble, head, rows) if len(rows) > SLICE_ELEMENTS else None
-        self._install(head, rows, value)
+        if head is None or not self._may_stay_on_disk(head):
+            return super().type_of(key)
+        self.pool.misses += 1
+        return head.type_name
+
+    def _may_stay_on_disk(self, head: Head) -> bool:
+        """Return whether a value is large and certainly exists, which a hash with expired fields may not."""
+        return bool(head.rows_id) and (head.field_expiry_ms is None or head.field_expiry_ms > self.now_ms)
+
+    async def preload(self, key: bytes, slices: TimeSlices, *, only_type: bool = False) -> None:
+        """Do the long work of `find`, or of `type_of`, in time slices: load a key, and delete its expired fields."""
+        head = None if key in self.data else self._head_to_load(key)
+        if head is not None and not head.rows_id:
+            self._install(head, unpack(head.inline))
+        elif head is not None and not (only_type and self._may_stay_on_disk(head)):
+            await slices.run(self._read_value(head))
+        if self.has_expired_fields(key):
+            await slices.run(self.expire_fields(key))
 
     def _is_uncommitted(self, key: bytes) -> bool:
         """Return whether a change of the key is in the open batch or in the one that is being committed."""
@@ -313,40 +316,24 @@ class DurableKeyspace(Keyspace):
             return None
         return head
 
-    def _row_slices(self, head: Head) -> Iterator[list[Row]]:
-        """Yield the rows of a value in slices. Each starts a new scan, so the caller may wait in between."""
-        if not head.rows_id:  # The value is in the head.
-            return
-        prefix = self.names.rows(self.meta.generation, head.rows_id)
-        start = b""
-        while True:
-            rows = []
-            size = 0
-            is_full = False
-            for name, data in scan_records(self.view, prefix, start):
-                rows.append((name, data))
-                size += len(data)
-                is_full = len(rows) >= SLICE_ELEMENTS or size >= SLICE_BYTES
-                if is_full:
-                    break
-            yield rows
-            if not is_full:
-                return
-            last_name, _ = rows[-1]
-            start = last_name + b"\0"  # The lowest name after it.
+    def _read_value(self, head: Head) -> Pieces[Value]:
+        """Read a value into memory, and return it."""
+        if not head.rows_id:
+            return self._install(head, unpack(head.inline))
+        scan = partial(scan_records, self.view, self.names.rows(self.meta.generation, head.rows_id))
+        value, positions = yield from assemble(head.type_name, scan)
+        return self._install(head, value, positions.start)
 
-    def _install(self, head: Head, rows: list[Row], value: Value | None = None) -> Value:
-        """Put a value that was read from the shard's state into memory. Without `value`, assemble it from `rows`."""
+    def _install(self, head: Head, value: Value, first_position: int = 0) -> Value:
+        """Put a value that was read from the shard's state into memory. `first_position` names a list's first row."""
         key = head.key
-        value = _assemble(head, rows) if value is None else value
+        if isinstance(value, Stream):
+            value.last_id = head.last_stream_id or value.last_id
+            value.counters = head.stream_counters or value.counters
         if isinstance(value, bytes):
             if head.rows_id:
                 self.stored[key] = StoredString(head.rows_id, value)
         elif head.rows_id:
-            first_position = 0
-            if isinstance(value, deque):  # The rows of a list are named by their positions.
-                first_name, _ = rows[0]
-                first_position = int.from_bytes(first_name)
             self.stored[key] = StoredContainer(
                 head.rows_id, ElementChanges(value, first_position), self.memory.monotonic()
             )
@@ -377,20 +364,3 @@ class DurableKeyspace(Keyspace):
         self.stored.pop(key, None)
         self.unload(key)
         return True
-
-
-def _assemble(head: Head, rows: list[Row]) -> Value:
-    """Build a value from its head and its rows."""
-    value: Value
-    if not head.rows_id:
-        value = unpack(head.inline)
-    elif head.type_name == "string":
-        value = b"".join([chunk for _, chunk in rows])
-    elif head.type_name == "stream":
-        value = stream_from_rows(msgpack.decode(data) for _, data in rows)
-    else:
-        value = from_elements(head.type_name, (msgpack.decode(data) for _, data in rows))
-    if isinstance(value, Stream):
-        value.last_id = head.last_stream_id or value.last_id
-        value.counters = head.stream_counters or value.counters
-    return value

@@ -11,7 +11,6 @@ Records that nothing refers to are marked as garbage and deleted later. `layout.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 
 from msgspec import msgpack
@@ -36,6 +35,7 @@ from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.sizes import payload_bytes
 from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.values import MAGIC, TYPE_NAMES, Container, pack
+from tenfold.node.replication.slices import TimeSlices
 
 CHUNK_BYTES = 64 * KIB
 """A longer string is stored in rows of this size."""
@@ -45,7 +45,7 @@ INLINE_ELEMENTS = 128
 INLINE_BYTES = 4 * KIB
 """A container with more elements or bytes has a row for each element."""
 RECORDS_PER_TURN = 1000
-"""Encoding yields to the event loop after this many records."""
+"""Encoding waits for a time slice after this many records."""
 EXPIRED_PER_ROUND = 1000
 """The most expired keys that are deleted in one batch."""
 TIME_BYTES = 8
@@ -55,7 +55,8 @@ TIME_BYTES = 8
 class Encoder:
     """Collects the writes of one batch, as `Journal.commit` takes them."""
 
-    def __init__(self, space: DurableKeyspace) -> None:
+    def __init__(self, space: DurableKeyspace, slices: TimeSlices) -> None:
+        self._slices = slices
         self._space = space
         self._names = space.names
         self._generation = space.meta.generation
@@ -83,7 +84,7 @@ class Encoder:
             for _ in self._encode_key(key):  # Each iteration encodes one record.
                 records += 1
                 if records % RECORDS_PER_TURN == 0:
-                    await asyncio.sleep(0)
+                    await self._slices.turn()
         if batch.keys or batch.flushed_generations:
             self.atomic[self._names.meta] = msgpack.encode(self._space.meta)
 
@@ -102,7 +103,7 @@ class Encoder:
                 self.atomic[name] = WHOLE + msgpack.encode(Head(key, "string", value))
                 finished_keys.add(key)
                 if len(finished_keys) % RECORDS_PER_TURN == 0:
-                    await asyncio.sleep(0)
+                    await self._slices.turn()
         space.meta.keys += len(finished_keys)
         return finished_keys
 
@@ -256,20 +257,31 @@ def _changed_chunks(old: bytes, new: bytes) -> list[int] | None:
     return changed
 
 
-def delete_expired(space: DurableKeyspace, since_ms: int) -> int | None:
+async def delete_expired(space: DurableKeyspace, since_ms: int, slices: TimeSlices) -> int | None:
     """Delete up to EXPIRED_PER_ROUND stored keys that have expired since `since_ms`.
 
     The deletions happen in memory, and the next batch commits them.
 
     Returns the earliest expiry time on disk that it has not handled, or None if there is none.
     """
+    due, next_expiry_ms = _find_expired(space, since_ms)
+    for key_digest in due:
+        await slices.turn()
+        head = space.read_head(key_digest)
+        assert head is not None, "every entry of the expiry index has its head"
+        await space.preload(head.key, slices)
+        space.find(head.key)  # This deletes the key, unless its time has changed.
+    return next_expiry_ms
+
+
+def _find_expired(space: DurableKeyspace, since_ms: int) -> tuple[list[bytes], int | None]:
+    """Return the digests of one round's keys, and the next expiry time after theirs."""
     prefix = space.names.expiries(space.meta.generation)
-    for handled, (name, _) in enumerate(space.view.scan(prefix + since_ms.to_bytes(TIME_BYTES), end_of(prefix))):
+    due: list[bytes] = []
+    for name, _ in space.view.scan(prefix + since_ms.to_bytes(TIME_BYTES), end_of(prefix)):
         time_and_digest = name[len(prefix) :]
         expires_ms = int.from_bytes(time_and_digest[:TIME_BYTES])
-        if expires_ms > space.now_ms or handled == EXPIRED_PER_ROUND:
-            return expires_ms
-        head = space.read_head(time_and_digest[TIME_BYTES:])
-        assert head is not None, "every entry of the expiry index has its head"
-        space.find(head.key)  # This deletes the key or its expired fields, unless their time has changed.
-    return None
+        if expires_ms > space.now_ms or len(due) == EXPIRED_PER_ROUND:
+            return due, expires_ms
+        due.append(time_and_digest[TIME_BYTES:])
+    return due, None

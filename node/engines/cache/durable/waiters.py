@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from tenfold.node.engines.cache.commands.spec import Blocking, Command
+from tenfold.node.engines.cache.commands.streams import parse_read
 from tenfold.node.engines.cache.durable.keyspace import Batch
 from tenfold.node.engines.cache.durable.messages import Request, Response
 
@@ -37,6 +38,8 @@ class Waiter:
     is_disconnected: Callable[[], bool]
     """Returns whether its client, or that client's node, has disconnected."""
     outcome: asyncio.Future[Outcome] = field(default_factory=lambda: asyncio.get_running_loop().create_future())
+    group: bytes | None = None
+    """The consumer group of a queued XREADGROUP. If one of its readers finds nothing in a stream, so do the others."""
 
     @property
     def args(self) -> list[bytes]:
@@ -62,6 +65,8 @@ class Waiters:
         """Queue a waiter, and dismiss it after its request's `wait_ms`. It replaces an earlier one of its session."""
         self.dismiss_session(waiter.request.session)
         self._by_session[waiter.request.session] = waiter
+        if waiter.command.name == "XREADGROUP":
+            waiter.group = parse_read(waiter.args).group
         for key in waiter.keys:
             insort(self._by_key.setdefault(key, []), waiter, key=lambda queued: queued.request.waiting_since_ns)
         timer = asyncio.get_running_loop().call_later(waiter.request.wait_ms / 1000, self.dismiss, waiter)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from heapq import heappop, heappush
+from heapq import heapify, heappop, heappush
 from typing import Any
 
 
@@ -15,6 +15,17 @@ class ExpiringHash(dict[bytes, bytes]):
         """The Unix time in milliseconds at which a field expires. Remove an entry together with its field."""
         self._heap: list[tuple[int, bytes]] = []
         """The same, ordered by time. Entries that `expiries` no longer has are removed lazily."""
+        self.extend(elements)
+
+    @classmethod
+    def from_plain(cls, fields: dict[bytes, bytes]) -> ExpiringHash:
+        """Return a copy of a hash in which no field expires yet."""
+        copy = cls()
+        copy.update(fields)
+        return copy
+
+    def extend(self, elements: Iterable[Sequence[Any]]) -> None:
+        """Add new fields in their stored form."""
         for field, value, *expiry in elements:
             self[field] = value
             if expiry:
@@ -28,7 +39,8 @@ class ExpiringHash(dict[bytes, bytes]):
         self.expiries[field] = expiry_ms
         heappush(self._heap, (expiry_ms, field))
         if len(self._heap) > 2 * len(self.expiries):
-            self._heap = sorted((time_ms, name) for name, time_ms in self.expiries.items())
+            self._heap = list(zip(self.expiries.values(), self.expiries, strict=True))
+            heapify(self._heap)
 
     def next_expiry_ms(self) -> int | None:
         """Return the earliest expiry time, or None if no field has one."""
@@ -39,10 +51,14 @@ class ExpiringHash(dict[bytes, bytes]):
             heappop(self._heap)
         return None
 
-    def remove_expired(self, now_ms: int) -> list[bytes]:
-        """Delete the fields that have expired, and return their names."""
-        removed = []
-        while (expiry_ms := self.next_expiry_ms()) is not None and expiry_ms <= now_ms:
+    def has_expired_field(self, now_ms: int) -> bool:
+        expiry_ms = self.next_expiry_ms()
+        return expiry_ms is not None and expiry_ms <= now_ms
+
+    def remove_expired(self, now_ms: int, limit: int | None = None) -> list[bytes]:
+        """Delete up to `limit` fields that have expired, and return their names."""
+        removed: list[bytes] = []
+        while len(removed) != limit and self.has_expired_field(now_ms):
             _, field = heappop(self._heap)
             del self[field], self.expiries[field]
             removed.append(field)

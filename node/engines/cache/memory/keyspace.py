@@ -11,16 +11,19 @@ of a write command calls `finish_write` for each of its keys, which deletes empt
 
 from __future__ import annotations
 
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
-from typing import TypeVar, overload
+from typing import TypeVar, cast, overload
 
 from tenfold.cluster.limits import MIB
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.errors import error, wrong_type
 from tenfold.node.engines.cache.memory.events import EventClass, Message
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.key_index import KeyIndex
+from tenfold.node.engines.cache.memory.member_index import INDEXED_MEMBERS_MIN, MemberIndex, Members
+from tenfold.node.engines.cache.memory.parts import join_part
 from tenfold.node.engines.cache.memory.sizes import (
     SMALL_CONTAINER_ELEMENTS,
     STRING_KEY_OVERHEAD_BYTES,
@@ -30,7 +33,14 @@ from tenfold.node.engines.cache.memory.sizes import (
 )
 from tenfold.node.engines.cache.memory.stream import GroupPart
 from tenfold.node.engines.cache.memory.usage import HOT_SAMPLE_INTERVAL, NodeMemory
-from tenfold.node.engines.cache.memory.values import Container, ElementId, SortedSet, Value, is_empty, unpack
+from tenfold.node.engines.cache.memory.values import (
+    TYPE_NAMES,
+    Container,
+    ElementId,
+    Value,
+    is_empty,
+    unpack,
+)
 
 V = TypeVar("V", bound=Value)
 C = TypeVar("C", bound=Container)
@@ -39,8 +49,10 @@ ChangeListener = Callable[[int, bytes], None]
 
 NEVER_MS = 1 << 62
 """The expiry time of a key that has none."""
-EXPIRY_SAMPLE_SIZES = (20, 2000)
-"""A sweep checks a small sample of keys, and then a large one."""
+FIRST_SAMPLE_KEYS = 20
+"""A sweep checks this many keys first, and then samples of REMOVALS_PER_PIECE."""
+REMOVALS_PER_PIECE = 250
+"""How many keys or fields expire or are invalidated before other work gets a turn."""
 HASHES_PER_SWEEP = 200
 EXPIRED_SHARE_MIN = 0.25
 """A sweep goes on to its next sample only if at least this share of the last one had expired."""
@@ -85,6 +97,7 @@ class Keyspace:
         Such an operation is a write in the key-value store, or a command that reads the key on a thread.
         """
         self._key_index: KeyIndex | None = None
+        self._member_indexes: dict[bytes, MemberIndex] = {}
         self.used_bytes = 0
         self.size_estimates: dict[bytes, PayloadEstimate] = {}
         """Running estimates for large containers, which are too slow to measure after every change."""
@@ -98,9 +111,15 @@ class Keyspace:
         self.data = {}
         self.size_estimates = {}
         self._key_index = None
+        self._member_indexes = {}
         self.expiries = {}
         self._expiring_hashes = {}
         self.tags = {}
+
+    def unload_all(self) -> None:
+        """Remove all keys from memory without visiting them or reporting changes."""
+        self.close()
+        self.pool.spaces[self] = None  # `close` has unregistered this keyspace, but it stays in use.
 
     # Reading
 
@@ -137,6 +156,25 @@ class Keyspace:
         if kind is not None and type(value) is not kind:
             raise wrong_type()
         return value
+
+    def type_of(self, key: bytes) -> str | None:
+        """Like `find`, but return only the name of the value's type, for which a subclass need not load it."""
+        value = self.find(key)
+        return None if value is None else TYPE_NAMES[type(value)]
+
+    def member_index(self, key: bytes, members: Members, *, continues_scan: bool = False) -> MemberIndex | None:
+        """Return the index of a key's container, which is built on first use, or None if the container is small.
+
+        A scan continues in its index even if the container has become small.
+        """
+        index = self._member_indexes.get(key)
+        if len(members) < INDEXED_MEMBERS_MIN and (index is None or not continues_scan):
+            return None
+        if index is None:
+            index = self._member_indexes[key] = MemberIndex(members, self.memory.random)
+        elif index.value is not members:
+            index.relist(members)
+        return index
 
     def inspect(self, key: bytes) -> Value | None:
         """Like `find`, but for an observer: it changes neither the statistics nor the order of eviction."""
@@ -221,6 +259,9 @@ class Keyspace:
         self.memory.add_usage(self, sum(growth))
         for key in self.tags.keys() & pairs.keys():
             self.update_size(key, pairs[key])
+        if self.size_estimates:  # An estimate would keep the replaced container in memory.
+            for key in self.size_estimates.keys() & pairs.keys():
+                self.update_size(key, pairs[key])
 
     def overwrite(self, key: bytes, value: bytes) -> bool:
         """Replace a string with one of the same length, which needs no `finish_write`.
@@ -264,8 +305,10 @@ class Keyspace:
     def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
         """Report that records of a stream's consumer groups have changed. That concerns only persistence."""
 
-    def members_changed(self, key: bytes, members: Iterable[ElementId]) -> None:
+    def members_changed(self, key: bytes, members: Collection[ElementId]) -> None:
         """Report that these fields, members or stream ids were added, changed or removed in place."""
+        if (index := self._member_indexes.get(key)) is not None:
+            index.members_changed(members)
         self.mark_modified(key, replaced=False)
 
     def list_changed(self, key: bytes, *, left: int = 0, right: int = 0, indexes: Collection[int] = ()) -> None:
@@ -335,11 +378,11 @@ class Keyspace:
             self.notifier.changed_keys.pop(key, None)
         self.notify(key, EventClass.EXPIRED, b"expired")
 
-    def _live_fields(self, key: bytes, fields: ExpiringHash) -> ExpiringHash | None:
-        """Delete a hash's expired fields and return the hash, or None if that has deleted the key."""
+    def _live_fields(self, key: bytes, fields: ExpiringHash, limit: int | None = None) -> ExpiringHash | None:
+        """Delete up to `limit` expired fields and return the hash, or None if that has deleted the key."""
         if key in self.busy_keys:  # It must not change now, and only readers get here.
             return fields.without_expired(self.clock()) or None
-        expired = fields.remove_expired(self.clock())
+        expired = fields.remove_expired(self.clock(), limit)
         if not expired:
             return fields
         self.members_changed(key, expired)
@@ -353,18 +396,32 @@ class Keyspace:
             self.notifier.changed_keys.pop(key, None)
         return fields or None
 
-    def sweep_expired_fields(self) -> None:
+    def has_expired_fields(self, key: bytes) -> bool:
+        """Return whether memory holds a live hash under this key, with expired fields that may be deleted now."""
+        fields = self.data.get(key)
+        if type(fields) is not ExpiringHash or key in self.busy_keys:
+            return False
+        return fields.has_expired_field(self.clock()) and self.is_live_in_memory(key)
+
+    def expire_fields(self, key: bytes) -> Pieces[None]:
+        """Delete the expired fields of a key in memory, which `find` would do all at once."""
+        while self.has_expired_fields(key):
+            self._live_fields(key, cast(ExpiringHash, self.data[key]), REMOVALS_PER_PIECE)
+            yield
+
+    def sweep_expired_fields(self) -> Pieces[None]:
         """Delete the expired fields of some hashes, which then move to the back."""
         for key in list(islice(self._expiring_hashes, HASHES_PER_SWEEP)):
-            del self._expiring_hashes[key]
-            if isinstance(fields := self.data.get(key), ExpiringHash):
+            self._expiring_hashes.pop(key, None)
+            if isinstance(self.data.get(key), ExpiringHash):
                 self._expiring_hashes[key] = None
-                self._live_fields(key, fields)
+                yield from self.expire_fields(key)
 
-    def sweep_expired(self) -> None:
+    def sweep_expired(self) -> Pieces[None]:
         """Delete expired keys that no client reads. Keys that were checked move to the back, so all get a turn."""
-        now_ms = self.clock()
-        for sample_size in EXPIRY_SAMPLE_SIZES:
+        sample_size = FIRST_SAMPLE_KEYS
+        while True:
+            now_ms = self.clock()
             expired = 0
             for key in list(islice(self.expiries, sample_size)):
                 if self.expiries[key] <= now_ms:
@@ -374,6 +431,8 @@ class Keyspace:
                     self.expiries[key] = self.expiries.pop(key)  # Reinserting moves the key to the back.
             if expired < sample_size * EXPIRED_SHARE_MIN:
                 return
+            sample_size = REMOVALS_PER_PIECE
+            yield
 
     # Memory
 
@@ -381,6 +440,8 @@ class Keyspace:
         """Account for a key's memory. `command_words` bound what the last command may have added to a container."""
         if type(value) is ExpiringHash:
             self._expiring_hashes[key] = None
+        if self._member_indexes and key in self._member_indexes and self._member_indexes[key].value is not value:
+            del self._member_indexes[key]
         payload = None
         if not isinstance(value, bytes) and len(value) > SMALL_CONTAINER_ELEMENTS:
             estimate = self.size_estimates.get(key)
@@ -399,6 +460,7 @@ class Keyspace:
         """Remove a key from memory without reporting a change."""
         self.data.pop(key, None)
         self._expiring_hashes.pop(key, None)
+        self._member_indexes.pop(key, None)
         if self._key_index is not None:
             self._key_index.remove(key)
         self.expiries.pop(key, None)
@@ -416,16 +478,21 @@ class Keyspace:
         self.notify(key, EventClass.EVICTED, b"evicted")
         return True
 
-    def invalidate(self, selector: bytes, name: bytes) -> int:
+    def invalidate(self, selector: bytes, name: bytes) -> Pieces[int]:
         """Evict the matching keys in memory, and return how many could be evicted.
 
         If `selector` is TAG, the keys with the tag `name` match. If it is PREFIX, the keys that start with `name` do.
         """
-        if selector == b"TAG":
-            keys = [key for key, tags in self.tags.items() if name in tags]
-        else:
-            keys = [key for key in self.data if key.startswith(name)]
-        evicted = sum(map(self.evict, keys))
+
+        def matches(key: bytes) -> bool:
+            return name in self.tags.get(key, ()) if selector == b"TAG" else key.startswith(name) and key in self.data
+
+        keys = list(self.tags if selector == b"TAG" else self.data)
+        evicted = 0
+        for start in range(0, len(keys), REMOVALS_PER_PIECE):
+            if start:
+                yield
+            evicted += sum(map(self.evict, filter(matches, keys[start : start + REMOVALS_PER_PIECE])))
         self.pool.removals["invalidated"] += evicted
         return evicted
 
@@ -444,13 +511,8 @@ class Keyspace:
         existing = self.data.get(key)
         packed = packed_value or b""
         part = unpack(packed)
-        if isinstance(existing, deque):
-            existing.extend(part)
-        elif isinstance(existing, SortedSet):
-            for member, score in part.items():
-                existing.put(member, score)
-        elif isinstance(existing, dict | set):
-            existing.update(part)
+        if existing is not None and not isinstance(existing, bytes):
+            self.data[key] = join_part(existing, part)
         else:  # This is the first or only part.
             self.put(key, part, expiry_ms)
             if tags:

@@ -25,6 +25,10 @@ TAGS_OVERHEAD_BYTES = 250
 """What the tags of a key are assumed to take."""
 ENTRY_OVERHEAD_BYTES = 140
 """What a sorted set takes for a member's score and order, or a stream for an entry's id and list."""
+ORDER_OVERHEAD_BYTES = 200
+"""What the `SortedChunks` of a sorted set or a stream takes without its items."""
+REFERENCE_BYTES = 9
+"""What an item takes in a list that has room to grow."""
 GROUP_RECORD_BYTES = 300
 """What a stream takes for a consumer group, a consumer or a pending entry."""
 FIELD_EXPIRY_BYTES = 300
@@ -53,16 +57,17 @@ def estimate_bytes(key: bytes, value: Value, payload: int | None = None) -> int:
     """
     if isinstance(value, bytes):
         return STRING_KEY_OVERHEAD_BYTES + len(key) + len(value)
+    key_bytes = KEY_OVERHEAD_BYTES + OBJECT_OVERHEAD_BYTES + len(key)
     element_overhead = OBJECT_OVERHEAD_BYTES
     if type(value) in HASH_TYPES:  # A hash has two strings per element.
         element_overhead += OBJECT_OVERHEAD_BYTES
     elif isinstance(value, dict):  # A sorted set or a stream.
         element_overhead += ENTRY_OVERHEAD_BYTES
+        key_bytes += ORDER_OVERHEAD_BYTES
     if payload is None:
         payload = payload_bytes(value)
-    key_bytes = KEY_OVERHEAD_BYTES + OBJECT_OVERHEAD_BYTES + len(key)
     if isinstance(value, Stream):
-        payload += getsizeof(value.ids) + GROUP_RECORD_BYTES * value.record_count
+        payload += REFERENCE_BYTES * len(value.ids) + GROUP_RECORD_BYTES * value.record_count
     elif isinstance(value, ExpiringHash):
         payload += FIELD_EXPIRY_BYTES * len(value.expiries)
     return key_bytes + getsizeof(value) + element_overhead * len(value) + payload

@@ -6,11 +6,12 @@ a record, so that a database that stores streams on disk can write only the reco
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right, insort
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 
 import msgspec
+
+from tenfold.node.engines.cache.memory.sorted_chunks import SortedChunks
 
 StreamId = tuple[int, int]
 """Milliseconds and sequence number."""
@@ -74,29 +75,34 @@ class Group:
     """How many entries were added up to `last_id`, or None if that is unknown."""
     consumers: dict[bytes, Consumer] = field(default_factory=dict)
     pending: dict[StreamId, PendingEntry] = field(default_factory=dict)
-    pending_ids: list[StreamId] = field(default_factory=list)
-    """In ascending order."""
-    pending_ids_by_consumer: dict[bytes, list[StreamId]] = field(default_factory=dict)
-    """In ascending order. A consumer without pending entries is left out."""
+    pending_ids: SortedChunks[StreamId] = field(default_factory=SortedChunks)
+    pending_ids_by_consumer: dict[bytes, SortedChunks[StreamId]] = field(default_factory=dict)
+    """A consumer without pending entries is left out."""
 
     def add_pending(self, entry: PendingEntry) -> None:
         """Add a pending entry, in place of any other with its id."""
         self.remove_pending(entry.entry_id)
         self.pending[entry.entry_id] = entry
-        insort(self.pending_ids, entry.entry_id)
-        insort(self.pending_ids_by_consumer.setdefault(entry.consumer, []), entry.entry_id)
+        self.pending_ids.add(entry.entry_id)
+        if entry.consumer not in self.pending_ids_by_consumer:
+            self.pending_ids_by_consumer[entry.consumer] = SortedChunks()
+        self.pending_ids_by_consumer[entry.consumer].add(entry.entry_id)
 
     def remove_pending(self, entry_id: StreamId) -> bool:
         """Remove a pending entry, and return whether it existed."""
         entry = self.pending.pop(entry_id, None)
         if entry is None:
             return False
-        del self.pending_ids[bisect_left(self.pending_ids, entry_id)]
+        self.pending_ids.remove(entry_id)
         consumer_ids = self.pending_ids_by_consumer[entry.consumer]
-        del consumer_ids[bisect_left(consumer_ids, entry_id)]
+        consumer_ids.remove(entry_id)
         if not consumer_ids:
             del self.pending_ids_by_consumer[entry.consumer]
         return True
+
+    def pending_ids_of(self, consumer: bytes) -> SortedChunks[StreamId]:
+        """Return the ids that are pending for a consumer, which need not exist."""
+        return self.pending_ids_by_consumer.get(consumer) or SortedChunks()
 
     def parts(self) -> list[GroupPart]:
         """Return the names of all records of this group."""
@@ -107,9 +113,9 @@ class Group:
         ]
 
 
-def positions_between(ids: Sequence[StreamId], low: StreamId, high: StreamId) -> range:
-    """Return the positions of the ids from `low` to `high`, inclusive, in an ascending list."""
-    return range(bisect_left(ids, low), bisect_right(ids, high))
+def positions_between(ids: SortedChunks[StreamId], low: StreamId, high: StreamId) -> range:
+    """Return the positions of the ids from `low` to `high`, inclusive."""
+    return range(ids.count_below(low), ids.count_up_to(high))
 
 
 class Stream(dict[StreamId, list[bytes]]):
@@ -117,7 +123,7 @@ class Stream(dict[StreamId, list[bytes]]):
 
     def __init__(self, entries: Mapping[StreamId, list[bytes]] | Iterable[tuple[StreamId, list[bytes]]] = ()) -> None:
         super().__init__(entries)
-        self.ids = list(self)
+        self.ids = SortedChunks(self)
         """In ascending order, for seeking."""
         self.last_id = self.newest_id
         """The highest id ever added, even if that entry was deleted."""
@@ -131,24 +137,24 @@ class Stream(dict[StreamId, list[bytes]]):
     @property
     def oldest_id(self) -> StreamId:
         """The id of the oldest entry that still exists, or FIRST_ID if the stream is empty."""
-        return self.ids[0] if self.ids else FIRST_ID
+        return self.ids.chunks[0][0] if self else FIRST_ID
 
     @property
     def newest_id(self) -> StreamId:
         """The id of the newest entry that still exists, or FIRST_ID if the stream is empty."""
-        return self.ids[-1] if self.ids else FIRST_ID
+        return self.ids.chunks[-1][-1] if self else FIRST_ID
 
     def append(self, entry_id: StreamId, fields: list[bytes]) -> None:
         """Add an entry whose id is greater than `last_id`."""
         self[entry_id] = fields
-        self.ids.append(entry_id)
+        self.ids.add(entry_id)
         self.last_id = entry_id
         self.counters.entries_added += 1
 
     def delete(self, entry_id: StreamId) -> None:
         """Delete an entry that exists."""
         del self[entry_id]
-        del self.ids[bisect_left(self.ids, entry_id)]
+        self.ids.remove(entry_id)
         self.counters.max_deleted_id = max(self.counters.max_deleted_id, entry_id)
 
     def delete_oldest(self, count: int) -> list[StreamId]:
@@ -231,20 +237,3 @@ class Stream(dict[StreamId, list[bytes]]):
                 pending_entries.append(record)
         for entry in sorted(pending_entries, key=lambda entry: entry.entry_id):  # In order, each insertion appends.
             self.groups[entry.group].add_pending(entry)
-
-
-def stream_from_rows(rows: Iterable[list[object]]) -> Stream:
-    """Build a stream from its stored form, decoded from MessagePack.
-
-    Each row is either an entry, as [id, fields], or a `Record` of a group. The entries must be in ascending order.
-    """
-    entries = []
-    records = []
-    for row in rows:
-        if isinstance(row[0], str):  # A record starts with its tag.
-            records.append(row)
-        else:
-            entries.append(row)
-    stream = Stream(msgspec.convert(entries, list[tuple[StreamId, list[bytes]]]))
-    stream.load_records(msgspec.convert(records, list[Record]))
-    return stream

@@ -6,7 +6,6 @@ classes. Every value but a string is called a container.
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
@@ -15,6 +14,7 @@ from typing import Any
 from msgspec import MsgspecError, convert, msgpack
 
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
+from tenfold.node.engines.cache.memory.sorted_chunks import SortedChunks
 from tenfold.node.engines.cache.memory.stream import Record, Stream, StreamCounters, StreamId
 from tenfold.node.engines.cache.set_order import in_order
 
@@ -37,24 +37,25 @@ class SortedSet(dict[bytes, float]):
 
     def __init__(self, scores: Mapping[bytes, float] | Iterable[tuple[bytes, float]] = ()) -> None:
         super().__init__(scores)
-        self.order: list[tuple[float, bytes]]
+        self.order: SortedChunks[tuple[float, bytes]]
         if isinstance(scores, SortedSet):
-            self.order = scores.order.copy()
+            self.order = SortedChunks(scores.order)
         else:
-            self.order = [(self[member], member) for member in sort_by_score(list(self), self)]
+            self.order = SortedChunks((self[member], member) for member in sort_by_score(list(self), self))
 
     def put(self, member: bytes, score: float) -> None:
         """Add a member or change its score, and keep `order` sorted."""
-        self.remove(member)
+        if (old_score := self.get(member)) is not None:
+            self.order.remove((old_score, member))
         self[member] = score
-        insort(self.order, (score, member))
+        self.order.add((score, member))
 
     def remove(self, member: bytes) -> bool:
         """Remove a member, and return whether it existed."""
         score = self.pop(member, None)
         if score is None:
             return False
-        del self.order[bisect_left(self.order, (score, member))]
+        self.order.remove((score, member))
         return True
 
 

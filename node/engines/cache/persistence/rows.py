@@ -15,17 +15,19 @@ rows are then orphans, which `OrphanSweeper` finds later so that they can be del
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import count, islice
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from msgspec import msgpack
 from xxhash import xxh3_128_digest
 
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.node.engines.cache.memory.assembly import assemble
 from tenfold.node.engines.cache.memory.changes import FIRST_LIST_POSITION, ElementChanges
-from tenfold.node.engines.cache.memory.values import MAGIC, TYPE_NAMES, Container, from_elements
+from tenfold.node.engines.cache.memory.values import MAGIC, TYPE_NAMES, Container
 from tenfold.node.engines.kv.machine import decode
 
 DATA = b"d"
@@ -33,6 +35,8 @@ DATA = b"d"
 ID_BYTES = 8
 """A container's id is its creation time in nanoseconds."""
 POSITION_BYTES = 8
+HEAD_START = MAGIC + msgpack.encode(["rows", None])[:-1]
+"""Starts every head, so that other values need not be decoded to tell them apart."""
 ORPHAN_GRACE_S = 600
 """Younger rows are never swept, because their head may not have been written yet."""
 CONTAINERS_PER_SWEEP = 50
@@ -73,6 +77,13 @@ def shard_rows_prefix(shard: int, shard_count: int) -> bytes:
     return next(prefix for prefix in candidates if shard_of(prefix, shard_count) == shard)
 
 
+def scan_rows(view: ReadView, prefix: bytes, start: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the name without `prefix` and the data of a container's rows from `start` on, except for its owner row."""
+    for name, record in view.scan(DATA + prefix + (start or b"\0"), DATA + prefix_end(prefix)):
+        _version, _expires_ms, data = decode(record)
+        yield name[len(DATA) + len(prefix) :], data
+
+
 class ContainerRows(ElementChanges):
     """The rows of a container that is in memory. Their names start with `prefix`, which ends with its id."""
 
@@ -88,23 +99,15 @@ class ContainerRows(ElementChanges):
         return cls(shard_prefix + now_ns.to_bytes(ID_BYTES), value)
 
     @classmethod
-    def load(cls, view: ReadView, shard_prefix: bytes, type_name: str, container_id: bytes) -> ContainerRows:
+    def load(cls, view: ReadView, shard_prefix: bytes, type_name: str, container_id: bytes) -> Pieces[ContainerRows]:
         """Read a container from its rows. The result holds it in `value`, which is empty if there are no rows.
 
         `shard_prefix` is the result of `shard_rows_prefix`. `type_name` and `container_id` come from the head.
         """
         prefix = shard_prefix + container_id
-        records = list(view.scan(DATA + prefix + b"\0", DATA + prefix_end(prefix)))  # Skips the owner row.
-        decoded = (decode(record) for _, record in records)
-        value = from_elements(type_name, (msgpack.decode(element) for _version, _expires_ms, element in decoded))
-        if type_name != "list" or not records:
-            return cls(prefix, value)
-        first_name, _ = records[0]
-        last_name, _ = records[-1]
-        first_position = int.from_bytes(first_name[-POSITION_BYTES:])
-        last_position = int.from_bytes(last_name[-POSITION_BYTES:])
-        rows = cls(prefix, value, first_position)
-        if last_position >= rows.last:
+        value, positions = yield from assemble(type_name, partial(scan_rows, view, prefix))
+        rows = cls(prefix, cast(Container, value), positions.start)
+        if positions.stop > rows.last:
             # The positions have a gap: the log rejected some rows and accepted later ones. Store it again in full.
             rows.mark_all_changed()
         return rows

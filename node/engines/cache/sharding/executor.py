@@ -200,7 +200,7 @@ class LocalExecutor(LeaderTable):
     def _encode_result(self, result: Result, proto: int) -> Reply:
         """Encode a result. A long one is encoded in slices, so that other clients are served in between."""
         if is_long(result):
-            return self.spawn_reply(encode_in_slices(result, proto))
+            return self.spawn_reply(encode_in_slices(result, proto, self.slices))
         return encode(result, proto)
 
     async def _run_in_thread(

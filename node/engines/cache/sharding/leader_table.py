@@ -34,7 +34,7 @@ from tenfold.cluster.raft.state import STAMP_SHIFT
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.errors import RedisError
-from tenfold.node.engines.cache.machine import FEATURE_REDIS_7
+from tenfold.node.engines.cache.machine import FEATURE_HANDOVER_PARTS, FEATURE_REDIS_7
 from tenfold.node.engines.cache.memory.memcached import MemcachedState
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.reply import (
@@ -122,6 +122,7 @@ class LeaderTable:
         """Returns the wall-clock time in milliseconds, by which keys expire."""
         self.random = Random(node.ports.random.randrange(0, 1 << SEED_BITS))
         self.limits = node.limits
+        self.slices = node.ports.slices
         self.memory = NodeMemory(MEMORY_BYTES_MAX, self.monotonic, self.random)
         self.settings = [default_settings(db) for db in range(DATABASES)]
         self.key_prefixes = [DEFAULT_KEY_PREFIX] * (MEMCACHED_DATABASE + 1)  # Memcached is the last database.
@@ -475,7 +476,7 @@ class LeaderTable:
             self._retire(shard, state)
         retired = self._retired_states.get(shard)
         if retired is not None and retired.term == term:
-            return retired.export_page(int(cursor))
+            return retired.export_page(int(cursor), splits_all_types=self.peers.all_support(FEATURE_HANDOVER_PARTS))
         if int(cursor) != NO_CURSOR:  # An empty page would pass for the last one, and could truncate a container.
             raise RedisError("ERR the rest of the keys has been discarded")
         return msgpack.encode([-self._term_before_unserved(shard, term), []])  # A page is [cursor, keys].

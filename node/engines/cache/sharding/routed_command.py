@@ -29,7 +29,7 @@ class RoutedCommand(PendingReply):
     in several shards, `shard` is one of those.
     """
 
-    __slots__ = ("args", "command", "context", "deadline_s", "forwarded", "retry_queue", "shard")
+    __slots__ = ("args", "command", "context", "deadline_s", "forwarded", "is_preloaded", "retry_queue", "shard")
 
     def __init__(
         self,
@@ -54,6 +54,8 @@ class RoutedCommand(PendingReply):
         """Whether another node sent it here. Then that node retries it if this one is not the leader."""
         self.deadline_s = 0.0
         """When it stops waiting for a leader, on the monotonic clock. It is 0 until it first has to wait."""
+        self.is_preloaded = False
+        """Whether it has already been parked while its large values were loaded."""
 
     def set_reply(self, reply: bytes) -> None:
         """Set the reply, or queue the command for another attempt if that is safe and needed."""

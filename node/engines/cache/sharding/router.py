@@ -18,7 +18,8 @@ Invariant: the commands of one client on one key take effect in the order in whi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Container, Iterable, MutableSequence
+from collections.abc import Awaitable, Callable, Container, Iterable, MutableSequence
+from functools import partial
 from itertools import chain
 
 from xxhash import xxh3_64_intdigest
@@ -31,6 +32,7 @@ from tenfold.node.engines.cache.commands.table import PUBLIC, TABLE
 from tenfold.node.engines.cache.errors import RedisError, unknown_command
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace, snapshot_if_large
+from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import NOT_LEADER, Context, PendingReply, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, RESP3, SLICE_ELEMENTS, Result, decode, encode
 from tenfold.node.engines.cache.sharding.executor import LocalExecutor, LocalKeys, find_conflict
@@ -45,6 +47,7 @@ GET = TABLE[b"GET"]
 SET = TABLE[b"SET"]
 UNLIMITED_READ_AHEAD = 1 << 30
 """A value for the `read_ahead` of `serve_pipeline` that is never reached."""
+ShardWait = Callable[[int], Awaitable[None]]
 
 
 class SetBatch(RoutedCommand):
@@ -70,6 +73,10 @@ class SetBatch(RoutedCommand):
         self.pairs = {key: value}
         self.busy_keys = busy_keys
         """Keys that cannot join the batch, because a write to them has to wait."""
+
+
+def _needs_preload(space: Keyspace, key: bytes) -> bool:
+    return isinstance(space, PersistedKeyspace) and space.needs_preload(key)
 
 
 class Router(LocalExecutor):
@@ -256,6 +263,8 @@ class Router(LocalExecutor):
             shard = state.replica.shard
             batches[shard] = SetBatch(self, shard, context, state, args, space.busy_keys)
             return batches[shard]
+        elif command is not GET and command is not SET and _needs_preload(space, key):  # That check reads the store.
+            return None
         return self._run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
 
     def _forward(
@@ -409,6 +418,14 @@ class Router(LocalExecutor):
             conflict = find_conflict(context, local_keys, write=command.write)
             if conflict is not None:
                 return self.spawn_reply(self._execute_when_unlocked(conflict.next_unlock(), context, args, forwarded))
+            if retry_of is None or not retry_of.is_preloaded:  # Only once, because one value may evict another.
+                for key, state in local_keys.items():
+                    if _needs_preload(state.space(context.db), key):
+                        routed = retry_of or RoutedCommand(
+                            self, key_shards[key], context, args, command, forwarded=forwarded
+                        )
+                        routed.is_preloaded = True
+                        return self.park(routed, key_shards[key], partial(self._preload, context.db, local_keys))
             return self._run_or_offload(command, local_keys, context, args)
         if forwarded:
             return NOT_LEADER
@@ -446,6 +463,19 @@ class Router(LocalExecutor):
             return await self.execute(context, args)
         return await wait_for_reply(reply)
 
+    async def _preload(self, db: int, local_keys: LocalKeys, shard: int) -> None:
+        """Load a command's large containers. The shard's later commands are parked too, which keeps them in order."""
+        for key, state in local_keys.items():
+            if isinstance(space := state.spaces.get(db), PersistedKeyspace):
+                try:
+                    await space.preload(key, self.slices)
+                except Exception as failure:  # Only this command fails, and the queue goes on.
+                    loader = self._parked[shard].pop(0)
+                    loader.set_reply(encode(RedisError(f"ERR the stored value cannot be read: {failure!r}"), RESP2))
+                    break
+        for routed in self._parked[shard]:
+            routed.deadline_s = self.monotonic() + DEADLINE_S  # They have not been waiting for a leader.
+
     async def _execute_when_unlocked(
         self, unlocked: asyncio.Future[None], context: Context, args: list[bytes], forwarded: bool
     ) -> bytes:
@@ -466,10 +496,11 @@ class Router(LocalExecutor):
             return state.space(db).suspended
         return not self._is_led_elsewhere(shard)
 
-    def park(self, routed: RoutedCommand, shard: int) -> PendingReply:
+    def park(self, routed: RoutedCommand, shard: int, wait: ShardWait | None = None) -> PendingReply:
         """Queue a command until `shard`, one of those of its keys, may have a leader. Then serve it again.
 
         Meanwhile it blocks its client's connection. It fails DEADLINE_S after it was first parked.
+        The first command in a queue may name something else to `wait` for.
         """
         if not routed.deadline_s:
             routed.deadline_s = self.monotonic() + DEADLINE_S
@@ -477,7 +508,7 @@ class Router(LocalExecutor):
         self._routes.pop(shard, None)
         if shard not in self._parked:
             self._parked[shard] = []
-            self.spawn(self._retry_parked(shard))
+            self.spawn(self._retry_parked(shard, wait or self._prompt_leader))
         self._parked[shard].append(routed)
         return routed
 
@@ -487,9 +518,9 @@ class Router(LocalExecutor):
             for routed in commands:
                 routed.deadline_s = self.monotonic()
 
-    async def _retry_parked(self, shard: int) -> None:
-        """Wait until a shard may have a leader, and serve its parked commands again in order. Overdue ones fail."""
-        await self._prompt_leader(shard)
+    async def _retry_parked(self, shard: int, wait: ShardWait) -> None:
+        """Wait for a shard, and serve its parked commands again in order. Overdue ones fail."""
+        await wait(shard)
         self.turn += 1
         for routed in self._parked.pop(shard):
             if self.monotonic() > routed.deadline_s:

@@ -8,17 +8,20 @@ key-value store ("the store").
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from tenfold.client.cache import PERSISTED_MODES
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.commands.arguments import ScanOptions
 from tenfold.node.engines.cache.memory.keyspace import EXACT_COUNT_KEYS, RANDOM_KEY_ATTEMPTS, Keyspace
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
-from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, encode
+from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Result, encode
 from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.sharding.shard_state import KeyCount, ShardState
 
@@ -60,16 +63,34 @@ async def run_on_shard(router: Router, context: Context, operation: bytes, shard
     if operation == b"COUNT":
         counts: list[int] = []  # Two numbers for each database.
         for db in map(int, words):
-            counts += _count_keys(state, db)
+            counts += await _run_leased(router, state, partial(_count_keys, db=db))
+            state = await router.wait_for_lease(int(shard))
         return encode(counts, RESP2)
+    if operation == b"DROP":
+        return encode(await _run_leased(router, state, lambda state: state.invalidate(context.db, *words)), RESP2)
     return _run_on_database(state, context.db, operation, words)
 
 
+async def _run_leased(router: Router, state: ShardState, start: Callable[[ShardState], Pieces[Result]]) -> Result:
+    """Do work on a shard in time slices, each piece under the lease, and start it again in a new term.
+
+    Raises TRYAGAIN if another node leads.
+    """
+    pieces = start(state)
+    while True:
+        try:
+            next(pieces)
+        except StopIteration as finished:
+            return finished.value
+        await router.slices.turn()
+        if (current := await router.wait_for_lease(state.replica.shard)) is not state:
+            state = current
+            pieces = start(state)
+
+
 def _run_on_database(state: ShardState, db: int, operation: bytes, words: tuple[bytes, ...]) -> bytes:
-    """Run DROP, SIZE, ANY, KEYS or SCAN on one database's keys in a shard, and return the encoded reply."""
+    """Run SIZE, ANY, KEYS or SCAN on one database's keys in a shard, and return the encoded reply."""
     space = state.space(db)
-    if operation == b"DROP":
-        return encode(state.invalidate(db, *words), RESP2)
     if operation == b"SIZE":
         return encode(_size(state, space), RESP2)
     if operation == b"ANY":
@@ -109,7 +130,7 @@ def _random_key(state: ShardState, space: Keyspace) -> bytes | None:
     return space.memory.random.choice(keys) if keys else None
 
 
-def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
+def _count_keys(state: ShardState, db: int) -> Pieces[tuple[int, int]]:
     """Return how many keys a database has in this shard, and how many of them have a TTL, for INFO.
 
     Many clients send INFO on each connection, so it must be cheap. Above EXACT_COUNT_KEYS keys, the counts may include
@@ -122,12 +143,21 @@ def _count_keys(state: ShardState, db: int) -> tuple[int, int]:
     cached = state.key_counts.get(db)
     if cached is not None and started_at < cached.valid_until_s:
         return cached.total, cached.expiring
-    keys = space.keys()
-    expiring = space.count_expiring(keys)
-    if len(keys) > EXACT_COUNT_KEYS:
+    total = expiring = 0
+    next_key: bytes | None = b""
+    while next_key is not None:
+        if isinstance(space, PersistedKeyspace):
+            keys, next_key = PersistedListing(space, state.replica).page(next_key, EXACT_COUNT_KEYS)
+        else:
+            keys, next_key = space.keys(), None
+        total += len(keys)
+        expiring += space.count_expiring(keys)
+        if next_key is not None:
+            yield
+    if total > EXACT_COUNT_KEYS:
         valid_until_s = started_at + COUNT_REUSE_FACTOR * (state.host.monotonic() - started_at)
-        state.key_counts[db] = KeyCount(len(keys), expiring, valid_until_s)
-    return len(keys), expiring
+        state.key_counts[db] = KeyCount(total, expiring, valid_until_s)
+    return total, expiring
 
 
 def _scan_page(
@@ -196,11 +226,14 @@ async def _delete_all_keys(state: ShardState, dbs: set[int]) -> bytes:
     commits = state.host.changes.pending_deliveries()
     for db in dbs:
         space = state.space(db)
-        keys = space.keys()
         state.key_counts.pop(db, None)
+        if not isinstance(space, PersistedKeyspace):
+            state.flush_memory(db)
+            continue
+        keys = space.keys()
         for key in keys:
             space.drop(key)
-        if isinstance(space, PersistedKeyspace) and (commit := space.pending_commit(keys)) is not None:
+        if (commit := space.pending_commit(keys)) is not None:
             commits.append(commit)
     for commit in commits:
         await wait_for_reply(commit)

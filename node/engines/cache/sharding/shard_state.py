@@ -11,9 +11,8 @@ acknowledged before it is committed to the store, so the next leader inherits th
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Coroutine, Iterator
-from itertools import islice
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from msgspec import msgpack
@@ -21,12 +20,13 @@ from msgspec import msgpack
 from tenfold.client.cache import PERSISTED_MODES, Settings
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.limits import MIB, Limits
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.change_feed import ChangeFeed
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.memcached import MemcachedKeyspace, MemcachedState, cas_tokens
+from tenfold.node.engines.cache.memory.parts import PART_ELEMENTS, pack_in_parts
 from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
-from tenfold.node.engines.cache.memory.values import SortedSet, Value, elements, pack
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
@@ -34,14 +34,13 @@ from tenfold.node.engines.cache.persistence.rows import OrphanSweeper, shard_row
 from tenfold.node.engines.cache.reply import PendingReply
 from tenfold.node.engines.cache.resp import NULL_REPLY, RESP2, encode
 from tenfold.node.replication.replica import Replica
+from tenfold.node.replication.slices import TimeSlices
 from tenfold.node.replication.tickets import Latch
 
 PAGE_BYTES = MIB
 """A page of keys for the next leader ends at this size."""
 PAGE_ENCODING_S = 0.01
 """A page also ends once it has taken this long to encode, so that other clients do not wait."""
-PART_ELEMENTS = 5000
-"""A larger container is handed over in parts of this many elements."""
 NO_CURSOR = 0
 """Takes the place of a handover's cursor in the request for the first page, and in the last page."""
 WATCHED_KEYS_MAX = 10_000
@@ -65,6 +64,7 @@ class ShardHost(Protocol):
     memcached: MemcachedState
     changes: ChangeFeed
     settings: list[Settings]
+    slices: TimeSlices
 
     @property
     def tokens(self) -> Iterator[int]:
@@ -144,6 +144,7 @@ class ShardState:
         self.next_sweep_s = 0.0
         """When to search for orphaned rows again, on the monotonic clock."""
         self._sweeper = OrphanSweeper(replica.state.view("kv"), self.rows_prefix, host.clock, self._has_rows_in_memory)
+        self._expiry_task: asyncio.Task[None] | None = None
         self._cas_tokens = cas_tokens(self.term, replica.shard, host.shard_count)
         self._lock_waiters: list[asyncio.Future[None]] = []
         self._wake_timers: dict[DatabaseKey, asyncio.TimerHandle] = {}
@@ -200,12 +201,18 @@ class ShardState:
 
     def sweep(self) -> None:
         """Delete some expired keys, and some rows of containers that no longer exist."""
-        for space in self.spaces.values():
-            if space.replies_immediately and space.expiries:  # The key-value store expires persisted keys.
-                space.sweep_expired()
-            if space.replies_immediately:
-                space.sweep_expired_fields()
+        if self._expiry_task is None or self._expiry_task.done():
+            pieces = self._delete_expired()
+            with suppress(StopIteration):  # Most sweeps end with their first piece, and need no task.
+                next(pieces)
+                self._expiry_task = self.host.spawn(self.host.slices.run(pieces))
         self._sweep_orphaned_rows()
+
+    def _delete_expired(self) -> Pieces[None]:
+        for space in list(self.spaces.values()):
+            if space.replies_immediately:  # The key-value store expires persisted keys.
+                yield from space.sweep_expired()
+                yield from space.sweep_expired_fields()
 
     def _sweep_orphaned_rows(self) -> None:
         """Propose to delete some orphaned rows, if a database is persisted and the pause since the last try is over."""
@@ -250,7 +257,7 @@ class ShardState:
         self.space(db).find(key)  # Expiry counts as a change.
         return self.watched.get((db, key)) == token
 
-    def invalidate(self, db: int, selector: bytes, name: bytes) -> int:
+    def invalidate(self, db: int, selector: bytes, name: bytes) -> Pieces[int]:
         """Evict the keys with the prefix or tag `name`, as `selector` (PREFIX or TAG) says, and return their number.
 
         This also breaks the watches on such keys. The client's `Cache.load` watches a missing key while it computes the
@@ -259,7 +266,15 @@ class ShardState:
         for key_db, key in list(self.watched):
             if key_db == db and (selector == b"TAG" or key.startswith(name)):
                 del self.watched[key_db, key]
-        return self.space(db).invalidate(selector, name)
+        return (yield from self.space(db).invalidate(selector, name))
+
+    def flush_memory(self, db: int) -> None:
+        """Delete all keys of a database that is only in memory, and break the watches on those that existed."""
+        space = self.space(db)
+        for key_db, key in list(self.watched):
+            if key_db == db and key in space.data:
+                del self.watched[db, key]
+        space.unload_all()
 
     def key_changed(self, db: int, key: bytes) -> None:
         """Break the watch on a key, wake a client that waits for it, and tell those that cache it."""
@@ -287,9 +302,9 @@ class ShardState:
             return
         if not isinstance(value, Stream):
             clients = [min(clients, key=lambda client: client.waiting_since)]
+            self._schedule_wake(db_key, NEXT_WAITER_S)
         for client in clients:
             client.set_reply(encode(key, RESP2))
-        self._schedule_wake(db_key, NEXT_WAITER_S)
 
     # Locks
 
@@ -322,6 +337,8 @@ class ShardState:
 
         Writes that are not proposed yet fail, except that write-back leaves them to the next leader.
         """
+        if self._expiry_task is not None:  # The keys must not change while they are handed over.
+            self._expiry_task.cancel()
         for space in self.spaces.values():
             if isinstance(space, PersistedKeyspace):
                 space.flush()
@@ -340,7 +357,7 @@ class ShardState:
             for space in self.spaces.values()
         )
 
-    def export_page(self, cursor: int) -> bytes:
+    def export_page(self, cursor: int, *, splits_all_types: bool) -> bytes:
         """Encode a page of keys for the next leader, as a MessagePack array of a cursor and the keys' entries.
 
         `cursor` is NO_CURSOR for the first page, and otherwise the cursor of the previous page. The last page has
@@ -348,7 +365,7 @@ class ShardState:
         """
         if cursor == NO_CURSOR:
             cursor = next(self.host.tokens)
-            self._exports[cursor] = self._export_keys()
+            self._exports[cursor] = self._export_keys(splits_all_types)
         entries = []
         page_bytes = 0
         deadline_s = self.host.monotonic() + PAGE_ENCODING_S
@@ -361,7 +378,7 @@ class ShardState:
         self.handed_over = True
         return msgpack.encode([NO_CURSOR, entries])
 
-    def _export_keys(self) -> Iterator[ExportedKey]:
+    def _export_keys(self, splits_all_types: bool) -> Iterator[ExportedKey]:
         """Yield the keys of all databases for the next leader."""
         for db, space in list(self.spaces.items()):
             for key in space.start_handover():
@@ -371,7 +388,7 @@ class ShardState:
                 expiry_ms = space.expiry_ms(key)
                 tags = space.tags.get(key, ())
                 if value is not None:
-                    for part in _pack_in_parts(value):
+                    for part in pack_in_parts(value, splits_all_types=splits_all_types):
                         yield ExportedKey(db, key, expiry_ms, part, tags)
                 elif isinstance(space, PersistedKeyspace):  # The next leader must write the deletion back.
                     yield ExportedKey(db, key, expiry_ms, None, tags)
@@ -427,14 +444,3 @@ class ShardState:
         """Free the memory of all keyspaces."""
         for space in self.spaces.values():
             space.close()
-
-
-def _pack_in_parts(value: Value) -> Iterator[bytes]:
-    """Serialize a value. A large container yields several parts, so that packing it never stalls the node."""
-    container_type: type = type(value)
-    if isinstance(value, bytes) or container_type not in (dict, deque, set, SortedSet) or len(value) <= PART_ELEMENTS:
-        yield pack(value)
-        return
-    remaining = iter(elements(value))
-    while part := list(islice(remaining, PART_ELEMENTS)):
-        yield pack(container_type(part))

@@ -12,6 +12,7 @@ from tenfold.client.cache import Settings, read_through
 from tenfold.client.client import Client
 from tenfold.client.sync import SyncClient
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.pieces import run_at_once
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tests.node.protocols.redis.redis_world import World
@@ -184,7 +185,7 @@ def test_the_default_ttl_is_applied_with_jitter():
     now[0] = 750
     assert len(space.keys()) == pytest.approx(500, abs=60)
     for _ in range(20):
-        space.sweep_expired()
+        run_at_once(space.sweep_expired())
     assert len(space.data) == len(space.keys()) and space.pool.removals["ttl"] == 1001 - len(space.data)
     now[0] = 1000
     assert space.find(b"1") is None and space.find(b"long") == b"x"

@@ -7,9 +7,9 @@ from dataclasses import replace
 import pytest
 from msgspec import msgpack
 
+from tenfold.node.engines.cache.memory.parts import PART_ELEMENTS
 from tenfold.node.engines.cache.memory.values import pack
 from tenfold.node.engines.cache.persistence.flush import build_proposal
-from tenfold.node.engines.cache.sharding.shard_state import PART_ELEMENTS
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.tickets import Latch
 from tenfold.proto.gen.kv_pb2 import KvOp

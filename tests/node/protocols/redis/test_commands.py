@@ -113,7 +113,7 @@ def test_a_range_is_removed_from_a_sorted_set_in_one_step(monkeypatch):
     assert (
         last_reply(new_keyspace(), f"ZADD k 1 a 2 b 3 c 4 d 5 e 6 f; {'; '.join(ranges)}; ZRANGE k 0 -1") == "*1 $1 e"
     )
-    assert len(single_removals) == 6  # Only ZADD calls it, once per member.
+    assert not single_removals
 
 
 @pytest.mark.parametrize("size", [10, 1000, 30_000])
