@@ -39,7 +39,7 @@ from tenfold.node.engines.cache.memory.assembly import assemble
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.keyspace import ChangeListener, Keyspace
-from tenfold.node.engines.cache.memory.sizes import STRING_KEY_OVERHEAD_BYTES
+from tenfold.node.engines.cache.memory.sizes import STRING_KEY_OVERHEAD_BYTES, PayloadEstimate
 from tenfold.node.engines.cache.memory.stream import GroupPart, Stream
 from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.memory.values import (
@@ -322,6 +322,10 @@ class DurableKeyspace(Keyspace):
             return self._install(head, unpack(head.inline))
         scan = partial(scan_records, self.view, self.names.rows(self.meta.generation, head.rows_id))
         value, positions = yield from assemble(head.type_name, scan)
+        if not isinstance(value, bytes):
+            estimate = PayloadEstimate()
+            yield from estimate.measure(value)
+            self.size_estimates[head.key] = estimate
         return self._install(head, value, positions.start)
 
     def _install(self, head: Head, value: Value, first_position: int = 0) -> Value:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from typing import cast
 
 from msgspec import convert, msgpack
 
@@ -67,7 +68,7 @@ def _read_piece(scan: RowScan, start: bytes) -> tuple[list[tuple[bytes, bytes]],
 def _extend(value: Container, elements: list[Element]) -> Container:
     """Add decoded rows to a container and return it. A hash is replaced when its first expiring field arrives."""
     if type(value) is dict and 3 in map(len, elements):
-        value = ExpiringHash.from_plain(value)
+        value = ExpiringHash.from_plain(cast("dict[bytes, bytes]", value))
     if isinstance(value, deque | ExpiringHash):
         value.extend(elements)
     elif isinstance(value, SortedSet):

@@ -108,6 +108,8 @@ class Keyspace:
     def close(self) -> None:
         """Free the memory of all keys, and remove this keyspace from its pool."""
         self.memory.release(self)
+        for estimate in self.size_estimates.values():
+            self.memory.lazy_free.add(estimate.value)
         self.data = {}
         self.size_estimates = {}
         self._key_index = None
@@ -448,9 +450,11 @@ class Keyspace:
             if estimate is None:
                 estimate = PayloadEstimate()
                 self.size_estimates[key] = estimate
+            elif estimate.value is not value:
+                self.memory.lazy_free.add(estimate.value)
             payload = estimate.update(value, command_words)
-        elif self.size_estimates:
-            self.size_estimates.pop(key, None)
+        elif key in self.size_estimates:
+            self.memory.lazy_free.add(self.size_estimates.pop(key).value)
         size = estimate_bytes(key, value, payload)
         if self.tags and key in self.tags:
             size += TAGS_OVERHEAD_BYTES
@@ -466,7 +470,8 @@ class Keyspace:
         self.expiries.pop(key, None)
         if self.tags:
             self.tags.pop(key, None)
-        self.size_estimates.pop(key, None)
+        if key in self.size_estimates:
+            self.memory.lazy_free.add(self.size_estimates.pop(key).value)
         self.memory.add_usage(self, -self.eviction_queue.remove(key))
 
     def evict(self, key: bytes) -> bool:

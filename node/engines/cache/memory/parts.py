@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import Any
+from typing import Any, cast
 
 from msgspec import msgpack
 
@@ -69,7 +69,7 @@ def _pack_stream(stream: Stream) -> Iterator[bytes]:
 def join_part(value: Container, part: Any) -> Container:
     """Add an unpacked part to a container and return it. A hash is replaced when its first expiring field arrives."""
     if type(value) is dict and isinstance(part, ExpiringHash):
-        value = ExpiringHash.from_plain(value)
+        value = ExpiringHash.from_plain(cast("dict[bytes, bytes]", value))
     if isinstance(value, deque | ExpiringHash):
         value.extend(elements(part))
     elif isinstance(value, SortedSet):

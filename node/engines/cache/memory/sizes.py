@@ -6,11 +6,12 @@ of its elements, without the data structure around them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import chain
+from collections.abc import Iterator, Sequence
+from itertools import chain, islice
 from sys import getsizeof
 from typing import cast
 
+from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.values import HASH_TYPES, Container, Value
@@ -35,6 +36,7 @@ FIELD_EXPIRY_BYTES = 300
 """What a hash takes for the expiry time of a field."""
 SMALL_CONTAINER_ELEMENTS = 16
 """A container of up to this size is measured exactly after each change."""
+STRINGS_PER_PIECE = 10_000
 RECOUNT_DIVISOR = 8
 """A container with more elements is measured again when the error of its estimate may exceed an eighth of its size."""
 
@@ -76,16 +78,29 @@ def estimate_bytes(key: bytes, value: Value, payload: int | None = None) -> int:
 class PayloadEstimate:
     """A running upper bound of `payload_bytes` for a large container, so that a change costs the same at any size."""
 
-    __slots__ = ("_error_bytes", "_length", "_payload_bytes", "_value")
+    __slots__ = ("_error_bytes", "_length", "_payload_bytes", "value")
 
     def __init__(self) -> None:
-        self._value: Container | None = None
+        self.value: Container | None = None
         """The container at the last update. It differs once the key holds another container."""
         self._length = 0
         """The number of elements at the last update."""
         self._payload_bytes = 0
         self._error_bytes = 0
         """By about how much `_payload_bytes` may be too high."""
+
+    def measure(self, value: Container) -> Pieces[None]:
+        """Start with the `payload_bytes` of a container that does not change meanwhile."""
+        strings: Iterator[bytes] = chain.from_iterable(value.values()) if isinstance(value, Stream) else iter(value)
+        if type(value) in HASH_TYPES:
+            strings = chain(strings, cast("dict[bytes, bytes]", value).values())
+        overhead = OBJECT_OVERHEAD_BYTES if isinstance(value, Stream) else 0
+        while lengths := list(map(len, islice(strings, STRINGS_PER_PIECE))):
+            self._payload_bytes += sum(lengths) + overhead * len(lengths)
+            if len(lengths) == STRINGS_PER_PIECE:
+                yield
+        self.value = value
+        self._length = len(value)
 
     def update(self, value: Container, command_words: Sequence[bytes]) -> int:
         """Return the estimate after a command, assuming that it stored all its words and removed nothing.
@@ -103,9 +118,9 @@ class PayloadEstimate:
         self._error_bytes += added_bytes
         self._payload_bytes += added_bytes
         is_too_imprecise = self._error_bytes * RECOUNT_DIVISOR > self._payload_bytes + OBJECT_OVERHEAD_BYTES * length
-        if is_too_imprecise or self._value is not value:
+        if is_too_imprecise or self.value is not value:
             self._payload_bytes = payload_bytes(value)
             self._error_bytes = 0
-        self._value = value
+        self.value = value
         self._length = length
         return self._payload_bytes

@@ -18,6 +18,7 @@ from typing import Protocol
 from tenfold.client.cache import REMOVAL_CAUSES, Settings
 from tenfold.node.engines.cache.memory.events import Notifier
 from tenfold.node.engines.cache.memory.eviction import POLICIES, EvictionQueue
+from tenfold.node.engines.cache.memory.lazy_free import LazyFree
 
 NO_LIMIT = 1 << 62
 """The limit in bytes of a database that has none of its own."""
@@ -143,6 +144,7 @@ class NodeMemory:
         self.limit_bytes = limit_bytes
         self.used_bytes = 0
         self.peak_bytes = 0
+        self.lazy_free = LazyFree()
         self.over_limit = False
         self.pools: dict[int, DatabasePool] = {}
         self.on_key_claimed: Callable[[int, bytes, bytes, bool], None] = lambda db, key, value, is_conditional: None

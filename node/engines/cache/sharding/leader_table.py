@@ -256,8 +256,10 @@ class LeaderTable:
                 self._retire(state.replica.shard, state)
 
     def tick(self) -> None:
-        """Do the periodic work that belongs to no shard: drop silent followers, and evict keys if memory is full."""
+        """Do the periodic work that belongs to no shard: drop silent followers, free deleted values, and evict keys."""
         self.changes.drop_silent_followers()
+        if self.memory.lazy_free.pending:
+            self.spawn(self.slices.run(self.memory.lazy_free.free()))
         if self.memory.over_limit:
             self.memory.evict(BACKGROUND_EVICTION_STEPS)
 

@@ -14,7 +14,8 @@ from tenfold.cluster.pieces import run_at_once
 from tenfold.node.engines.cache.commands import glob, member_scan, sampling
 from tenfold.node.engines.cache.commands.table import PUBLIC
 from tenfold.node.engines.cache.durable.layout import row_name
-from tenfold.node.engines.cache.memory import assembly, keyspace, member_index, parts, sorted_chunks
+from tenfold.node.engines.cache.memory import assembly, keyspace, lazy_free, member_index, parts, sorted_chunks
+from tenfold.node.engines.cache.memory import sizes as size_estimates
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES, pack
 from tenfold.node.replication import slices
@@ -191,6 +192,28 @@ def test_mass_removals_run_in_pieces(work):
     }[work]
     sizes = [len(shrinking), *(len(shrinking) for _ in pieces), len(shrinking)]
     assert max(map(int.__sub__, sizes, sizes[1:])) == 20 and sizes[-1] == 1
+
+
+@pytest.mark.parametrize("kind", ADD)
+def test_a_loaded_container_is_measured_in_pieces(kind, monkeypatch):
+    monkeypatch.setattr(size_estimates, "STRINGS_PER_PIECE", 10)
+    value = filled(kind).find(b"k")
+    expected = size_estimates.payload_bytes(value)
+    monkeypatch.delattr(size_estimates, "payload_bytes")
+    estimate = size_estimates.PayloadEstimate()
+    assert len(list(estimate.measure(value))) >= 20 and estimate.update(value, ()) == expected
+
+
+@pytest.mark.parametrize("kind", "ZX")
+@pytest.mark.parametrize("removal", ["DEL k", "SET k v", "RENAME k other"])
+def test_a_removed_container_is_freed_in_pieces_without_changing_it(kind, removal, monkeypatch):
+    monkeypatch.setattr(lazy_free, "LAZY_ELEMENTS_MIN", 100)
+    space = filled(kind)
+    value = space.find(b"k")
+    run(space, removal)
+    assert len(list(space.memory.lazy_free.free())) > 20 and not space.memory.lazy_free.pending
+    space.put(b"k", value)
+    assert content(space) == content(filled(kind))
 
 
 def test_a_channel_is_tested_only_against_patterns_with_its_prefix(monkeypatch):
