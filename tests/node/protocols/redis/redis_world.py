@@ -103,15 +103,15 @@ class DurableWorld(World):
 
     async def crash(self, name):
         """End a node without a handover. Its connections break, and its disk keeps what was synced."""
-        engine = self.engines.pop(name)
+        engine = self.engines.pop(name, None)  # An endpoint starts with its first connection, which may not have come.
         endpoints = self.endpoints.pop(name)
-        for task in engine.tasks:
+        for task in engine.tasks if engine else ():
             task.cancel()
         for other in self.engines.values():
             for link in list(other.links.values()):
                 if link.node == name and link.transport is not None:
                     link.transport.abort()
-        for link in list(engine.links.values()):
+        for link in list(engine.links.values()) if engine else ():
             if link.transport is not None:
                 link.transport.abort()
         await self._kill_node(name)
