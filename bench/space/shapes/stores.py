@@ -19,8 +19,8 @@ LARGE_MESSAGE_BYTES = 256_000
 LARGE_MESSAGES_PER_RECEIVE = 4
 RECEIVE_COUNT_MAX = 1000
 REPEATS = 3
-EXPIRY_POLLS = 120
-POLL_S = 0.25
+SWEPT_AFTER_S = 8.0
+"""The retention, one interval of the queues' background task, and time for its deletes, which no client can observe."""
 DELETED_VERSIONS = 500
 MEMBERS_PER_COMMAND = 5000
 
@@ -68,11 +68,8 @@ async def expired_backlog(trial: Trial, size: int) -> None:
     await queue.create(trial.name, retention=1)
     async with trial.measuring(size):
         await map_concurrently(lambda _: queue.send(trial.name, "x"), range(size), CALLERS)
-        for _ in range(EXPIRY_POLLS):
-            if not (ready := (await queue.state(trial.name)).ready):
-                break
-            await asyncio.sleep(POLL_S)
-        trial.expect(ready, 0, "ready messages after their retention")
+        await asyncio.sleep(SWEPT_AFTER_S)
+        trial.expect((await queue.state(trial.name)).ready, 0, "ready messages after their retention")
 
 
 async def old_versions(trial: Trial, size: int) -> None:
