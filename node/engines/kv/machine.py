@@ -166,7 +166,8 @@ class KvMachine:
         self._limits = limits
         self._earliest_expiry_ms: int | None = None  # A lower bound of the times in the expiry index.
         self.range_counts = RangeCounts(_DATA_PREFIX, _DATA_END, min(RANGE_KEYS_MAX, limits.scan_count_keys_max))
-        self._large_record_bytes = _EXPIRING_HEADER.size + limits.value_bytes_max // _LARGE_RECORD_DIVISOR
+        longest_counter_bytes = _EXPIRING_HEADER.size + len(str(_NUMBER_MIN))
+        self._large_record_bytes = max(longest_counter_bytes, limits.value_bytes_max // _LARGE_RECORD_DIVISOR)
         # The versions and expiry times of the large records that were written since `load`. Without them, one entry
         # that deletes or expires a thousand keys could read a gigabyte.
         self._large_headers: dict[bytes, tuple[int, int]] = {}
@@ -278,6 +279,8 @@ class KvMachine:
             version, _, value = _read(key, view)
             return KvOpResult(found=version > 0, version=version, value=value)
         if kind == KvOp.INCREMENT:
+            if key in self._large_headers:  # No counter is that long.
+                return KvOpResult(code=Code.NOT_A_NUMBER, version=self._large_headers[key][0])
             return self._increment(op, _read(key, view), new_expires_ms, stamp, view)
         version, expires_ms = self._read_header(key, view)
         # Of the remaining kinds, COMPARE_AND_SET and COMPARE_AND_DELETE require a version, and DELETE does not.

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT, MIB
 from tenfold.proto.gen.kv_pb2 import KvOp
 from tests.node.replication.state_machine.shard_world import ShardWorld
@@ -25,6 +26,14 @@ def test_deleting_and_expiring_large_values_reads_none(shard):
     shard.pulse()
     assert shard.views["kv"].gets == 0
     assert not shard.views["kv"].pairs
+
+
+def test_incrementing_a_large_value_fails_without_reading_it(shard):
+    increment = KvOp(kind=KvOp.INCREMENT, key=KEYS[0], delta=1)
+    (result,) = shard.batch(increment)
+    assert (result.code, shard.views["kv"].gets) == (Code.NOT_A_NUMBER, 0)
+    shard.restart()
+    assert shard.batch(increment)[0] == result, "a replica without the cache agrees"
 
 
 def test_a_small_value_does_not_inherit_the_expiry_of_a_large_one(shard):
