@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -89,6 +90,10 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         the cached settings. After SlowDown, the shard's floor is read, so that a new upload can succeed.
         """
         (result,) = await self.execute_all(bucket, [fields | {"kind": kind}], token=token)
+        if kind == BlobOp.EMPTY:
+            with suppress(TenfoldError):  # The bucket is gone. If this fails, the shard's leader deletes what it left.
+                while result.left:
+                    result = await self.execute(BlobOp.CLEAN, bucket)
         return result
 
     async def execute_all(self, bucket: str, steps: Sequence[Fields], *, token: bytes = b"") -> Sequence[BlobResult]:

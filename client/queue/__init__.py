@@ -42,6 +42,7 @@ from tenfold.client.queue.receiver import Receiver, ReceiveRequest
 from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.queue.sender import OutgoingMessage, Sender
 from tenfold.client.queue.state import State, add_partition_state
+from tenfold.client.queue.steps import read_states, store_settings
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.client.txn.service import StoreClient
@@ -174,8 +175,7 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         # The partitions are set one at a time: a transaction across shards would still be finishing after this call has
         # returned. If the first partition accepts the settings, the others do too.
         for key in self._router.compute_keys(name, partitions):
-            # The field `about` of a SET carries the encoded settings.
-            await self.run(build_queue_op(QueueOp.SET, name, key=key, about=settings.SerializeToString()))
+            await store_settings(self, name, settings, key=key)
         self._router.remember(name, partitions)
 
     async def list(self, prefix: str = "") -> Sequence[State]:
@@ -213,8 +213,7 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         """
         query = self.query(queue, queue=queue, prefix=prefix, uncounted=not counted)
         shards = [SHARD_OF_KEY] if queue else range(1, self._transactions.shards + 1)
-        answers = [await self.ask(query, shard=shard, stale=stale) for shard in shards]
-        return [state for answer in answers for state in answer.queues]
+        return [state for shard in shards async for state in read_states(self, query, shard, stale=stale)]
 
     async def peek(self, queue: str, *, count: int = 10, cursor: str | None = None) -> PeekedPage:
         """Return up to `count` messages (at most 100) without receiving them, including hidden ones.

@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from tenfold.client.queue.operations import Message, ack_op, build_queue_op, check_received
 from tenfold.client.queue.partitions import PartitionRouter
+from tenfold.client.queue.steps import read_states
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.client.txn.service import StoreClient
@@ -52,14 +53,14 @@ class QueueRequests(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]
         A shard answers as of its last log entry. If there are messages, this appends an entry that only advances the
         shard's time, and reads again. The query goes to the shard of its key unless `shard` is given.
         """
-        states = (await self.ask(query, shard=shard)).queues
+        states = [state async for state in read_states(self, query, shard)]
         non_empty = [state.queue for state in states if state.ready or state.received or state.delayed]
         if not non_empty:
             return states
         key = query.key or b"{%d}" % self._router.find_tag(shard)  # Any key that is routed to the shard will do.
         # A CHANGE without a message ID has no effect of its own.
         await self.run_one(build_queue_op(QueueOp.CHANGE, non_empty[0], key=key))
-        return (await self.ask(query, shard=shard)).queues
+        return [state async for state in read_states(self, query, shard)]
 
     async def run_to_completion(
         self, kind: QueueOp.Kind.ValueType, queue: str, *, must_exist: bool = True, destination: str = ""

@@ -42,7 +42,7 @@ ITEM_RIGHTS: Mapping[int, Right] = {
     **dict.fromkeys((ItemOp.PUT, ItemOp.PUT_ALL, ItemOp.UPDATE, ItemOp.DELETE), Right.WRITE),
     **dict.fromkeys((ItemOp.DROP, ItemOp.SET, ItemOp.FILL), Right.ADMIN),
 }
-BUCKET_OPERATIONS = frozenset((BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY))
+BUCKET_OPERATIONS = frozenset((BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY, BlobOp.CLEAN))
 """The operations that create, configure and delete a bucket."""
 OBJECT_OPERATIONS = frozenset(
     (BlobOp.PUT, BlobOp.COPY, BlobOp.DESCRIBE, BlobOp.BEGIN, BlobOp.PART, BlobOp.COMPLETE, BlobOp.ABORT)

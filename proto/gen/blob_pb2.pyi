@@ -829,6 +829,8 @@ class BlobOp(_message.Message):
         """store the resealed keys of `bodies`, and retire the master keys that `fields` names"""
         CHECK: BlobOp._Kind.ValueType  # 14
         """return the object, and fail the transaction unless `conditions` and `if_etag` hold"""
+        CLEAN: BlobOp._Kind.ValueType  # 15
+        """delete a batch of a deleted bucket's uploads and markers, after EMPTY has set `left`"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     MAKE: BlobOp.Kind.ValueType  # 0
@@ -858,6 +860,8 @@ class BlobOp(_message.Message):
     """store the resealed keys of `bodies`, and retire the master keys that `fields` names"""
     CHECK: BlobOp.Kind.ValueType  # 14
     """return the object, and fail the transaction unless `conditions` and `if_etag` hold"""
+    CLEAN: BlobOp.Kind.ValueType  # 15
+    """delete a batch of a deleted bucket's uploads and markers, after EMPTY has set `left`"""
 
     class _Origin:
         ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -1007,7 +1011,7 @@ class BlobResult(_message.Message):
     """an event notification was added to the outbox"""
     upload: _builtins.str
     left: _builtins.bool
-    """FLOOR, EXPIRE, SET: work remains, so repeat the operation"""
+    """FLOOR, EXPIRE, SET, CLEAN: work remains, so repeat the operation"""
     after: _builtins.str
     """EXPIRE: the `key` for the next step"""
     size: _builtins.int

@@ -108,6 +108,7 @@ class QueueOp(_message.Message):
     NEWEST_FIRST_FIELD_NUMBER: _builtins.int
     WRITABLE_PREFIXES_FIELD_NUMBER: _builtins.int
     AFTER_ID_FIELD_NUMBER: _builtins.int
+    IN_STEPS_FIELD_NUMBER: _builtins.int
     kind: Global___QueueOp.Kind.ValueType
     queue: _builtins.str
     body: _builtins.bytes
@@ -164,7 +165,9 @@ class QueueOp(_message.Message):
     newest_first: _builtins.bool
     """RECEIVE from a standard queue under a reorder fault"""
     after_id: _builtins.int
-    """REDRIVE: the `after_id` of the previous batch's result"""
+    """REDRIVE, SET: the `after_id` of the previous batch's result"""
+    in_steps: _builtins.bool
+    """SET: to make a long queue FIFO, the sender repeats this while the result has `left`"""
     @_builtins.property
     def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
@@ -214,10 +217,11 @@ class QueueOp(_message.Message):
         newest_first: _builtins.bool = ...,
         writable_prefixes: _abc.Iterable[_builtins.str] | None = ...,
         after_id: _builtins.int = ...,
+        in_steps: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "expected", b"expected", "history", b"history"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "after_id", b"after_id", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "fallback_queue", b"fallback_queue", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "newest_first", b"newest_first", "once", b"once", "only_if_created", b"only_if_created", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole", "writable_prefixes", b"writable_prefixes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_expected", b"_expected", "about", b"about", "after_id", b"after_id", "any_receipt", b"any_receipt", "back", b"back", "bodies", b"bodies", "body", b"body", "clock_ms", b"clock_ms", "count", b"count", "delay_ms", b"delay_ms", "expected", b"expected", "fallback_queue", b"fallback_queue", "group", b"group", "hidden_ms_max", b"hidden_ms_max", "history", b"history", "id", b"id", "ids", b"ids", "in_steps", b"in_steps", "kind", b"kind", "known", b"known", "longer", b"longer", "must", b"must", "newest_first", b"newest_first", "once", b"once", "only_if_created", b"only_if_created", "other", b"other", "partitions", b"partitions", "priority", b"priority", "queue", b"queue", "receives", b"receives", "redeliver", b"redeliver", "several_groups", b"several_groups", "size", b"size", "untried", b"untried", "whole", b"whole", "writable_prefixes", b"writable_prefixes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__expected: _TypeAlias = _typing.Literal["expected"]  # noqa: Y015
     _WhichOneofArgType__expected: _TypeAlias = _typing.Literal["_expected", b"_expected"]  # noqa: Y015
@@ -406,7 +410,7 @@ class QueueOpResult(_message.Message):
     too_long: _builtins.bool
     """CHANGE: refused because of `hidden_ms_max`"""
     after_id: _builtins.int
-    """REDRIVE: the next batch need not skip the messages up to this one again"""
+    """REDRIVE, SET: the next batch need not skip the messages up to this one again"""
     @_builtins.property
     def messages(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueMessage]: ...
     def __init__(
@@ -444,12 +448,18 @@ class QueueQuery(_message.Message):
     SOON_FIELD_NUMBER: _builtins.int
     UNCOUNTED_FIELD_NUMBER: _builtins.int
     PEEK_FIELD_NUMBER: _builtins.int
+    PAGED_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
     queue: _builtins.str
     prefix: _builtins.str
     soon: _builtins.bool
     """return only `ready` and `wait_ms`"""
     uncounted: _builtins.bool
     """return no message counts"""
+    paged: _builtins.bool
+    """without `queue`: the answer may end early, with `more`"""
+    after: _builtins.str
+    """without `queue`: return only names after this one"""
     @_builtins.property
     def peek(self) -> Global___QueuePeek:
         """return only `peeked`"""
@@ -462,10 +472,12 @@ class QueueQuery(_message.Message):
         soon: _builtins.bool = ...,
         uncounted: _builtins.bool = ...,
         peek: Global___QueuePeek | None = ...,
+        paged: _builtins.bool = ...,
+        after: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["peek", b"peek"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["peek", b"peek", "prefix", b"prefix", "queue", b"queue", "soon", b"soon", "uncounted", b"uncounted"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "paged", b"paged", "peek", b"peek", "prefix", b"prefix", "queue", b"queue", "soon", b"soon", "uncounted", b"uncounted"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -616,10 +628,13 @@ class QueueStates(_message.Message):
     READY_FIELD_NUMBER: _builtins.int
     WAIT_MS_FIELD_NUMBER: _builtins.int
     PEEKED_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
     ready: _builtins.bool
     """a receive would return a message"""
     wait_ms: _builtins.int
     """as in QueueOpResult"""
+    more: _builtins.bool
+    """further queues follow the last of `queues`"""
     @_builtins.property
     def queues(self) -> _containers.RepeatedCompositeFieldContainer[Global___QueueState]: ...
     @_builtins.property
@@ -633,10 +648,11 @@ class QueueStates(_message.Message):
         ready: _builtins.bool = ...,
         wait_ms: _builtins.int = ...,
         peeked: Global___QueuePeeked | None = ...,
+        more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["peeked", b"peeked"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["peeked", b"peeked", "queues", b"queues", "ready", b"ready", "wait_ms", b"wait_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["more", b"more", "peeked", b"peeked", "queues", b"queues", "ready", b"ready", "wait_ms", b"wait_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

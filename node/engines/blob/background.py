@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.node.directories import cluster_directory
-from tenfold.node.engines.background import BackgroundTasks, log_and_skip_errors, query_local_replica, repeat
+from tenfold.node.engines.background import BackgroundTasks, local_sql, log_and_skip_errors, query_local_replica, repeat
 from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
+from tenfold.node.engines.blob.deleted_buckets import next_deleted_bucket
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
 from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
 from tenfold.node.storage.folder import RealFolder
@@ -36,6 +37,7 @@ LIFECYCLE_EVERY_S = 60.0
 LIFECYCLE_EVERY_MAX_S = 3600.0
 LIFECYCLE_STEP_PAUSE_S = 0.05
 """Each step of a bucket's rules is a commit. The pause lets other operations go first."""
+CLEAN_EVERY_S = 30.0
 REPAIR_EVERY_S = 5.0
 AUDIT_EVERY_S = 5.0
 SWEEP_EVERY_S = 30.0
@@ -85,6 +87,7 @@ class BlobTasks(BackgroundTasks):
         host.node.reports.counters["chunk files"] = lambda: self.chunks.counters
         work = [
             repeat(lambda: apply_lifecycle_rules(host), *_scale(LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S, factor)),
+            repeat(lambda: clean_deleted_buckets(host), CLEAN_EVERY_S * factor),
             self._maintain_files(host, factor),
         ]
         if host.peer_streams is not None:  # The cluster spans hosts, each with its own master key file.
@@ -179,6 +182,15 @@ async def _expire_in_bucket(host: EngineHost, bucket: str) -> None:
         while step.upload:
             step = await client.blob.execute(BlobOp.EXPIRE, bucket, upload=step.upload)
         await asyncio.sleep(LIFECYCLE_STEP_PAUSE_S)
+
+
+async def clean_deleted_buckets(host: EngineHost) -> None:
+    """Delete the uploads and markers that deleted buckets have left in the shards that this node leads."""
+    for replica in host.node.shards.led_replicas():
+        with log_and_skip_errors("a deleted bucket was not cleaned", shard=replica.shard):
+            while replica.leading and (sql := local_sql(replica)) and (bucket := next_deleted_bucket(sql)):
+                await (await host.client()).blob.execute(BlobOp.CLEAN, bucket)
+                await asyncio.sleep(LIFECYCLE_STEP_PAUSE_S)
 
 
 TASKS_CLASS = BlobTasks

@@ -19,7 +19,7 @@ SELECT_CURRENT_VERSIONS = """
     SELECT bucket, key, size, etag, rest FROM object o
     WHERE NOT marker AND age=(SELECT min(age) FROM object WHERE bucket=o.bucket AND key=o.key)"""
 SELECT_READABLE_BODIES = "SELECT body, bytes FROM small WHERE body NOT IN (SELECT body FROM secret)"
-SELECT_UNFINISHED_UPLOADS = "SELECT bucket, key FROM upload WHERE done IS NULL"
+SELECT_UNFINISHED_UPLOADS = "SELECT bucket, key FROM upload JOIN bucket ON name=bucket WHERE done IS NULL"
 
 
 async def dump(source: DumpSource) -> AsyncIterator[Record]:

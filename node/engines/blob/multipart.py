@@ -59,8 +59,8 @@ class UploadRow(NamedTuple):
 class MultipartUploads(ObjectVersions):
     """The part of the blob store that handles multipart uploads. Each public method handles one kind of request.
 
-    The steps on buckets, objects and bodies are inherited (see versions.py). The subclass `Store` (store.py) also calls
-    `_expire_uploads` and `_delete_uploads`.
+    The steps on buckets, objects and bodies are inherited (see versions.py). The subclasses also call
+    `_expire_uploads` and `_delete_upload_batch`.
     """
 
     def begin(self, op: BlobOp, call: CallContext) -> BlobResult:
@@ -195,7 +195,8 @@ class MultipartUploads(ObjectVersions):
 
     def _require_upload(self, request: BlobOp | BlobQuery) -> UploadRow:
         """Return the upload that a request names. Raises NoSuchUpload."""
-        statement = "SELECT about, done, made FROM upload WHERE id=? AND bucket=? AND key=?"
+        statement = """SELECT about, done, upload.made FROM upload JOIN bucket ON name=bucket
+                       WHERE id=? AND bucket=? AND key=?"""  # An upload may outlast its bucket.
         row = self._sql(statement, (request.upload, request.bucket, request.key.encode())).fetchone()
         if row is None:
             message = f"there is no upload {request.upload!r} of {request.key!r}; it may be completed or aborted"
@@ -211,6 +212,20 @@ class MultipartUploads(ObjectVersions):
         """Return up to `limit` parts of an upload whose numbers are above `after_number`, in ascending order."""
         statement = "SELECT part FROM part WHERE upload=? AND number>? ORDER BY number LIMIT ?"
         return [BlobPart.FromString(part) for (part,) in self._sql(statement, (upload_id, after_number, limit))]
+
+    def _delete_upload_batch(self, bucket: str, call: CallContext) -> bool:
+        """Delete a batch of a bucket's uploads, or of their parts. Return whether there may be more."""
+        rows = self._sql("SELECT id FROM upload WHERE bucket=? LIMIT ?", (bucket, UPLOADS_PER_STEP)).fetchall()
+        parts_left = PARTS_PER_STEP
+        for (upload_id,) in rows:
+            if parts := self._read_parts(upload_id, limit=parts_left):
+                self._sql("DELETE FROM part WHERE upload=? AND number BETWEEN 1 AND ?", (upload_id, parts[-1].number))
+                self.drop_references(_bodies_of(parts), call.now_ms)
+                parts_left -= len(parts)
+                if not parts_left:
+                    return True
+        self._delete_uploads([upload_id for (upload_id,) in rows], call)
+        return len(rows) == UPLOADS_PER_STEP
 
     def _delete_uploads(self, upload_ids: Sequence[str], call: CallContext) -> None:
         """Delete uploads with their parts, and drop their references."""

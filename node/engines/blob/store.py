@@ -24,12 +24,12 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.errors import invalid
 from tenfold.node.engines.blob import object_lock
+from tenfold.node.engines.blob.deleted_buckets import DELETED_BUCKETS, DeletedBuckets
 from tenfold.node.engines.blob.events import send_test_events
 from tenfold.node.engines.blob.generations import check_conditions
 from tenfold.node.engines.blob.indexes import CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES
 from tenfold.node.engines.blob.lifecycle import expired_versions, next_covered_key
 from tenfold.node.engines.blob.listing import Row, read_page
-from tenfold.node.engines.blob.multipart import MultipartUploads
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.blob.versions import AGE_MIN, NULL_VERSION, SELECT_VERSIONS, object_from_row, serialize_rest
 from tenfold.node.engines.database.base import BaseStore, CallContext
@@ -64,10 +64,10 @@ PUT_EVENTS = {
 VersionsByKey = dict[bytes, list[BlobObject]]
 
 
-class Store(BaseStore[BlobOp, BlobQuery], MultipartUploads):
+class Store(BaseStore[BlobOp, BlobQuery], DeletedBuckets):
     """Handles each BlobOp and BlobQuery in the method that has the name of its kind (see proto/blob.proto).
 
-    The handlers and steps that are not defined here are inherited from multipart.py, versions.py and references.py.
+    The other handlers and steps are inherited from deleted_buckets.py, multipart.py, versions.py and references.py.
     """
 
     # SQLite stores this text in the replicated pages. The backslashes wrap its lines without changing it.
@@ -83,7 +83,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         {BodyReferences.schema}"""
     changes = ("CREATE INDEX upload_key ON upload(bucket, key)",)
     """The schema migrations."""
-    batched_migrations = (CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES)
+    batched_migrations = (CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES, DELETED_BUCKETS)
     kept_tables = ("need", "retired", "floor")
     """The tables that a reset, which deletes all stored data, does not empty. `need` holds the reference counts."""
     restored_tables = ("need",)
@@ -124,6 +124,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         if op.if_absent and self._sql("SELECT 1 FROM bucket WHERE name=?", (op.bucket,)).fetchone():
             raise s3_error("BucketAlreadyOwnedByYou", f"bucket {op.bucket!r} already exists")
         object_lock.check_settings(BlobSettings(), op.settings)
+        while self.clean(op, call).left:  # The remains of an earlier bucket with this name must not reappear.
+            pass
         row = op.bucket, op.ms, op.settings.SerializeToString()
         self._sql("INSERT OR IGNORE INTO bucket VALUES(?,?,?)", row)
         return BlobResult()
@@ -148,16 +150,13 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         return BlobResult(told=notified)
 
     def empty(self, op: BlobOp, call: CallContext) -> BlobResult:
-        """Delete the bucket and its uploads. Raises BucketNotEmpty if it has objects."""
+        """Delete the bucket, and set `left` if it leaves remains. Raises BucketNotEmpty if it has objects."""
         self._require_bucket(op.bucket)
         select_object = "SELECT 1 FROM object WHERE bucket=? AND NOT (marker AND ?) LIMIT 1"
         if self._sql(select_object, (op.bucket, op.drop_markers)).fetchone():
             raise s3_error("BucketNotEmpty", f"bucket {op.bucket!r} still has objects, or versions of them")
-        uploads = self._sql("SELECT id FROM upload WHERE bucket=?", (op.bucket,))
-        self._delete_uploads([upload_id for (upload_id,) in uploads], call)
-        self._sql("DELETE FROM object WHERE bucket=?", (op.bucket,))  # Only delete markers can be left.
         self._sql("DELETE FROM bucket WHERE name=?", (op.bucket,))
-        return BlobResult()
+        return BlobResult(left=self._start_cleaning(op.bucket, call))
 
     def buckets(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
         """Return the buckets of this shard. `ruled` says whether a bucket has lifecycle rules."""
@@ -258,6 +257,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         stored = self._find_version(query.bucket, query.key, query.version) if query.markers else None
         if stored is None:
             stored = self._require_object(query.bucket, query.key, query.version)
+        elif stored.marker:
+            self._require_bucket(query.bucket)  # A marker may outlast its bucket.
         if query.brief:
             del stored.bodies[1:]
         self.fill_in_bodies(stored.bodies, brief=query.brief)

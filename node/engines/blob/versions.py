@@ -117,8 +117,9 @@ class ObjectVersions(BodyReferences):
         Raises S3's error if it is missing or a delete marker, or if `etag` is given and does not match.
         """
         stored = self._find_version(bucket, key, version)
-        if stored is None or (stored.marker and not version):
+        if stored is None or stored.marker:
             self._require_bucket(bucket)  # a missing bucket has its own error
+        if stored is None or (stored.marker and not version):
             if version:
                 raise s3_error("NoSuchVersion", f"bucket {bucket!r} has no version {version!r} of {key!r}")
             raise s3_error("NoSuchKey", f"bucket {bucket!r} has no {key!r}")

@@ -40,6 +40,9 @@ class BatchedMigration(NamedTuple):
     backfill: str
     """One idempotent statement, whose parameters are a key."""
 
+    def has_begun(self, sql: Sql) -> bool:
+        return self._read_phase(sql) is not None
+
     def is_complete(self, sql: Sql) -> bool:
         return self._read_phase(sql) == COMPLETE
 
@@ -49,7 +52,7 @@ class BatchedMigration(NamedTuple):
 
     def advance(self, sql: Sql) -> bool:
         """Begin the migration if necessary, and backfill one batch. Return whether that has completed it."""
-        if self._read_phase(sql) is None:
+        if not self.has_begun(sql):
             sql(f"{CREATE_POSITIONS};{self.script}")
             sql("INSERT INTO layer VALUES(?,?)", (self.name, BACKFILLING))
         position = sql("DELETE FROM backfill WHERE name=? RETURNING position", (self.name,)).get
@@ -65,6 +68,6 @@ class BatchedMigration(NamedTuple):
 
     def restart(self, sql: Sql) -> None:
         """Backfill again from the first key, because rows were inserted while the triggers were off."""
-        if self._read_phase(sql) is not None:
+        if self.has_begun(sql):
             sql("UPDATE layer SET number=? WHERE name=?", (BACKFILLING, self.name))
             sql("DELETE FROM backfill WHERE name=?", (self.name,))

@@ -14,7 +14,7 @@ from tenfold.node.engines.dump_source import (
     plain,
     with_details,
 )
-from tenfold.node.engines.queue.store import DEFAULT_GROUP
+from tenfold.node.engines.queue.conversion import DEFAULT_GROUP
 from tenfold.proto.gen.queue_pb2 import QueueSettings
 
 SELECT_MESSAGES = """

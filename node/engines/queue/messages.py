@@ -24,7 +24,7 @@ from tenfold.node.engines.queue.retention import (
     retained_ranges,
     select_expired,
 )
-from tenfold.node.engines.queue.tables import NOT_LOCKED, MessageRow, Sql
+from tenfold.node.engines.queue.tables import DEAD_LETTER_SOURCES, NOT_LOCKED, MessageRow, Sql
 from tenfold.node.engines.queue.timing import PRIORITY_STEP_MS, lowest_retained_id
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -106,7 +106,15 @@ class MessageTable:
 
     def source_queues(self, queue: str) -> list[str]:
         """Return the queues from which the dead letters in `queue` came."""
-        return [source for (source,) in self._sql("SELECT DISTINCT other FROM dead_letter WHERE queue=?", (queue,))]
+        if DEAD_LETTER_SOURCES.is_complete(self._sql):  # A loose index scan takes one lookup for each source.
+            statement = """WITH RECURSIVE found(name) AS (
+                    SELECT '' UNION ALL
+                    SELECT (SELECT min(source) FROM dead_letter_source WHERE queue=? AND source>name)
+                    FROM found WHERE name IS NOT NULL
+                ) SELECT name FROM found WHERE name<>''"""
+        else:
+            statement = "SELECT DISTINCT other FROM dead_letter WHERE queue=?"
+        return [source for (source,) in self._sql(statement, (queue,))]
 
     def select_for_redrive(
         self,

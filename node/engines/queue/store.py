@@ -31,7 +31,8 @@ import apsw
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.database.base import BaseStore, CallContext, RowCache, integer_array
-from tenfold.node.engines.queue.counts import fill_counts, oldest_ready_age_ms, queue_length
+from tenfold.node.engines.queue.conversion import DEFAULT_GROUP, assign_default_group
+from tenfold.node.engines.queue.counts import COUNTED_MESSAGES_MAX, fill_counts, oldest_ready_age_ms, queue_length
 from tenfold.node.engines.queue.deduplication import DeduplicationTable, deduplication_key
 from tenfold.node.engines.queue.history import HistoryTable
 from tenfold.node.engines.queue.messages import MESSAGE_OVERHEAD_BYTES, READ_BATCH_BYTES, MessageTable
@@ -40,19 +41,19 @@ from tenfold.node.engines.queue.receive import ReceiveOperation
 from tenfold.node.engines.queue.retention import (
     EXAMINED_MESSAGES_MAX,
 )
-from tenfold.node.engines.queue.tables import CHANGES, GROUP_HEADS, NO_ZERO_LENGTHS, SCHEMA
+from tenfold.node.engines.queue.tables import CHANGES, DEAD_LETTER_SOURCES, GROUP_HEADS, NO_ZERO_LENGTHS, SCHEMA
 from tenfold.node.engines.queue.timing import PRIORITY_STEP_MS, backoff_ms, lowest_id_at, priority_of
 from tenfold.node.engines.queue.validation import check_new_settings, check_send
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
 DEFAULT_SETTINGS = QueueSettings(visibility_ms=30_000)
-DEFAULT_GROUP = "-"
-"""The group of a message that is sent to a FIFO queue without one. SQS clients always name a group."""
 DELETE_BATCH_MAX = 1000
 """Rows that one PURGE, DROP or EXPIRE deletes."""
 REDRIVE_BATCH_MAX = 100
 """Messages that one REDRIVE moves."""
+PAGE_QUEUES_MAX = 200
+"""A page of a listing ends after this many queues, or once they have `COUNTED_MESSAGES_MAX` messages to count."""
 RETRY_AFTER_MS_MIN = 10
 RETRY_AFTER_MS_MAX = 10_000
 """The limits of the wait that a full queue suggests to a producer."""
@@ -68,7 +69,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
 
     schema = SCHEMA
     changes = CHANGES
-    batched_migrations = (GROUP_HEADS, NO_ZERO_LENGTHS)
+    batched_migrations = (GROUP_HEADS, NO_ZERO_LENGTHS, DEAD_LETTER_SOURCES)
 
     def __init__(self, database: apsw.Connection) -> None:
         super().__init__(database)
@@ -345,14 +346,18 @@ class Store(BaseStore[QueueOp, QueueQuery]):
     def set(self, op: QueueOp, call: CallContext) -> QueueOpResult:
         """Create a queue or replace its settings. The SQS metadata is kept unless the new settings contain some.
 
-        If this creates a FIFO queue, the messages that were sent to it before join `DEFAULT_GROUP`.
+        If this creates a FIFO queue, the messages that were sent to it before join `DEFAULT_GROUP`. With
+        `op.in_steps`, only a batch of them does, and the queue is not created while the result has `left`.
         """
         current = self._read_settings(op.queue)
         new = QueueSettings.FromString(op.about)
         if not call.database.must_apply:
             check_new_settings(op, current, new)
         if current is None and new.fifo:  # Messages that were sent before the queue was created need a group.
-            self._sql("UPDATE message SET grp=? WHERE queue=?", (DEFAULT_GROUP, op.queue))
+            after_id = op.after_id
+            while after_id := assign_default_group(self._sql, op.queue, after_id):
+                if op.in_steps:
+                    return QueueOpResult(left=True, after_id=after_id)
         if current is not None and not new.about:
             new.about = current.about
         self._settings_cache.invalidate(call.database.commit)
@@ -456,21 +461,28 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         A state's `made` says whether the queue was created explicitly.
         """
         states = QueueStates()
-        names = [query.queue] if query.queue else self._list_queues(query.prefix)
+        names = [query.queue] if query.queue else self._list_queues(query)
+        counted_messages = 0
         for name in names:
+            if query.paged and (len(states.queues) == PAGE_QUEUES_MAX or counted_messages >= COUNTED_MESSAGES_MAX):
+                states.more = True
+                break
             stored_settings = self._read_settings(name)
             was_created = stored_settings is not None
             state = states.queues.add(queue=name, settings=stored_settings, made=was_created)
             if not query.uncounted:
                 fill_counts(self._sql, state, now_ms)
+                counted_messages += queue_length(self._sql, name)
         return states
 
-    def _list_queues(self, prefix: str) -> list[str]:
-        """Return the names with this prefix of the queues that were created or contain messages."""
-        has_prefix = "name>=?1 AND name<?1 || x'ff'"  # That byte does not occur in UTF-8.
-        statement = f"""SELECT name FROM queue WHERE {has_prefix}
-                        UNION SELECT name FROM queue_length WHERE {has_prefix} AND length>0 ORDER BY name"""
-        return [name for (name,) in self._sql(statement, (prefix,))]
+    def _list_queues(self, query: QueueQuery) -> list[str]:
+        """Return the selected queues that were created or contain messages. For a page, that is one more than fit."""
+        first = max(query.prefix, query.after + "\0") if query.after else query.prefix
+        limit = PAGE_QUEUES_MAX + 1 if query.paged else -1  # To SQLite, a negative limit is none.
+        in_range = "name>=?1 AND name<?2 || x'ff'"  # That byte does not occur in UTF-8.
+        statement = f"""SELECT name FROM queue WHERE {in_range}
+                        UNION SELECT name FROM queue_length WHERE {in_range} AND length>0 ORDER BY name LIMIT ?3"""
+        return [name for (name,) in self._sql(statement, (first, query.prefix, limit))]
 
     def count_available(self, query: TxnOp, now_ms: int, waiter_count: int) -> tuple[int, int]:
         """Return how many of the waiting long polls to wake, and the milliseconds until the next message is due.

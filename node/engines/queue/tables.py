@@ -11,6 +11,7 @@
 - `message_history`: what SQS reports about a message's past, such as its first receive (see history.py).
 - `group_head`: the first message of each group, maintained by triggers. `retried` says whether it has been received,
   and `free` is when it is visible and no other message of its group is in flight.
+- `dead_letter_source`: the dead letters by their source queue, maintained by triggers.
 """
 
 from collections.abc import Callable
@@ -101,7 +102,7 @@ GROUP_HEADS = BatchedMigration(
     before_first_key=("", ""),
     backfill=_insert_group_head("?1", "?2"),
 )
-"""A message changes its group only together with all others of its queue, so the old group needs no new head."""
+"""Messages change their group only before their queue is FIFO, and then all do, so an old group needs no new head."""
 NO_ZERO_LENGTHS = BatchedMigration(
     name="queue.no_zero_lengths",
     script="""CREATE TRIGGER queue_length_zero AFTER UPDATE ON queue_length WHEN new.length=0 BEGIN
@@ -112,6 +113,20 @@ NO_ZERO_LENGTHS = BatchedMigration(
     backfill="DELETE FROM queue_length WHERE name=? AND length=0",
 )
 """Otherwise each queue that was ever used, such as one for a single reply, leaves a row that listings must skip."""
+DEAD_LETTER_SOURCES = BatchedMigration(
+    name="queue.dead_letter_source",
+    script="""
+    CREATE TABLE dead_letter_source(queue TEXT, source TEXT, id INTEGER, PRIMARY KEY(queue, source, id)) WITHOUT ROWID;
+    CREATE TRIGGER dead_letter_source_insert AFTER INSERT ON dead_letter BEGIN
+        INSERT OR IGNORE INTO dead_letter_source VALUES(new.queue, new.other, new.id);
+    END;
+    CREATE TRIGGER dead_letter_source_delete AFTER DELETE ON dead_letter BEGIN
+        DELETE FROM dead_letter_source WHERE queue=old.queue AND source=old.other AND id=old.id;
+    END""",
+    select_keys="SELECT id FROM dead_letter WHERE id>? ORDER BY id",
+    before_first_key=(0,),
+    backfill="INSERT OR IGNORE INTO dead_letter_source SELECT queue, other, id FROM dead_letter WHERE id=?",
+)
 
 NOT_LOCKED = "NOT EXISTS (SELECT 1 FROM lock WHERE key=CAST('queue' || char(0) || m.id AS BLOB))"
 """An SQL condition: no prepared transaction holds a lock on the message `m`.

@@ -11,9 +11,11 @@ returns False if the settings have changed since the state was read.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import aclosing
 
 from tenfold.client import queue as queues
 from tenfold.client.client import Client
+from tenfold.client.queue.steps import read_states
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.protocols.aws.operations import Json, JsonService
 from tenfold.node.protocols.aws.regions import ACCOUNT
@@ -119,8 +121,20 @@ class QueueOperations(JsonService):
 
     async def do_ListQueues(self, request: Json) -> Json:
         """Return a page of the URLs of queues with the prefix. Queues whose names SQS would not allow are left out."""
-        states = await self._queue.raw_states(prefix=request.get("QueueNamePrefix", ""), counted=False)
-        names = {state.queue for state in states if state.made and NAME.fullmatch(state.queue)}
+        prefix = request.get("QueueNamePrefix", "")
+        query = self._queue.query("", prefix=prefix, after=request.get("NextToken", ""), uncounted=True)
+        wanted = request.get("MaxResults", PAGE_MAX) + 1  # The extra name shows whether there is a next page.
+        names: list[str] = []
+        for shard in range(1, self._txn.shards + 1):
+            found = set()
+            async with aclosing(read_states(self._queue, query, shard)) as states:
+                async for state in states:
+                    if state.made and NAME.fullmatch(state.queue):
+                        found.add(state.queue)
+                    is_beyond_page = len(names) == wanted and state.queue >= names[-1]
+                    if is_beyond_page or len(found) == wanted:
+                        break
+            names = sorted(found.union(names))[:wanted]
         return _page_of_urls(request, "QueueUrls", names) if names else {}
 
     async def do_DeleteQueue(self, request: Json) -> None:

@@ -18,13 +18,14 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from tenfold.client import queue as queues
+from tenfold.client.queue.steps import store_settings
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.protocols.aws.operations import Json
 from tenfold.node.protocols.aws.regions import DEFAULT_REGION
 from tenfold.node.protocols.sqs.attributes import RANGES, are_equivalent, parse_redrive_policy
 from tenfold.node.protocols.sqs.errors import SqsError
 from tenfold.node.protocols.sqs.validation import MESSAGE_BYTES_MAX, queue_arn
-from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings, QueueState
+from tenfold.proto.gen.queue_pb2 import QueueSettings, QueueState
 
 DEFAULTS: Mapping[str, str] = MappingProxyType(
     {
@@ -134,8 +135,7 @@ async def save_settings(
     settings.about = json.dumps(metadata | new_metadata)
     expected = state.settings.SerializeToString() if state.made else b""  # Empty requires that there is no queue yet.
     try:
-        # In a SET operation, the field `about` carries all the new settings.
-        await queue.run(queues.op(QueueOp.SET, state.queue, about=settings.SerializeToString(), expected=expected))
+        await store_settings(queue, state.queue, settings, expected=expected)
     except TenfoldError as error:
         if error.code is not Code.VERSION_MISMATCH:
             raise

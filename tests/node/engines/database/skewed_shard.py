@@ -4,6 +4,7 @@ import sys
 from contextlib import contextmanager
 from itertools import count
 
+from tenfold.node.engines.blob.deleted_buckets import MARKERS_PER_STEP
 from tenfold.node.engines.database.pages import AppliedPages, PageStore
 from tenfold.node.engines.database.vfs import connect
 from tenfold.node.engines.two_phase_commit.participant import Participant
@@ -86,6 +87,7 @@ class SkewedShard(Shard):
         self._fill_expired_queues(names)
         self._fill_queues(names)
         self._fill_buckets(names)
+        self._fill_buckets_to_delete(names)
 
     def _fill_expired_queues(self, names):
         for queue in ("expired", "all expired"):
@@ -153,6 +155,18 @@ class SkewedShard(Shard):
         self.oldest = self.ask_blob(
             "LIST", "versions", versions=True, described=True, after="key", after_age=-2
         ).objects[0]
+
+    def _fill_buckets_to_delete(self, names):
+        for bucket in ("only uploads", "only parts", "deleted", "almost clean"):
+            self.blob("MAKE", bucket, settings={"versioning": "Enabled"})
+        upload = self.upload("only parts", "key")
+        for number, name in enumerate(names, start=1):
+            self.blob("BEGIN", "only uploads", key=name)
+            self.blob("PART", "only parts", key="key", upload=upload, parts=[{"number": number}])
+            self.delete("deleted", name)
+        for bucket in ("deleted", "almost clean"):
+            self.blob("DELETE", bucket, targets=[{"key": "key"}] * MARKERS_PER_STEP)
+            self.blob("EMPTY", bucket, drop_markers=True)
 
     def count_steps(self, request):
         """Return how many instructions SQLite runs for `request`, whose changes are then rolled back."""

@@ -10,12 +10,13 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines import blob, queue
 from tenfold.node.engines.blob.audit import VersionKey, read_versions
 from tenfold.node.engines.queue.retention import find_queues_to_expire
-from tenfold.proto.gen.queue_pb2 import QueueQuery
+from tenfold.proto.gen.queue_pb2 import QueueQuery, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
 from tests.node.engines.database.skewed_shard import CLIENT_MS, HOUR_MS, SkewedShard
 
 pytestmark = pytest.mark.long
 
+FIFO = QueueSettings(fifo=True).SerializeToString()
 SIZE = 220
 GROWTH_MAX = 1.5
 """This allows for a binary search."""
@@ -23,15 +24,17 @@ LOWERED_LIMITS = {
     "queue.counts.COUNTED_MESSAGES_MAX": 100,
     "queue.store.DELETE_BATCH_MAX": 100,
     "queue.messages.READ_BATCH_BYTES": 400_000,
+    "queue.conversion.SCANNED_MESSAGES_MAX": 100,
+    "blob.multipart.PARTS_PER_STEP": 100,
     "blob.references.PRUNED_ROWS_MAX": 100,
 }
 """Batches must be smaller than SIZE, or they would grow with it."""
-KNOWN_TO_GROW = {"move: groups in flight", "move: delayed groups"}
-"""A redrive in the order of ids passes each hidden message. It does so once, and not with each batch."""
+KNOWN_TO_GROW = {"move: groups in flight", "move: delayed groups", "refuse to delete a bucket with markers"}
+"""A redrive in the order of ids passes each hidden message. It does so once, and not with each batch.
+Cloud Storage may delete a bucket that has only markers, and reads them all to find that out."""
 UNMEASURED = {
     "_search_generation": "reads all versions of a key if they are from a release without generations",
     "_all_groups": "runs only until the migration of `group_head` is complete",
-    "source_queues": "checks the rights for all dead letters once, before a redrive moves them all",
 }
 
 
@@ -64,6 +67,11 @@ def receive_after_old_leader(shard):
 def put_while_suspended(shard):
     shard.blob("SET", "versions", fields=["versioning"], settings={"versioning": "Suspended"})
     assert shard.put("versions", "key").version == "null"
+
+
+def delete_bucket_with_markers(shard):
+    with pytest.raises(TenfoldError, match="BucketNotEmpty"):
+        shard.blob("EMPTY", "markers", drop_markers=True)
 
 
 def expire_whole_bucket(shard):
@@ -117,6 +125,13 @@ REQUESTS = {
     "receive after an old leader": receive_after_old_leader,
     "create and drop a queue": lambda shard: (shard.create_queue("new", fifo=True), shard.queue("DROP", "new")),
     "move a later batch": lambda shard: shard.queue("REDRIVE", "groups in flight", other="q", after_id=shard.last_id),
+    "make a queue FIFO": lambda shard: shard.queue("SET", "in flight", about=FIFO, in_steps=True),
+    "make a queue FIFO, later step": lambda shard: shard.queue(
+        "SET", "in flight", about=FIFO, in_steps=True, after_id=shard.last_id - 1000
+    ),
+    "redrive with limited rights": lambda shard: shard.queue("REDRIVE", "dead letters", writable_prefixes=["source"]),
+    "list a page of queues": lambda shard: shard.ask_queue("", prefix="other", paged=True),
+    "list the last queues": lambda shard: shard.ask_queue("", prefix="other", after="other z", paged=True),
     "list queues": lambda shard: shard.ask_queue("", prefix="reply"),
     "peek at the end": lambda shard: shard.ask_queue(
         "backlog", peek={"count": 1, "after_due": 2 * HOUR_MS, "after_id": shard.last_id}
@@ -136,6 +151,11 @@ REQUESTS = {
     "list parts": lambda shard: shard.ask_blob("PARTS", "keys", key="parts", upload=shard.long_upload, detailed=True),
     "create a bucket": lambda shard: shard.blob("MAKE", "new", if_absent=True),
     "delete a bucket": lambda shard: shard.blob("EMPTY", "empty"),
+    "delete a bucket with uploads": lambda shard: shard.blob("EMPTY", "only uploads"),
+    "delete a bucket with parts": lambda shard: shard.blob("EMPTY", "only parts"),
+    "refuse to delete a bucket with markers": delete_bucket_with_markers,
+    "clean a deleted bucket": lambda shard: shard.blob("CLEAN", "deleted"),
+    "finish cleaning": lambda shard: shard.blob("CLEAN", "almost clean"),
     "list buckets": lambda shard: shard.ask_blob("BUCKETS", ""),
     "prune nothing": lambda shard: shard.blob("FLOOR", "", ms=CLIENT_MS),
     "prune": lambda shard: shard.blob("FLOOR", "", ms=2 * CLIENT_MS),

@@ -4,6 +4,7 @@ import asyncio
 import json
 import socket
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -170,3 +171,20 @@ async def test_a_request_notices_that_its_client_has_disconnected():
     async with asyncio.timeout(5):
         await noticed.wait()
     await stop()
+
+
+async def test_a_page_of_queues_reads_only_as_far_as_it_reaches(monkeypatch):
+    monkeypatch.setattr("tenfold.node.engines.queue.store.PAGE_QUEUES_MAX", 2)
+    shard = OneShard("queue")
+    service = create_service(shard)
+    for name in (*"abcdefghijkl", "b!", "b?"):  # SQS does not list the last two.
+        await Queue(shard).create(name)
+    ask = AsyncMock(wraps=service._queue.ask)
+    monkeypatch.setattr(service._queue, "ask", ask)
+    pages, page = [], {"NextToken": ""}
+    while "NextToken" in page:
+        ask.reset_mock()
+        page = await service.do_ListQueues(CONTEXT | {"MaxResults": 3, "NextToken": page["NextToken"]})
+        pages.append("".join(url[-1] for url in page["QueueUrls"]))
+        assert ask.await_count <= 3
+    assert pages == ["abc", "def", "ghi", "jkl"]

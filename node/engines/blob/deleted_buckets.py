@@ -1,0 +1,62 @@
+"""Deletes the *remains* of a deleted bucket: its uploads with their parts, and its delete markers.
+
+A bucket disappears in one commit. If its remains exceed a batch, the table `deleted_bucket` has its name until CLEAN
+operations have deleted them. No request sees them meanwhile. The client that has deleted the bucket sends those
+operations, and the shard's leader does so if that client is gone.
+"""
+
+from __future__ import annotations
+
+from tenfold.node.engines.blob.multipart import MultipartUploads
+from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.database.batched_migrations import BatchedMigration, Sql
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobResult
+
+MARKERS_PER_STEP = 200
+
+DELETED_BUCKETS = BatchedMigration(
+    name="blob.deleted_bucket",
+    script="CREATE TABLE deleted_bucket(name TEXT PRIMARY KEY) WITHOUT ROWID",
+    select_keys="SELECT NULL WHERE FALSE",
+    before_first_key=(),
+    backfill="",
+)
+"""There is nothing to backfill, but an earlier release would show the remains, so every node must be upgraded."""
+
+
+def next_deleted_bucket(sql: Sql, first: str = "") -> str | None:
+    """Return the lowest name from `first` on of a deleted bucket that has remains."""
+    if not DELETED_BUCKETS.has_begun(sql):
+        return None
+    name: str | None = sql("SELECT min(name) FROM deleted_bucket WHERE name>=?", (first,)).get
+    return name
+
+
+class DeletedBuckets(MultipartUploads):
+    """The part of the blob store that deletes remains."""
+
+    def clean(self, op: BlobOp, call: CallContext) -> BlobResult:
+        """Delete a batch of remains, and set `left` if there may be more. A bucket that exists has none."""
+        if next_deleted_bucket(self._sql, op.bucket) != op.bucket:
+            return BlobResult()
+        has_more = self._delete_remains(op.bucket, call)
+        if not has_more:
+            self._sql("DELETE FROM deleted_bucket WHERE name=?", (op.bucket,))
+        return BlobResult(left=has_more)
+
+    def _start_cleaning(self, bucket: str, call: CallContext) -> bool:
+        """Delete the first batch of remains, or all of them during an upgrade. Return whether CLEAN must follow."""
+        while self._delete_remains(bucket, call):
+            if DELETED_BUCKETS.has_begun(self._sql):
+                self._sql("INSERT INTO deleted_bucket VALUES(?)", (bucket,))
+                return True
+        return False
+
+    def _delete_remains(self, bucket: str, call: CallContext) -> bool:
+        """Delete a batch of remains, and return whether there may be more."""
+        if self._delete_upload_batch(bucket, call):
+            return True
+        markers = self._sql("SELECT key, age FROM object WHERE bucket=? LIMIT ?", (bucket, MARKERS_PER_STEP)).fetchall()
+        for key, age in markers:
+            self._sql("DELETE FROM object WHERE bucket=? AND key=? AND age=?", (bucket, key, age))
+        return len(markers) == MARKERS_PER_STEP
