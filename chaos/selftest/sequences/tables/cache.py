@@ -284,6 +284,11 @@ class DurableKeys(StoredKeys):
     async def transaction(self, commands: list[str], watches: bool) -> object:
         return await self._transact(commands, watches)
 
+    @operation(Role.CHANGES, 0.5, key=KEYS, start=("RPUSH {}", "HSET {} 1", "APPEND {}"), value=payload(262_144))
+    async def add_large_element(self, key: str, start: str, value: str) -> object:
+        """A record of over 256 KiB is stored in pieces."""
+        return await self._send(f"{start.format(key)} {value}")
+
     @operation(Role.CHANGES, 2, command=draw_command, fails=FLAG)
     async def script(self, command: str, fails: bool = False) -> object:
         words = self._words(command)

@@ -18,7 +18,7 @@ from tenfold.client.queue.peek import PEEK_COUNT_MAX
 QUEUES = ("jobs", "jobs", "jobs", "jobs", "jobs", "dead")
 TIMERS = (0, 0, LONG_S, 2 * LONG_S)
 BODY = payload(1000, 4096, 65_536)  # SQLite's overflow pages, and the part that `peek` returns
-COUNT = around(10, 100, 260)  # the batches of a redrive and of a receive
+COUNT = around(10, 100, 260, 1000)  # the batches of a redrive, a receive and a purge
 GROUPS = ("g", "h", "i")
 
 
