@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Any
 
@@ -12,7 +13,7 @@ from tenfold.chaos.selftest.sequences.tables.blob import DATA, VERSION
 
 KEYS = ("a", "d/é")
 ACLS = ("private", "public-read")
-SETTINGS = MappingProxyType(
+SETTINGS: Mapping[str, Mapping[str, object]] = MappingProxyType(
     {
         "bucket_versioning": {"VersioningConfiguration": {"Status": "Suspended"}},
         "bucket_tagging": {"Tagging": {"TagSet": [{"Key": "k", "Value": "v"}]}},
