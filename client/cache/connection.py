@@ -21,6 +21,8 @@ REPLY_TIMEOUT_S = 10.0
 """A connection fails if the replies to one pipeline take longer than this."""
 RETRY_PAUSE_S = 0.02
 """The pause before a request is sent again on another connection."""
+NOT_SERVED = ("CLUSTERDOWN", "TRYAGAIN")
+"""These error replies say that the node could not reach a leader, and nothing about the command."""
 
 RedisCommand = tuple[bytes | int, ...]
 RedisReply = Any
@@ -41,10 +43,11 @@ class Connection:
         self.writer = writer
         self.parser = Reader()
 
-    async def execute(self, *commands: RedisCommand) -> list[RedisReply]:
+    async def execute(self, *commands: RedisCommand, can_retry: bool = False) -> list[RedisReply]:
         """Send commands as one pipeline and return their replies.
 
-        Raises OSError if the node does not answer, and InvalidArgument if any reply is an error.
+        Raises OSError if the node does not answer, and InvalidArgument if any reply is an error. For a caller that
+        `can_retry`, the errors of NOT_SERVED count as no answer.
         """
         self.writer.write(b"".join(map(pack, commands)))
         replies: list[RedisReply] = []
@@ -58,6 +61,8 @@ class Connection:
                     raise ConnectionError("the node closed the connection")
         for reply in replies:
             if isinstance(reply, ReplyError):
+                if can_retry and str(reply).startswith(NOT_SERVED):
+                    raise ConnectionError(str(reply))
                 raise invalid("cache", str(reply))
         return replies
 
@@ -88,7 +93,7 @@ class ConnectionPool:
             try:
                 async with asyncio.timeout(deadline - self._context.clock.monotonic()), self.borrow(db) as connection:
                     code = Code.UNKNOWN_OUTCOME if is_write else code
-                    return await connection.execute(*commands)
+                    return await connection.execute(*commands, can_retry=True)
             except OSError as error:
                 if self._context.clock.monotonic() + RETRY_PAUSE_S > deadline:
                     raise TenfoldError(

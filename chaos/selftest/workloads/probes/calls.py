@@ -57,12 +57,12 @@ class CallRecorder:
         connection = await connect(*arguments)
         execute = connection.execute
 
-        async def execute_recorded(*commands: RedisCommand) -> list[RedisReply]:
+        async def execute_recorded(*commands: RedisCommand, can_retry: bool = False) -> list[RedisReply]:
             lines = [
                 " ".join(word.decode() if isinstance(word, bytes) else str(word) for word in words)
                 for words in commands
             ]
-            return await self.call("cache.execute", lambda _: execute(*commands), "; ".join(lines))
+            return await self.call("cache.execute", lambda _: execute(*commands, can_retry=can_retry), "; ".join(lines))
 
         connection.execute = execute_recorded  # type: ignore[method-assign]  # Only this trial uses the connection.
         return connection
