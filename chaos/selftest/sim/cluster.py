@@ -153,6 +153,8 @@ class SimCluster:
         self.defaults = 0
         """The version of the defaults with which the cluster is created. Only the cache depends on it."""
         self._seed = seed
+        self.collected_bodies: set[str] = set()
+        """The data of blobs of which some node has removed a file as garbage. Damage need not spare the others."""
         self.lost_nodes: set[str] = set()
         """Members whose machines were taken away without being drained, so that their replicas are lost."""
         self._hosts_created = nodes

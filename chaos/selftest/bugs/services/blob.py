@@ -71,7 +71,7 @@ def chunks_are_not_synced(writer: chunks.ChunkWriter) -> None:
     writer._folder.rename(writer._temporary_name, writer._name)
 
 
-@plant(chunks, "xxh3_64_digest", workload="blob", faults="damage")
+@plant(chunks, "xxh3_64_digest", workload="blob", faults="flip")
 def checksums_say_nothing(block: bytes) -> bytes:
     """All blocks have the same checksum, so that a damaged copy is served."""
     return bytes(8)

@@ -16,7 +16,7 @@ from tenfold.chaos.nemesis.file_damage import NEWEST_SEGMENT_SHARE, Damage
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.disk import BLOB_PREFIX, LOG_PREFIX
-from tenfold.cluster.formats.chunks import parse_fragment_name
+from tenfold.cluster.formats.chunks import body_of_file, parse_fragment_name
 from tenfold.node.replication.replica import Replica
 
 
@@ -84,8 +84,9 @@ def can_damage(cluster: SimCluster, *candidates: str) -> bool:
     damaged = {*damaged_nodes(cluster), *candidates}
     if len(damaged) > 1 and any(holders <= damaged for holders in _intact_blob_copies(cluster).values()):
         return False
-    coded = layouts_by_chunk({name: intact_fragments(host) for name, host in cluster.hosts.items()}).values()
-    if any(is_readable(layout) and not is_readable(layout, damaged) for layout in coded):
+    coded = layouts_by_chunk({name: intact_fragments(host) for name, host in cluster.hosts.items()})
+    needed = (layout for name, layout in coded.items() if body_of_file(name) not in cluster.collected_bodies)
+    if any(is_readable(layout) and not is_readable(layout, damaged) for layout in needed):
         return False
     for host in cluster.hosts.values():
         voters = host.sidecar_voters()

@@ -37,6 +37,8 @@ class CheckedChunkService(ChunkService):
 
     async def remove(self, name: str, reason: Removal) -> bool:
         permitted = self._permitted_losses(name)
+        if reason is Removal.GARBAGE:
+            self._cluster.collected_bodies.add(body_of_file(name))
         is_removed = await super().remove(name, reason)
         # A machine can vanish between its confirmation and the removal, and nothing records which files it had.
         if is_removed and not self._cluster.lost_nodes:
