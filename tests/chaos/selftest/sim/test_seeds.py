@@ -43,6 +43,7 @@ KNOWN_FINDING_SEEDS = {
     "chunks-are-not-synced": (39, 30),
     "commits-do-not-wait": (3,),
     "decisions-are-lost": (1,),
+    "fragments-pile-up": (5,),
     "groups-take-old-epochs": (5,),
     "quorums-are-one-too-small": (6,),
     "reads-between-two-finishes": (8,),
