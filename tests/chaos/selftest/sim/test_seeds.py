@@ -39,7 +39,7 @@ DETERMINISTIC_FIELDS = ("seed", "verdict", "trace_hash", "operations", "faults",
 DRAWS = (0.0, 0.3, 0.0)
 KNOWN_FINDING_SEEDS = {
     "broken-means-dead": (10,),
-    "checksums-say-nothing": (44,),
+    "checksums-say-nothing": (16,),
     "chunks-are-not-synced": (39, 30),
     "commits-do-not-wait": (3,),
     "decisions-are-lost": (1,),
