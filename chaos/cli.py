@@ -1,9 +1,9 @@
-"""`tenfold chaos`: test your program, or Tenfold itself, under faults.
+"""`tenfold chaos`: test Tenfold, your design or your program under faults.
 
 `chaos explore`, `chaos test` and `chaos replay` test the user's own program. They are defined in `programs/`, which is
-imported only for them. The rest of this module is about testing Tenfold itself.
+imported only for them. The rest of this module checks guarantees: Tenfold's own, or those of a user's design.
 
-`chaos run` runs an experiment: built-in workloads use a cluster while faults are injected, the cluster is healed (all
+`chaos run` runs an experiment: workloads use a cluster while faults are injected, the cluster is healed (all
 faults are undone), and checkers give a verdict on the history, which is the record of all operations and faults.
 `chaos check` checks a stored history again, and `chaos nemesis` only injects faults.
 """
@@ -23,7 +23,7 @@ from tenfold.chaos.run_command.run import print_verdict
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.client.cli.command import Group, command
 from tenfold.client.cli.output import Exit, Output, fail, note
-from tenfold.client.cli.overview import CHOOSING_FAULTS, TENFOLD_ITSELF, YOUR_PROGRAM
+from tenfold.client.cli.overview import CHOOSING_FAULTS, GUARANTEES, YOUR_PROGRAM
 from tenfold.cluster.errors import invalid
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ app = typer.Typer(
     cls=Group.with_late_commands(["explore", "test", "replay"], lambda _: import_module(PROGRAM_COMMANDS).app),
 )
 nemesis_app = typer.Typer(no_args_is_help=True, cls=Group)
-app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=TENFOLD_ITSELF)
+app.add_typer(run_app, name="run", help=RUN_HELP, rich_help_panel=GUARANTEES)
 app.add_typer(
     nemesis_app,
     name="nemesis",
@@ -58,7 +58,7 @@ app.add_typer(
 )
 
 
-@command(app, rich_help_panel=TENFOLD_ITSELF)
+@command(app, rich_help_panel=GUARANTEES)
 def check(
     output: Output,
     history: Annotated[

@@ -33,7 +33,7 @@ INTERRUPTED_MESSAGE = "interrupted; undoing the faults"
 ALL_SERVICES = ",".join(workloads_with("workload"))
 ALL_INFRASTRUCTURE_FAULTS = "kill,pause,cut,latency,slow-disk,full,clock,kill-all,power"
 RUN_HELP = (
-    "Test Tenfold's own guarantees with built-in workloads under faults.\n\n"
+    "Check Tenfold's guarantees, or your own workload file, under faults.\n\n"
     "An experiment uses a temporary cluster, or the one that TENFOLD_ADDRESS or --dir names. It runs a workload while "
     "it injects faults, heals the cluster, and checks the recorded history. "
     "Without arguments, it runs `services`, or on an existing cluster `core`. "

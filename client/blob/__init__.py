@@ -121,7 +121,8 @@ class Blob(FileTransfers):
         """Set the lifecycle expiration rule for the keys that start with `prefix`.
 
         All times are in seconds. Objects expire at the age `after`. Old versions expire once they have been superseded
-        for `older`. Incomplete multipart uploads are aborted at the age `unfinished`.
+        for `older`, which also removes a delete marker of any age once no version is left behind it. Incomplete
+        multipart uploads are aborted at the age `unfinished`.
 
         This replaces the previous rule for the prefix. A time of 0 counts as not given. If no time is given, the
         rule is removed.

@@ -14,7 +14,7 @@ SECTIONS: Mapping[str, tuple[str, ...]] = MappingProxyType(
         "Test under faults": ("pytest", "chaos", "fault", "pause", "resume", "heal", "sim"),
         "Observe and measure": ("ui", "trace", "logs", "ring", "bench", "doctor"),
         "Use a service": (
-            *("kv", "lock", "queue", "stream", "blob", "items", "cache", "sql", "search", "graph", "edge"),
+            *("kv", "lock", "queue", "stream", "blob", "cache", "items", "sql", "search", "graph", "edge"),
             "schema",
         ),
         "Operate": (
@@ -65,6 +65,6 @@ SYNONYMS = (
 )
 """Verbs for the same job. A group that lacks one suggests the first that it has."""
 
-YOUR_PROGRAM = "Test your program"
-TENFOLD_ITSELF = "Test Tenfold itself"
+YOUR_PROGRAM = "Test an existing program"
+GUARANTEES = "Check Tenfold's guarantees, or your own design"
 """The headings of `tenfold chaos --help`."""

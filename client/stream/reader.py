@@ -121,7 +121,7 @@ class ReadMethods(TransactionMethods):
         """Yield the existing records from `start` up to `until`, without waiting for new ones.
 
         Both bounds take the same values as `start` in `follow`. Partitions are merged by timestamp, and each keeps its
-        offset order.
+        offset order. Only an offset in `until` that is beyond a partition's end makes this wait, without a deadline.
         """
 
         async def read_partition(number: int) -> AsyncGenerator[Record, None]:

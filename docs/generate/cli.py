@@ -23,6 +23,13 @@ EXIT_CODES = {
     Exit.USAGE: "An argument or option is invalid.",
 }
 
+JSON_EXCEPTIONS = (
+    ("`kv load`", "The counts of acknowledged, failed, unknown and malformed records, even if it fails or is stopped."),
+    ("`kv watch`", "One document per event and line. After an interrupt, a last document holds the resume token."),
+    ("`queue top`, `stream top`, `stream consume`, `trace`", "One document per refresh, record or request."),
+    ("`chaos`, `doctor`, `rebalance`", "Their findings, whether those are good or bad."),
+)
+
 
 def commands() -> dict[str, Any]:
     """Return every visible command and group by its full name, each group before its commands."""
@@ -46,6 +53,12 @@ def blocks() -> Iterator[str]:
     top_level = [(path, command) for path, command in tree.items() if path.count(" ") == 1]
     rows = [(f"[`{path}`](#{path.replace(' ', '-')})", command.help.split("\n\n")[0]) for path, command in top_level]
     yield table(("Command", "Purpose"), rows)
+    yield "## JSON output"
+    yield paragraph(
+        """With `--json`, standard output holds one JSON document and nothing else. A command that fails prints none,
+        and the last line of standard error is the error. These commands differ:"""
+    )
+    yield table(("Command", "Output"), JSON_EXCEPTIONS)
     yield "## Common options"
     yield table(("Option", "Default", "Description"), map(_option_row, _common(tree).values()))
     yield paragraph(

@@ -1,4 +1,4 @@
-"""`tenfold sim`: test a whole cluster in a deterministic simulation.
+"""`tenfold sim`: test a whole cluster, or your design, in a deterministic simulation.
 
 A seed determines a whole run: the cluster, the clients' requests and the schedule of faults. A case is the full
 description of one run, which can be saved to a file. `run` simulates seeds or replays a case, `shrink` reduces a
@@ -171,7 +171,7 @@ class _Settings(NamedTuple):
 
 @app.callback()
 def group() -> None:
-    """Test a whole cluster in a deterministic simulation."""
+    """Test a whole cluster, or your design, in a deterministic simulation."""
 
 
 @command(app)
@@ -206,7 +206,7 @@ def run(
         typer.Option(help="Write an HTML page that steps through the run's messages, terms and logs to this file."),
     ] = None,
 ) -> int:
-    """Simulate a cluster under faults and check its invariants.
+    """Simulate a cluster under faults, and check its invariants or your own workload file.
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 

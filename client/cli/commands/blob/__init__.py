@@ -263,6 +263,8 @@ async def expire(
     """Set a lifecycle expiration rule.
 
     An AGE needs one of the units s, m, h, d and w, such as 30d. The rule replaces an earlier one with the same prefix.
+    --older also removes a delete marker once no version is left behind it.
+
     To delete the rule, pass none of --after, --older and --unfinished.
     """
     await client.blob.expire(bucket, prefix, after=after, older=older, unfinished=unfinished)

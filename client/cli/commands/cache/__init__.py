@@ -1,4 +1,4 @@
-"""`tenfold cache`: use, configure and monitor the Redis databases.
+"""`tenfold cache`: use, configure and monitor the cache and its Redis databases.
 
 The cache is the service behind Tenfold's Redis and memcached protocols. Each numbered database has its own settings. It
 keeps its keys only in memory, replicates them (a *durable* database), or caches a part of the key-value store, which is
