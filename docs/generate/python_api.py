@@ -117,7 +117,7 @@ TOPICS = {
         },
     ),
     "cache": Topic(
-        "Cache", "services/redis", {"client.cache": "Cache", "client.cache.settings": "Settings Stats Command"}
+        "Cache", "services/cache", {"client.cache": "Cache", "client.cache.settings": "Settings Stats Command"}
     ),
     "search": Topic("Search", "services/search", {"client.search": "Search SearchResult Hit Index Postings"}),
     "edge": Topic(
