@@ -26,7 +26,7 @@ from tenfold.proto.gen.zookeeper_pb2 import ZkRequest
 
 ROW_LISTS = "tenfold.chaos.selftest.workloads.sql.append_postgres.workload:RowLists"
 ORIGINAL_READ_AND_WRITE = Store._read_and_write
-ORIGINAL_COMPARISON_HOLDS = kv._comparison_holds
+ORIGINAL_COMPARISON_HOLDS = kv.KvMachine._comparison_holds
 ORIGINAL_IS_UNCHANGED = Executor.is_unchanged
 ORIGINAL_OPEN_VIEW = staging.TransactionView.__init__
 
@@ -59,11 +59,11 @@ def condition_checks_always_pass(
     return ORIGINAL_READ_AND_WRITE(store, op, key, settings, call)
 
 
-@plant_in_processes(kv, "_comparison_holds", workload="append_kv")
-def keys_always_count_as_absent(compare: KvCompare, view: ReadView) -> bool:
+@plant_in_processes(kv.KvMachine, "_comparison_holds", workload="append_kv")
+def keys_always_count_as_absent(machine: kv.KvMachine, compare: KvCompare, view: ReadView) -> bool:
     """A comparison with version 0 holds for an existing key too."""
     requires_absence = compare.target == KvCompare.VERSION_EQUAL and compare.version == 0
-    return requires_absence or ORIGINAL_COMPARISON_HOLDS(compare, view)
+    return requires_absence or ORIGINAL_COMPARISON_HOLDS(machine, compare, view)
 
 
 @plant_in_processes(commits, "_are_met", workload="append_cassandra")

@@ -168,8 +168,8 @@ class KvMachine:
         self.range_counts = RangeCounts(_DATA_PREFIX, _DATA_END, min(RANGE_KEYS_MAX, limits.scan_count_keys_max))
         longest_counter_bytes = _EXPIRING_HEADER.size + len(str(_NUMBER_MIN))
         self._large_record_bytes = max(longest_counter_bytes, limits.value_bytes_max // _LARGE_RECORD_DIVISOR)
-        # The versions and expiry times of the large records that were written since `load`. Without them, one entry
-        # that deletes or expires a thousand keys could read a gigabyte.
+        # The versions and expiry times of the large records that were written, or read by `_read_header`, since
+        # `load`. Without them, one entry that deletes or expires a thousand keys could read a gigabyte.
         self._large_headers: dict[bytes, tuple[int, int]] = {}
 
     def load(self, view: View) -> None:
@@ -213,7 +213,15 @@ class KvMachine:
 
     def _read_header(self, key: bytes, view: ReadView | _WriteBuffer) -> tuple[int, int]:
         """Return the version and the expiry time of a key that the current command has not changed."""
-        return self._large_headers.get(key) or _read(key, view)[:2]
+        if header := self._large_headers.get(key):
+            return header
+        record = view.get(_DATA_PREFIX + key)
+        if record is None:
+            return 0, _NO_EXPIRY
+        header = _decode_header(record)
+        if len(record) > self._large_record_bytes and len(self._large_headers) < _CACHED_HEADERS_MAX:
+            self._large_headers[key] = header
+        return header
 
     def _apply_command(self, command: KvCommand | PlainPuts, stamp: Stamp, view: View) -> KvResult | None:
         """Write to the view, and add each changed key to `stamp.changes`.
@@ -245,7 +253,7 @@ class KvMachine:
         The result's `succeeded` says whether all comparisons held, so that `then_ops` ran instead of `else_ops`.
         Reading more than `scan_bytes_max` bytes also fails the transaction.
         """
-        succeeded = all(_comparison_holds(compare, view) for compare in transaction.compares)
+        succeeded = all(self._comparison_holds(compare, view) for compare in transaction.compares)
         branch = "then_ops" if succeeded else "else_ops"
         ops = transaction.then_ops if succeeded else transaction.else_ops
         buffer = _WriteBuffer(view)
@@ -267,6 +275,28 @@ class KvMachine:
         buffer.commit()
         stamp.changes.extend(buffer_stamp.changes)
         return KvResult(ops=results, succeeded=succeeded)
+
+    def _comparison_holds(self, compare: KvCompare, view: ReadView) -> bool:
+        """Evaluate one comparison of a transaction. A missing key has version 0 and equals no value."""
+        if compare.target == KvCompare.VALUE_EQUAL:
+            return self._has_value(compare.key, compare.value, view)
+        if compare.target == KvCompare.VALUE_NOT_EQUAL:
+            return not self._has_value(compare.key, compare.value, view)
+        version, _ = self._read_header(compare.key, view)
+        results = {
+            KvCompare.VERSION_EQUAL: version == compare.version,
+            KvCompare.VERSION_NOT_EQUAL: version != compare.version,
+            KvCompare.VERSION_LESS: version < compare.version,
+            KvCompare.VERSION_GREATER: version > compare.version,
+        }
+        return results[compare.target]
+
+    def _has_value(self, key: bytes, expected: bytes, view: ReadView) -> bool:
+        expects_small_record = _EXPIRING_HEADER.size + len(expected) <= self._large_record_bytes
+        if expects_small_record and key in self._large_headers:
+            return False
+        version, _, value = _read(key, view)
+        return version > 0 and value == expected
 
     def _apply_op(self, op: KvOp, stamp: Stamp, view: View | _WriteBuffer) -> KvOpResult:
         """Apply one operation. A failure is reported in the result's code, and changes nothing."""
@@ -510,18 +540,3 @@ def _expiry_key(expires_ms: int, key: bytes = b"") -> bytes:
 def _expiry_time_of(expiry_key: bytes) -> int:
     """Return the shard time in the key of an entry in the expiry index."""
     return int(_EXPIRY_KEY_HEADER.unpack_from(expiry_key)[1])
-
-
-def _comparison_holds(compare: KvCompare, view: ReadView) -> bool:
-    """Evaluate one comparison of a transaction. A missing key has version 0 and equals no value."""
-    version, _, value = _read(compare.key, view)
-    values_equal = version > 0 and value == compare.value
-    results = {
-        KvCompare.VERSION_EQUAL: version == compare.version,
-        KvCompare.VERSION_NOT_EQUAL: version != compare.version,
-        KvCompare.VERSION_LESS: version < compare.version,
-        KvCompare.VERSION_GREATER: version > compare.version,
-        KvCompare.VALUE_EQUAL: values_equal,
-        KvCompare.VALUE_NOT_EQUAL: not values_equal,
-    }
-    return results[compare.target]

@@ -6,7 +6,8 @@ import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT, MIB
-from tenfold.proto.gen.kv_pb2 import KvOp
+from tenfold.node.engines.kv.machine import _LARGE_RECORD_DIVISOR
+from tenfold.proto.gen.kv_pb2 import KvCommand, KvCompare, KvOp, KvResult, KvTransaction
 from tests.node.replication.state_machine.shard_world import ShardWorld
 
 KEYS = [b"%02d" % number for number in range(12)]
@@ -34,6 +35,36 @@ def test_incrementing_a_large_value_fails_without_reading_it(shard):
     assert (result.code, shard.views["kv"].gets) == (Code.NOT_A_NUMBER, 0)
     shard.restart()
     assert shard.batch(increment)[0] == result, "a replica without the cache agrees"
+
+
+def holds(shard, target, **operand):
+    transaction = KvTransaction(compares=[KvCompare(key=KEYS[0], target=target, **operand)])
+    outcome = shard.kv(KvCommand(transaction=transaction))
+    assert outcome.code == Code.OK
+    return KvResult.FromString(outcome.body).succeeded
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_comparisons_read_a_large_value_only_once_after_a_restart(shard, restarts):
+    version = shard.index
+    if restarts:
+        shard.restart()
+        shard.views["kv"].reset()
+    assert holds(shard, KvCompare.VERSION_EQUAL, version=version)
+    assert not holds(shard, KvCompare.VERSION_GREATER, version=version)
+    assert holds(shard, KvCompare.VALUE_NOT_EQUAL, value=b"small")
+    assert shard.views["kv"].gets == (1 if restarts else 0)
+    version = shard.put(KEYS[0], b"small")
+    assert holds(shard, KvCompare.VERSION_EQUAL, version=version)
+    assert holds(shard, KvCompare.VALUE_EQUAL, value=b"small")
+
+
+@pytest.mark.parametrize("ttl_ms", [0, 10])
+def test_a_value_equals_itself_on_both_sides_of_the_size_that_counts_as_large(shard, ttl_ms):
+    large_bytes = DEFAULT.value_bytes_max // _LARGE_RECORD_DIVISOR
+    for size in range(large_bytes - 20, large_bytes + 2):
+        shard.batch(KvOp(key=KEYS[0], value=bytes(size), ttl_ms=ttl_ms))
+        assert holds(shard, KvCompare.VALUE_EQUAL, value=bytes(size))
 
 
 def test_a_small_value_does_not_inherit_the_expiry_of_a_large_one(shard):
