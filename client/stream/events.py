@@ -124,7 +124,7 @@ class EventMethods(ReadMethods):
 
         The reducer either returns the next state, or changes the state in place and returns None. `until` is an
         inclusive datetime or Unix time, or the offset at which to stop in each partition. If an offset is beyond the
-        partition's end, the call polls until those records exist. The client's deadline applies only to each request.
+        partition's end, the call waits until those records exist. The client's deadline applies only to each request.
 
         If `snapshots` is a name, the state is saved under it every 10,000 records, and later replays start from the
         nearest snapshot. Use a different name for each reducer. States larger than 1 MiB are not saved.

@@ -128,8 +128,12 @@ class ReadMethods(TransactionMethods):
             """Yield one partition's records from `start` up to, but not including, `until`."""
             offset = await self.resolve_offset(topic, number, start)
             end = await self.resolve_offset(topic, number, until)
+            wait_s = 0.0
             while offset < end:
-                records, offset = await self.read_page(topic, number, offset)
+                records, next_offset = await self.read_page(topic, number, offset, wait=wait_s)
+                # Existing records take ordinary reads, which are batched and keep the client's deadline.
+                wait_s = LONG_POLL_S if next_offset == offset else 0.0
+                offset = next_offset
                 for record in records:
                     if record.offset < end:
                         yield record

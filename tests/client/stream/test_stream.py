@@ -213,6 +213,27 @@ async def test_follow_yields_every_record_once_across_leader_changes(stream, clu
     )
 
 
+async def test_a_replay_beyond_the_end_waits_with_long_polls(stream, monkeypatch):
+    await stream.produce("t", "x")
+    is_produced = asyncio.Event()
+    query_partition = stream.query_partition
+    queries = []
+
+    async def hold_long_polls(query, wait_s=0.0):
+        queries.append(query)
+        if wait_s > 0:  # The fake cluster would answer at once.
+            await is_produced.wait()
+        return await query_partition(query, wait_s)
+
+    monkeypatch.setattr(stream, "query_partition", hold_long_polls)
+    replay = asyncio.create_task(stream.replay("t", lambda seen, event: [*seen, event.offset], [], until={0: 2}))
+    await asyncio.sleep(1)
+    await stream.produce("t", "y")
+    is_produced.set()
+    assert await replay == [0, 1]
+    assert len(queries) < 10
+
+
 async def test_a_reader_can_start_at_a_time_or_an_offset(stream, cluster):
     times = [1_073_756_659 + number / 1000 for number in range(290, 300)]  # not exactly representable as floats
     for time in times:
