@@ -32,7 +32,7 @@ LESSONS = MappingProxyType(
             "and no later comparison of logs can tell those apart.",
             hint="Step back from the violation to the vote that the replica granted, and watch its vote beside its "
             "term. It does not record the candidate that it has just supported.",
-            options=f"--seed 7 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 3 --faults isolate,kill-leader {SMALL_RUN}",
             violation="two votes",
         ),
         "commits-without-majority": Lesson(
@@ -52,7 +52,7 @@ LESSONS = MappingProxyType(
             "them, so this comparison denies a majority to any candidate that lacks one.",
             hint="Read the votes of the last election: a voter grants its vote although the candidate is behind. Then "
             "compare the new leader's log with the entries that the old leader had committed.",
-            options=f"--seed 6 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 14 --faults isolate,kill-leader {SMALL_RUN}",
             violation="incomplete leader",
         ),
     }
