@@ -45,6 +45,7 @@ def cluster(control, monkeypatch):
 
 @pytest.mark.parametrize(("halt", "expected"), [("kill", [Action.KILL]), ("pause", [Action.PAUSE, Action.RESUME])])
 async def test_heal_does_not_bring_back_a_removed_node(cluster, control, halt, expected):
+    cluster._node_client.shard_maps.return_value = [map_of("n1", "n2")]
     await getattr(cluster, halt)("n2")
     await cluster.remove("n2")
     assert actions(control) == expected, "a paused node is resumed, so that it can stop"

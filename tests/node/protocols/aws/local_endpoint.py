@@ -3,7 +3,7 @@
 import socket
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.access.table import CredentialTable
@@ -18,7 +18,7 @@ async def running_endpoint(secret, hook=RequestHook, services=("s3", "sqs", "dyn
     listener = socket.create_server(("127.0.0.1", 0))
     endpoints = SimpleNamespace(
         node=SimpleNamespace(access=CredentialTable(), peers=SimpleNamespace(all_support=lambda feature: True)),
-        client=AsyncMock(),
+        client=AsyncMock(return_value=AsyncMock(**{"queue.query": Mock()})),
         settings=ProtocolSettings(list(services), secret, **settings),
         hook=hook,
         is_in_use=lambda protocol: False,
