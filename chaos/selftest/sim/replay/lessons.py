@@ -32,7 +32,7 @@ LESSONS = MappingProxyType(
             "and no later comparison of logs can tell those apart.",
             hint="Step back from the violation to the vote that the replica granted, and watch its vote beside its "
             "term. It does not record the candidate that it has just supported.",
-            options=f"--seed 3 --faults isolate,kill-leader {SMALL_RUN}",
+            options=f"--seed 28 --faults isolate,kill-leader {SMALL_RUN}",
             violation="two votes",
         ),
         "commits-without-majority": Lesson(
