@@ -29,7 +29,7 @@ _ONLY_SIMULATED = """
     kill-leader power-all stop pause-leader isolate deafen split client-partition reset linger clog stall-disk
     stall-state failed-sync unreadable clock-jump clock-rate move at-election at-vote at-commit at-flush at-sync
     at-roll at-snapshot hunt seesaw strand old-leader slow-answers rival old-word client-away laggard lost-answers
-    move-all flip stale-block flip-sealed corrupt older-folder join drain bury at-change
+    move-all flip stale-block flip-sealed corrupt older-folder join drain bury at-change succession
 """
 FAULTS_BY_COMMAND: Mapping[str, tuple[str, ...]] = MappingProxyType(
     {

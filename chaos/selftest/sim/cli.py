@@ -123,8 +123,8 @@ class _Settings(NamedTuple):
         from tenfold.cluster.local.cluster_file import check_settings
         from tenfold.cluster.topology import parse_topology
 
-        load_workload(self.workload)
-        kinds = expand_groups(_fault_names(self.faults)) if self.faults else kinds_for_seed(seed)
+        also_usual = load_workload(self.workload).extra_fault_kinds
+        kinds = expand_groups(_fault_names(self.faults)) if self.faults else kinds_for_seed(seed, also_usual)
         if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
             names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
             elsewhere = describe_other_commands(unknown[0], SIMULATE)

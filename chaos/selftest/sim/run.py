@@ -41,7 +41,7 @@ from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
 from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
-from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, USUAL_KINDS, draw_schedule
+from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, SUCCESSION, USUAL_KINDS, draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
@@ -122,7 +122,10 @@ class Options(msgspec.Struct, frozen=True):
     def for_sequences(self) -> Options:
         """Return the options of the second simulation."""
         duration_s = self.duration_s if self.timeline else min(self.duration_s, SEQUENCES_DURATION_S_MAX)
-        schedule = tuple(fault for fault in self.faults() if fault.at_s < duration_s)
+        # A succession would displace most of the other faults from so short a run.
+        kinds = tuple(kind for kind in self.kinds if kind != SUCCESSION.name) or self.kinds
+        faults = msgspec.structs.replace(self, kinds=kinds).faults()
+        schedule = tuple(fault for fault in faults if fault.at_s < duration_s)
         return msgspec.structs.replace(self, sequences=Sequences.ONLY, duration_s=duration_s, schedule=schedule)
 
     def faults(self) -> tuple[Fault, ...]:

@@ -94,7 +94,7 @@ def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int)
         ORIGINAL_INVALIDATE(keyspace, key, index)
 
 
-@plant(LeaderTable, "_term_before_unserved", workload="cache", profile="old leaders")
+@plant(LeaderTable, "_term_before_unserved", workload="cache", faults="succession")
 def cache_values_return(table: LeaderTable, shard: int, term: int) -> int:
     """A leader that has discarded its keys answers as if it had never served, so an older leader's keys return."""
     replica = table.shards.replicas.get(shard)

@@ -113,6 +113,10 @@ AT_CHANGE = FaultKind("at-change", 1.0, (0.8, 4.0), reconfiguration.attack_at_co
 """Attacks a shard while its voters change, so it is useful only with membership changes; see `reconfiguration.py`."""
 MOVE_ALL = FaultKind("move-all", 1.0, (0.05, 1.0), basic.change_all_addresses)
 """Restarts every node at a new address. It is rare because it ends whatever other faults have built up."""
+SUCCESSION = FaultKind("succession", 1.0, (0.0, 0.0), traps.depose_successive_leaders)
+"""Tests what leaders keep only in memory. It is in no group, so it runs only if the user or the workload names it."""
+SUCCESSION_SHARE = 1 / 3
+"""`SUCCESSION` has this share of a run to itself. Other faults erase memory and keep leaders from serving."""
 
 
 class RareFaults(NamedTuple):
@@ -138,7 +142,7 @@ RARE_FAULTS = (
     RareFaults((REPLICAS,), latest_first_s=2.0, mean_pause_s=4.0),
     RareFaults((MOVE_ALL,), latest_first_s=42.0, mean_pause_s=40.0),
 )
-OWN_KINDS = (*COMMON_KINDS, *DAMAGE_KINDS, *(kind for rare in RARE_FAULTS for kind in rare.kinds))
+OWN_KINDS = (*COMMON_KINDS, *DAMAGE_KINDS, *(kind for rare in RARE_FAULTS for kind in rare.kinds), SUCCESSION)
 SHARED_KINDS = tuple(
     FaultKind(name, 1.0, (0.5, 4.0))
     for name in NODE_FAULTS
@@ -195,10 +199,14 @@ MIXES = (("usual",), ("usual", "damage"), ("usual", "members"), ("all",), ("prom
 """The combinations of groups that seeds use in turn if `--faults` is not given."""
 
 
-def kinds_for_seed(seed: int) -> tuple[str, ...]:
-    """Return the kinds in the seed's mix. Every profile meets every mix within five cycles of the profiles."""
+def kinds_for_seed(seed: int, also_usual: tuple[str, ...] = ()) -> tuple[str, ...]:
+    """Return the kinds in the seed's mix. Every profile meets every mix within five cycles of the profiles.
+
+    `also_usual` are added to a mix that has the usual kinds.
+    """
     cycle, position = divmod(seed, len(PROFILES) + MIXED_SEEDS_PER_CYCLE)
-    return expand_groups(MIXES[(cycle + position) % len(MIXES)])
+    kinds = expand_groups(MIXES[(cycle + position) % len(MIXES)])
+    return (*kinds, *also_usual) if set(kinds) >= set(USUAL_KINDS) else kinds
 
 
 def expand_groups(names: Iterable[str]) -> tuple[str, ...]:
@@ -241,7 +249,17 @@ def draw_schedule(
     faults = _draw_faults(rng, weights, FIRST_FAULT_S, mean_pause_s, duration_s)
     for rare in (*RARE_FAULTS, *SHARED_FAULTS, CLIENT_FAULTS):
         faults += _draw_rare_faults(seed, rare, kinds, duration_s)
+    if SUCCESSION.name in kinds:
+        faults = _open_with_succession(seed, faults, duration_s)
     return sorted(faults)
+
+
+def _open_with_succession(seed: int, faults: list[Fault], duration_s: float) -> list[Fault]:
+    """Replace the first part of a schedule with `SUCCESSION`. Without other faults, it lasts for the whole run."""
+    rng = random.Random(f"{seed}/{SUCCESSION.name}")
+    for_s = round(duration_s * SUCCESSION_SHARE, 6) if faults else duration_s
+    succession = Fault(0.0, SUCCESSION.name, for_s, (rng.random(), rng.random(), rng.random()))
+    return [succession, *(fault for fault in faults if fault.at_s >= for_s)]
 
 
 def _draw_rare_faults(seed: int, rare: RareFaults, kinds: tuple[str, ...], duration_s: float) -> list[Fault]:

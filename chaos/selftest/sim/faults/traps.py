@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from itertools import permutations
 
 from tenfold.chaos.selftest.sim.cluster import Termination
 from tenfold.chaos.selftest.sim.faults.toolkit import (
@@ -24,6 +25,7 @@ from tenfold.chaos.selftest.sim.faults.toolkit import (
     FaultScript,
     FaultToolkit,
     Undo,
+    both_ways,
     log_uniform,
     pick,
     rng_for,
@@ -55,6 +57,11 @@ REPEATED_ATTACK_S = (0.1, 2.0)
 """The range of how long each attack of `attack_every_leader` lasts."""
 DOWNTIME_FACTORS = (0.3, 1.5)
 """When all nodes lose power, each stays down for the fault's duration times a factor in this range."""
+LEADER_POLL_S = 0.05
+TENURE_S = (2.0, 3.5)
+"""The range of how long `depose_successive_leaders` lets a leader serve."""
+LEADERLESS_S = (0.3, 1.0)
+"""The range of how long it keeps a shard without a leader."""
 
 Trigger = Callable[[], str | None]
 """Checks once for an event, and returns the node on which it happened or None."""
@@ -258,6 +265,41 @@ def alternate_leaders(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
             yield 0.0
         else:
             yield max(ATTACK_DELAY_S) * rng.random() ** 2  # Squaring favours short delays.
+
+
+def depose_successive_leaders(toolkit: FaultToolkit, fault: Fault) -> FaultScript:
+    """Isolate a leader, let its successor serve, partition all nodes, reconnect them, and repeat.
+
+    No process ends, so the next leader meets nodes that remember different terms.
+    """
+    rng = rng_for(fault)
+    deadline = toolkit.loop.now + fault.for_s
+    while toolkit.loop.now < deadline:
+        yield from _depose_two_leaders(toolkit, fault, rng, deadline)
+
+
+def _depose_two_leaders(toolkit: FaultToolkit, fault: Fault, rng: random.Random, deadline: float) -> FaultScript:
+    """Run one round in a random data shard. Its partitions end at `deadline` at the latest."""
+    cluster = toolkit.cluster
+    shard = rng.randint(1, cluster.shards)
+    yield from toolkit.wait_for(lambda: cluster.leader(shard), deadline, LEADER_POLL_S)
+    yield rng.uniform(*TENURE_S)
+    first = yield from toolkit.wait_for(lambda: cluster.leader(shard), deadline, LEADER_POLL_S)
+    if first is None:
+        return
+    # It stays isolated throughout, because a preferred leader would take its shard back.
+    reconnect_first = toolkit.block(both_ways(first, cluster.hosts), deadline - toolkit.loop.now)
+    toolkit.record(fault.kind, f"isolate {first} while another node leads shard {shard}")
+    yield from toolkit.wait_for(lambda: cluster.leader(shard) not in (None, first), deadline, LEADER_POLL_S)
+    yield rng.uniform(*TENURE_S)
+    if toolkit.loop.now >= deadline:
+        return
+    reconnect_others = toolkit.block(list(permutations(cluster.hosts, 2)), deadline - toolkit.loop.now)
+    toolkit.record(fault.kind, f"partition all nodes until shard {shard} has no leader")
+    yield from toolkit.wait_for(lambda: cluster.leader(shard) is None, deadline, LEADER_POLL_S)
+    yield rng.uniform(*LEADERLESS_S)
+    reconnect_first()
+    reconnect_others()
 
 
 def _provoke_election(toolkit: FaultToolkit, fault: Fault) -> None:

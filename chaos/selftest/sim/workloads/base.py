@@ -76,6 +76,8 @@ class SimulatedWorkload:
     """Creates the workload's clients and checks its history."""
     ranges = DATABASE_RANGES
     """The limits that are always drawn for this workload, with their ranges; see `knobs.draw_limits`."""
+    extra_fault_kinds: tuple[str, ...] = ()
+    """The kinds of faults that seeds add to the usual ones if this workload runs alone."""
     rate_per_s = 50
     timeout_s = 120.0
     """How long the workload may take to start, to stop, or to make its final reads."""

@@ -50,6 +50,7 @@ class CombinedWorkload:
 
     classes: Sequence[type[SimulatedWorkload]]
     ranges: LimitRanges
+    extra_fault_kinds: tuple[str, ...] = ()
     rate_per_s: int
     """The default total rate of operations, which is divided equally among the workloads."""
 

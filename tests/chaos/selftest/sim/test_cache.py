@@ -1,12 +1,11 @@
 """The production cache and Tenfold's own cache client, in the simulator."""
 
 import asyncio
-from itertools import islice
 
 import pytest
 
 from tenfold.chaos.selftest.checkers.situations import count_situations
-from tenfold.chaos.selftest.sim.commands.bugs import seeds_in_search_order
+from tenfold.chaos.selftest.sim.cli import _Settings
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tests.chaos.selftest.sim.seeds import find_bug
 
@@ -61,4 +60,17 @@ def test_seeds_find_a_missed_invalidation():
 
 @pytest.mark.extended
 def test_seeds_find_values_that_return():
-    find_bug("cache-values-return", 30.0, islice(seeds_in_search_order("old leaders"), 60), because="none/")
+    find_bug("cache-values-return", 120.0, range(2, 18), faults="usual,succession", because="none/")
+
+
+def test_only_the_caches_seeds_open_with_a_succession_of_leaders():
+    def options(workload, faults=""):
+        return _Settings(120.0, faults, workload, 0, 0, 8).to_options(1)
+
+    cache, kv = options("cache"), options("kv")
+    first, *others = cache.faults()
+    assert (first.kind, first.at_s, first.for_s) == ("succession", 0, 40)
+    assert others == [fault for fault in kv.faults() if fault.at_s >= 40]
+    assert cache.for_sequences().faults() == kv.for_sequences().faults()
+    for unchanged in (kv, options("cache,kv"), options("cache", faults="usual")):
+        assert "succession" not in {fault.kind for fault in unchanged.faults()}

@@ -50,6 +50,8 @@ CACHE_PATCHES = (
 """A run that has a `CacheSidecar` must apply these."""
 KEEPS_RETIRED_S = (0.0, 0.0, DEADLINE_S, 6 * DEADLINE_S)
 """Each process draws one of these. With 0, a short outage outlasts a former leader's keys, as a long one does."""
+REDRAW_EVERY_S = 2.0
+"""With a single draw, the nodes would discard their keys in the same order for as long as they run."""
 
 
 class CacheSidecar(Sidecar):
@@ -76,10 +78,11 @@ class CacheSidecar(Sidecar):
         # A durable database deletes its receipts long after the last request.
         self.cluster.background_writers.append(asyncio.current_task())
         server = RedisServer(cast("EngineHost", self), await self.client())
-        server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
         try:
             await server.start()
             self.cluster.network.listening[f"{self.host.ip}:{REDIS_PORT}"] = SimListener(process, server.accept)
-            await asyncio.Event().wait()
+            while True:
+                server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
+                await asyncio.sleep(REDRAW_EVERY_S)
         finally:
             server.close()

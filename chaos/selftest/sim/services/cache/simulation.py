@@ -9,15 +9,21 @@ from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, Cac
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
 from tenfold.chaos.selftest.workloads.cache.races.clients import VALUE_BYTES, RacingWriters
-from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES
+from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES, Database
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
+
+LARGE_DATABASE = Database(14, "none", max_memory=1 << 20, label="large-")
+"""A small database usually evicts a stale value before anyone reads it."""
 
 
 class SimulatedCacheWorkload(SimulatedWorkload):
     """The racing writers, with a CacheSidecar on every node."""
 
     name = "cache"
-    adapter = WorkloadSpec(partial(RacingWriters, databases=DATABASES), check_races, guarantees=GUARANTEES)
+    adapter = WorkloadSpec(
+        partial(RacingWriters, databases=(*DATABASES, LARGE_DATABASE)), check_races, guarantees=GUARANTEES
+    )
+    extra_fault_kinds = ("succession",)
     rate_per_s = 100
     ranges = MappingProxyType({**DATABASE_RANGES, "value_bytes_max": (VALUE_BYTES, 1 << 20)})
     scale_down_patches = CACHE_PATCHES

@@ -78,7 +78,7 @@ class RacingWriters(BaseWorkload):
 
     async def _configure(self, client: Client) -> None:
         """Configure the databases, and wait until the nodes know. They discard what was written before that."""
-        for number, write, store, max_memory in self._databases:
+        for number, write, store, max_memory, _label in self._databases:
             await client.cache.configure(number, write=write, store=store, max_memory=max_memory)
         while True:  # A node reports a database once it has its settings.
             nodes = msgspec.json.decode(await _read_statistics(client), type=list[NodeStats])
@@ -129,7 +129,7 @@ class _Lane:
         self._shard = shard
         self._rng = Random(f"{context.seed}/races/{database.number}/{shard}")
         run = context.seed if context.processes is None else f"{context.processes.start_ns % 16**6:x}"
-        self._new_keys = keys_in_shard(shard or 1, context.shards, f"{database.write}/{run}")
+        self._new_keys = keys_in_shard(shard or 1, context.shards, f"{database.write}/{database.label}{run}")
         self._keys = list(islice(self._new_keys, KEYS_PER_LANE))
         self._values = (f"v{number}" for number in count(1))
         deadline_s = SIMULATED_DEADLINE_S if context.processes is None else DEADLINE_S

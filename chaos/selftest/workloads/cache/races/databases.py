@@ -31,6 +31,8 @@ class Database(NamedTuple):
     write: Write
     store: str = ""
     max_memory: int | None = SMALL_MEMORY_BYTES
+    label: str = ""
+    """Part of its keys' names, by which the history tells two databases of one mode apart."""
 
 
 WRITE_THROUGH = Database(9, "through", "cached/", max_memory=None)
