@@ -56,6 +56,8 @@ GROUPS = {
             *("test_pytest_first_run", "test_pytest_races", "test_released_findings", "test_request_races"),
         )
     },
+    # These share the cluster of tests/process/conftest.py, which each group would start again.
+    **{f"process/{stem}": "process-1" for stem in ("test_blob_commands", "test_examples", "test_inspecting")},
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "commands",
     "bench/test_space": "commands",

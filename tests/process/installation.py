@@ -21,7 +21,8 @@ def install_wheel(root):
     (wheel,) = root.glob("tenfold-*.whl")
     venv.create(root / "venv", with_pip=False, symlinks=True)
     (packages,) = (root / "venv").glob("lib/python*/site-packages")
-    run([*pip, "--python", root / "venv/bin/python", "install", *offline, "--ignore-installed", wheel], root)
+    options = [*offline, "--ignore-installed", "--no-compile"]  # No test imports more than a part of the modules.
+    run([*pip, "--python", root / "venv/bin/python", "install", *options, wheel], root)
     return packages
 
 

@@ -29,13 +29,14 @@ def test_its_history_of_a_workload_file_keeps_every_result(tmp_path):
 
 def test_its_case_of_a_workload_file_fails_only_without_fencing(tmp_path):
     workload = Path(shutil.copy(RELEASE / "invoices.py", tmp_path))
-    case = shutil.copy(RELEASE / "case.json", tmp_path)
+    case = Path(shutil.copy(RELEASE / "case.json", tmp_path))
     report = report_of(tmp_path, "sim", "run", "--case", case, exit_code=1)
     assert fields(report) >= fields(json.loads((RELEASE / "case-result.json").read_text()))
     assert "both returned" in report["seeds"][0]["reasons"][0]
 
     fenced = workload.read_text().replace("ttl=2):", "ttl=2) as held:").replace('"last")', '"last", if_fence=held)')
     workload.write_text(fenced.replace("result))", "result), if_fence=held)"))
+    case.write_text(json.dumps(json.loads(case.read_text()) | {"expected": None}))  # Other timings would take long.
     (run,) = report_of(tmp_path, "sim", "run", "--case", case)["seeds"]
     assert (run["verdict"], run["faults"]) == ("ok", 1)
 
