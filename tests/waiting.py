@@ -4,6 +4,8 @@ import asyncio
 import inspect
 import time
 
+from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
+
 POLL_S = 0.01
 TIMEOUT_S = 60
 NOT_MET = "the condition was not met in time"
@@ -28,3 +30,14 @@ async def until(condition, timeout_s=TIMEOUT_S):
             if result:
                 return result
             await asyncio.sleep(POLL_S)
+
+
+async def advance_time(seconds):
+    """Let virtual time pass in a test that has no `ClusterWorld`."""
+    assert isinstance(asyncio.get_running_loop(), SimLoop), "this would take real time"
+    await asyncio.sleep(seconds)
+
+
+def keep_fault_for(seconds):
+    """Block while a fault of real processes lasts. Use this only if the fault's length is what the test is about."""
+    time.sleep(seconds)

@@ -12,6 +12,7 @@ from tenfold.bench.space.shapes.catalog import SHAPES
 from tenfold.bench.space.shapes.runner import measure_shape
 from tenfold.bench.space.shapes.trial import Shape
 from tenfold.bench.space.soak import ALL_WORK, Sample, judge_costs, judge_levelling
+from tests.waiting import keep_fault_for
 
 
 def run_bench(name, directory, *options):
@@ -96,7 +97,7 @@ async def test_a_shape_that_stalls_the_nodes_shows_an_election_and_a_lost_lease(
             if size > 1:
                 leader = (await cluster.leaders())[1]
                 await cluster.pause(*cluster.nodes)
-                await asyncio.sleep(LEASE_S)
+                await asyncio.to_thread(keep_fault_for, LEASE_S)
                 await cluster.resume(*set(cluster.nodes) - {leader})
                 await trial.client.kv.put("key", "needs a new leader")
                 await cluster.resume(leader)

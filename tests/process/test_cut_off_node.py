@@ -12,6 +12,7 @@ from redis.retry import Retry
 
 from tenfold import SyncLocalCluster
 from tenfold.node.faults.network import CONNECT_TIMEOUT_S
+from tests.waiting import keep_fault_for
 
 WITHIN_S = 30
 RETRIES_END_S = 4
@@ -32,7 +33,7 @@ def assert_stays(read, expected):
     until = time.monotonic() + RETRIES_END_S
     while time.monotonic() < until:
         assert read() == expected, "the abandoned write has overwritten a later one"
-        time.sleep(0.3)
+        time.sleep(0.1)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +50,7 @@ def test_boto3_moves_on_and_its_abandoned_put_is_given_up(monkeypatch, size):
         with cluster.faults.partition(node_of_only_client(cluster, "aws")):
             s3.put_object(Bucket="bucket", Key="key", Body=os.urandom(size))
             s3.put_object(Bucket="bucket", Key="key", Body=b"last")
-            time.sleep(2 * CONNECT_TIMEOUT_S)  # The partition may still deliver a call that it has held for less.
+            keep_fault_for(2 * CONNECT_TIMEOUT_S)  # The partition may still deliver a call that it has held for less.
         assert_stays(lambda: s3.get_object(Bucket="bucket", Key="key")["Body"].read(), b"last")
 
 

@@ -2,7 +2,6 @@
 
 import json
 import signal
-import time
 from collections import defaultdict
 
 import psutil
@@ -13,6 +12,7 @@ from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
 from tenfold.chaos.selftest.sequences.catalog import TRANSPARENCY
 from tenfold.chaos.selftest.verdict import guarantees_of
 from tests.process.command import running_cluster, start_command, tenfold, wait_until
+from tests.waiting import keep_fault_for
 
 pytestmark = [pytest.mark.long, pytest.mark.alone]
 
@@ -107,7 +107,7 @@ def test_nodes_that_hang_without_a_fault_are_not_taken_for_a_starved_host(tmp_pa
         hung = [child for child in children if "tenfold.node" in child.cmdline()][:2]
         for node in hung:
             node.suspend()
-        time.sleep(15)  # This is the length of the outage.
+        keep_fault_for(15)
         for node in hung:
             node.resume()
         stdout, stderr = process.communicate(timeout=200)

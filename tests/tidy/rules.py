@@ -23,6 +23,7 @@ ADAPTERS = (
     "cluster/remote/",
     "node/engines/blob/key_exchange.py",
     "node/late_imports.py",
+    "node/metrics/loop_watchdog.py",
     "node/transport/",
     "node/protocols/",
     "node/engines/postgres/",
@@ -52,6 +53,8 @@ ADAPTERS = (
     "bench/suite/",
     "chaos/selftest/workloads/cache/memcached/",
     "chaos/selftest/workloads/items/cassandra/",
+    "chaos/selftest/sequences/tables/aws.py",
+    "chaos/selftest/sequences/tables/blob.py",
     "chaos/selftest/sim/runtime/sandbox.py",
     "chaos/selftest/workloads/generic/aws.py",
     "chaos/selftest/workloads/cache/jobs/",
@@ -73,7 +76,9 @@ FILE_OPENERS = (
     "bench/paired/",
     "bench/saturation/utilization.py",
     "bench/suite/",
+    "bench/space/shapes/trial.py",
     "node/backup/",
+    "node/directories.py",
     "node/metrics/loop_watchdog.py",
     "node/transport/hang_up.py",
     "node/engines/graph/values/time_zones.py",
@@ -247,8 +252,9 @@ def no_sleeping_tests(path, nodes):
     """A test waits for a condition, never for a fixed time.
 
     Three sleeps are allowed: `sleep(0)`, a short pause in a polling loop, and a delay in a slow fake class.
+    tests/waiting.py names the other reasons to wait.
     """
-    if not path.startswith("tests/"):
+    if not path.startswith("tests/") or path == "tests/waiting.py":
         return
     allowed = {
         id(call)

@@ -1,6 +1,5 @@
 """A fault meets drained services without requests, and the workloads go on afterwards."""
 
-import asyncio
 from functools import partial
 
 import pytest
@@ -14,6 +13,7 @@ from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, start
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
 from tenfold.chaos.selftest.workloads.registry import load_spec
 from tests.node.cluster_world import ClusterWorld
+from tests.waiting import advance_time
 
 
 @pytest.mark.long
@@ -24,7 +24,7 @@ def test_a_workload_is_drained_and_silent_during_the_fault(name, tmp_path):
 
     async def inject(workload, recorder):
         counts.append(workload.operations)
-        await asyncio.sleep(3)
+        await advance_time(3)
         counts.append(workload.operations)
         recorder.record_fault("ok", "kill")
         return True
@@ -35,7 +35,7 @@ def test_a_workload_is_drained_and_silent_during_the_fault(name, tmp_path):
                 workload = load_spec(name).create(WorkloadContext(recorder, [ClientSlot(client, start_task)], 2, 1, 40))
                 await workload.open()
                 running = start_task(workload.run(), name)
-                await asyncio.sleep(2)
+                await advance_time(2)
                 await inject_while_idle([workload], partial(inject, workload, recorder), recorder)
                 workload.stop()
                 await running

@@ -17,6 +17,7 @@ from tenfold.proto.gen.stream_pb2 import StreamOp
 from tests.client.fake_cluster import Fault
 from tests.client.virtual_time import advance_time
 from tests.refused import refused
+from tests.waiting import until
 
 pytestmark = pytest.mark.cluster(shards=3)
 
@@ -217,17 +218,18 @@ async def test_a_replay_beyond_the_end_waits_with_long_polls(stream, monkeypatch
     await stream.produce("t", "x")
     is_produced = asyncio.Event()
     query_partition = stream.query_partition
-    queries = []
+    queries, long_polls = [], []
 
     async def hold_long_polls(query, wait_s=0.0):
         queries.append(query)
         if wait_s > 0:  # The fake cluster would answer at once.
+            long_polls.append(query)
             await is_produced.wait()
         return await query_partition(query, wait_s)
 
     monkeypatch.setattr(stream, "query_partition", hold_long_polls)
     replay = asyncio.create_task(stream.replay("t", lambda seen, event: [*seen, event.offset], [], until={0: 2}))
-    await asyncio.sleep(1)
+    await until(lambda: len(queries) >= 10 or long_polls)
     await stream.produce("t", "y")
     is_produced.set()
     assert await replay == [0, 1]

@@ -150,7 +150,7 @@ async def test_a_drain_does_not_take_silence_for_moved_files(replicas, audit, re
         drained = asyncio.create_task(operations.drain("n4"))
         await world.until(lambda: world.state("n4") == LEAVING and not world.replica_count("n4"), "only files are left")
         await world.crash("n4")
-        await asyncio.sleep(1)  # The audit lags.
+        await world.advance_time(1)  # The audit lags.
         report(world, "n1", degraded_objects={audit: 2} if audit else {})
         with refused(Code.UNAVAILABLE, refusal) if refusal else nullcontext():
             await drained

@@ -17,6 +17,7 @@ from tenfold.node.replication.watches import INDEXED_RECORDS_S, UNREAD_SPANS_MAX
 from tenfold.proto.gen import kv_pb2, meta_pb2, node_pb2
 from tests.node.cluster_world import FAST, ClusterWorld, Context, first_replica
 from tests.node.replication.state_machine.shard_world import ShardWorld, put
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -169,7 +170,7 @@ async def test_the_watches_of_separate_keys_decode_each_record_once(monkeypatch,
         events, index = watches.read_page(watch, shard.applier.feed, MIB)
         assert ([key for _, _, key, _ in events], index, watch.unread) == ([watch.start], shard.index, [])
     assert decoded.call_count == 100 // batch_size
-    await asyncio.sleep(2 * INDEXED_RECORDS_S)
+    await advance_time(2 * INDEXED_RECORDS_S)
     assert not shard.applier.feed._indexed
 
 

@@ -1,6 +1,5 @@
 """One wrong clock, at either end of an age, deletes nothing. The clocks of a majority do."""
 
-import asyncio
 import time
 from types import SimpleNamespace
 
@@ -40,7 +39,7 @@ def test_delayed_heartbeats_and_one_slow_peer_do_not_slow_a_healthy_clock():
 async def set_skew(world, names, skew_ms):
     for name in names:
         world.processes[name].clock.wall_offset_ms = skew_ms
-    await asyncio.sleep(1)
+    await world.advance_time(1)
 
 
 @pytest.mark.long
@@ -48,7 +47,7 @@ async def set_skew(world, names, skew_ms):
 @pytest.mark.parametrize(("at_start_ms", "at_end_ms"), [(0, SKEW_MS), (-SKEW_MS, 0)], ids=["fast", "slow"])
 async def test_blobs_age_by_the_clocks_of_a_majority(at_start_ms, at_end_ms):
     async with ClusterWorld() as world, world.client() as client:
-        await asyncio.sleep(2)
+        await world.advance_time(2)
         leader = (await world.wait_for_leader()).config.node
         blob = client.blob
         blob.now_ms = world.processes[leader].clock.wall_ms  # The leader is also the sender.
@@ -99,9 +98,9 @@ async def test_a_leader_whose_clock_races_keeps_to_the_retention_period():
         world.processes[leader.config.node].clock.set_rate(2)
         for _ in range(100):  # An idle leader would miss the heartbeats of its followers, and step down.
             await client.kv.put("busy", "")
-            await asyncio.sleep(0.2)
+            await world.advance_time(0.2)
         assert await client.queue.receive("jobs") and world.leader(1) is leader
-        await asyncio.sleep(11)
+        await world.advance_time(11)
         assert await client.queue.receive("jobs") is None
 
 
@@ -109,7 +108,7 @@ async def test_a_leader_whose_clock_races_keeps_to_the_retention_period():
 @pytest.mark.virtual_time
 async def test_a_new_mongodb_draft_is_not_abandoned_because_its_host_is_behind_cluster_time():
     async with ClusterWorld() as world, world.client() as client:
-        await asyncio.sleep(2)
+        await world.advance_time(2)
         host_lead_ms = int(time.time() * 1000) - world.processes["n1"].clock.wall_ms()
         await set_skew(world, world.names, host_lead_ms + SKEW_MS)
         router = Router(client.txn)

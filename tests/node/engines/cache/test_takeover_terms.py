@@ -1,6 +1,5 @@
 """A new leader gets the keys of the last term that was served, or none."""
 
-import asyncio
 from collections import deque
 from random import Random
 from types import SimpleNamespace
@@ -13,6 +12,7 @@ from tenfold.client.core.tasks import LoopClock
 from tenfold.node.engines.cache.errors import unknown_command
 from tenfold.node.engines.cache.sharding import shard_state
 from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, TERM_BEFORE, LeaderTable
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 DB = 15
@@ -75,7 +75,7 @@ async def leave_outdated_key_on_n1():
     leaders.cut_off = {"n1"}
     (await leaders.serve("n2")).put(b"key", b"new")
     leaders.retire("n2")
-    await asyncio.sleep(DEADLINE_S + 1)
+    await advance_time(DEADLINE_S + 1)
     leaders.cut_off = set()
     return leaders
 

@@ -1,7 +1,5 @@
 """What a leader does for queues that nobody uses."""
 
-import asyncio
-
 import pytest
 
 from tenfold.node.engines.background import local_sql
@@ -31,7 +29,7 @@ async def test_an_idle_shard_deletes_only_its_expired_messages(world, monkeypatc
     await fill(world, "standard", kept_ms=500)
     leader = await world.wait_for_leader()
     replica = first_replica(leader)
-    await asyncio.sleep(1)
+    await world.advance_time(1)
     await expire_messages(leader)
     assert dict(local_sql(replica)("SELECT * FROM queue_length")) == {"forever": 5, "long": 5}
     index = replica.state.applied_index
