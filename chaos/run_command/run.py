@@ -106,9 +106,9 @@ async def _perform(
         is_refused = exit_code(error) == Exit.USAGE
         if findings.violations or (findings.undecided and not is_refused) or is_interrupted:
             print_verdict(findings, output, results / experiment.REPORT)
-        if findings.violations and not is_interrupted:
-            fail(Exit.FAILED, f"the run ended early: {error!r}")
-        if is_interrupted and not findings.violations:
+        if findings.violations:
+            fail(Exit.FAILED, "interrupted" if is_interrupted else f"the run ended early: {error!r}")
+        if is_interrupted:
             fail(Exit.UNKNOWN, "interrupted")
         raise
 
