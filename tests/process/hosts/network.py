@@ -31,19 +31,22 @@ def why_unavailable():
 
 
 class Machine:
-    """One network namespace. It has its own /etc/hosts, which lists the others."""
+    """A new network namespace, or that of the process `pid`. It has its own /etc/hosts, which lists the others."""
 
-    def __init__(self, number, stack, hosts_file):
+    def __init__(self, number, stack, hosts_file, pid=None):
         self.name = f"host{number}.test"
         self.ipv4 = f"10.77.0.{number}"
         self.ipv6 = f"fd77::{number}"
         self._stack = stack
-        script = 'mount --bind "$0" /etc/hosts && ip link set lo up && echo ready && exec sleep infinity'
-        holder = self._start(
-            [*DIE_WITH_PARENT, *NEW_NAMESPACES, "sh", "-c", script, hosts_file], stdout=subprocess.PIPE
-        )
+        self.pid = pid or self._create_namespaces()
+        self.configure("sh", "-c", 'mount --bind "$0" /etc/hosts && ip link set lo up', hosts_file)
+
+    def _create_namespaces(self):
+        """Return the id of a process that keeps new namespaces alive."""
+        script = "echo ready && exec sleep infinity"
+        holder = self._start([*DIE_WITH_PARENT, *NEW_NAMESPACES, "sh", "-c", script], stdout=subprocess.PIPE)
         assert holder.stdout.readline() == b"ready\n", "the namespace was not created"
-        self.pid = holder.pid
+        return holder.pid
 
     def _start(self, command, **options):
         process = self._stack.enter_context(subprocess.Popen([*map(str, command)], **options))
@@ -59,10 +62,16 @@ class Machine:
         return self._start(self.command(*words, cwd=cwd), **options)
 
     def configure(self, *words, script=""):
-        """Run a command that must succeed, with `script` as its input."""
+        """Run a command that must succeed, with `script` as its input, and return its output."""
         options = {"input": script, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
         result = subprocess.run(self.command(*words), check=False, **options)
         assert result.returncode == 0, result
+        return result.stdout
+
+    def plug_in(self, machine, port):
+        """Connect the device eth0 of `machine` to a new port of this machine's bridge."""
+        script = f"link add name {port} type veth peer name eth0 netns {machine.pid}\n"
+        self.configure("ip", "-batch", "-", script=f"{script}link set {port} master {BRIDGE} up\n")
 
     def add_addresses(self, device):
         script = f"address add {self.ipv4}/24 dev {device}\naddress add {self.ipv6}/64 dev {device} nodad\n"
@@ -106,7 +115,6 @@ def create_network(directory):
         client.add_addresses(BRIDGE)
         hosts = [Machine(number, stack, hosts_file) for number in HOST_NUMBERS]
         for number, host in zip(HOST_NUMBERS, hosts, strict=True):
-            script = f"link add port{number} type veth peer name eth0 netns {host.pid}\n"
-            client.configure("ip", "-batch", "-", script=f"{script}link set port{number} master {BRIDGE} up\n")
+            client.plug_in(host, f"port{number}")
             host.add_addresses("eth0")
         yield client, hosts
