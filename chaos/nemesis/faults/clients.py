@@ -14,6 +14,9 @@ class ClientFault(StrEnum):
     LEAVE = "leave"
     PAUSE = "pause"
     PARTITION = "partition"
+    LOST_REPLY = "lost-reply"
+    LATE_REQUEST = "late-request"
+    CLOCK = "clock"
 
     @property
     def step_of_client(self) -> str:
@@ -28,6 +31,9 @@ CLIENT_FAULT_MEANINGS: dict[str, str] = {
     ClientFault.PAUSE: "The process was frozen with SIGSTOP, as in a long garbage collection. Its locks, leases and "
     "visibility timeouts may have expired before it resumed.",
     ClientFault.PARTITION: "The process could not reach the cluster.",
+    ClientFault.LOST_REPLY: "A write reached the cluster, but no reply to it reached the process.",
+    ClientFault.LATE_REQUEST: "A write was held up in the network, and arrived after the process had given it up.",
+    ClientFault.CLOCK: "The wall clock of the process was wrong.",
 }
 
 

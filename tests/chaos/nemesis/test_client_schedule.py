@@ -8,7 +8,8 @@ import pytest
 from tenfold.chaos.nemesis.faults.clients import ClientFault
 from tenfold.chaos.nemesis.schedules.clients import ClientSchedule
 
-SCHEDULE = ClientSchedule(list(ClientFault), interval_s=(1, 1), duration_s=(3, 3))
+FAULTS = [ClientFault.KILL, ClientFault.LEAVE, ClientFault.PAUSE, ClientFault.PARTITION]
+SCHEDULE = ClientSchedule(FAULTS, interval_s=(1, 1), duration_s=(3, 3))
 
 
 class Pool:

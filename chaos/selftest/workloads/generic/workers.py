@@ -219,6 +219,7 @@ class WorkerPool(BaseWorkload):
             case ClientFault.KILL | ClientFault.LEAVE:
                 await self.replace_worker(rng.randrange(len(self.workers)), fault)
                 return None
+        raise ValueError(f"only the clients of a workload file have the fault {fault}")
 
     async def replace_worker(self, index: int, fault: ClientFault) -> None:
         """Kill the worker at this index of `workers` or let it leave, and start another one in its place."""
