@@ -10,15 +10,21 @@ the data shards are numbered from 1 to `cluster.shards`.
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Sequence
+from contextlib import suppress
 
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.damage_budget import damaged_nodes, unmark_repaired_nodes
+from tenfold.cluster.errors import TenfoldError
+from tenfold.node.services.fingerprint import take_fingerprint, wait_for_fingerprint
+from tenfold.proto.gen.explain_pb2 import StateFingerprint
 from tenfold.proto.gen.meta_pb2 import Replica
 
 APPLY_LAG_MAX = 200
 """The number of entries that a replica may lag while the workload is still running."""
+FINGERPRINT_WAIT_S = 5.0
 
 
 def choose_minimal_quorum(cluster: SimCluster, rng: random.Random) -> set[str]:
@@ -87,7 +93,7 @@ def _describe_lagging_voter(cluster: SimCluster, shard: int, names: Sequence[str
 
 
 def describe_unapplied(cluster: SimCluster, shard: int) -> str:
-    """Describe the first replica that has not applied its leader's whole log, or return an empty string.
+    """Describe the replica that is furthest from having applied its leader's whole log, or return an empty string.
 
     A replica also counts as behind while it installs a snapshot, or while its node has a batch of state changes that
     it has not written yet. A missing leader or replica is described too.
@@ -97,7 +103,8 @@ def describe_unapplied(cluster: SimCluster, shard: int) -> str:
         return f"shard {shard} has no leader"
     replicas = cluster.replicas(shard)
     last_index = replicas[leader].core.log.last_index
-    for name in cluster.replica_nodes(shard):
+    applied_by_node = {name: replica.state.applied_index for name, replica in replicas.items()}
+    for name in sorted(cluster.replica_nodes(shard), key=lambda name: applied_by_node.get(name, 0)):
         node = cluster.hosts[name].node
         replica = replicas.get(name)
         if node is None or replica is None:
@@ -108,3 +115,31 @@ def describe_unapplied(cluster: SimCluster, shard: int) -> str:
         if not has_applied_all or has_unwritten_state:
             return f"{name} has applied {applied} of shard {shard}, whose log ends at {last_index} on {leader}"
     return ""
+
+
+async def collect_fingerprints(cluster: SimCluster, shard: int) -> dict[str, StateFingerprint]:
+    """Return each replica's fingerprint at the end of its leader's log, or {} if one of them is behind.
+
+    While a TTL or a lease runs, its leader keeps appending the time, and the nodes never come to rest. Each replica
+    then takes its fingerprint as it passes the index at which the log ends now.
+    """
+    replicas, names, leader = cluster.replicas(shard), cluster.replica_nodes(shard), cluster.leader(shard)
+    if not describe_unapplied(cluster, shard):
+        return {name: take_fingerprint(replicas[name]) for name in names}
+    if leader is None or not replicas.keys() >= set(names) or not _has_running_deadline(cluster):
+        return {}
+    index = replicas[leader].core.log.last_index
+    fingerprints: dict[str, StateFingerprint] = {}
+
+    async def collect(name: str) -> None:
+        with suppress(TenfoldError):
+            fingerprints[name] = await wait_for_fingerprint(replicas[name], index, FINGERPRINT_WAIT_S)
+
+    await asyncio.gather(*map(collect, names))
+    return fingerprints if len(fingerprints) == len(names) else {}
+
+
+def _has_running_deadline(cluster: SimCluster) -> bool:
+    """Any shard counts, because the shards of a node share one batch of unwritten changes."""
+    replicas = (replica for shard in range(cluster.shards + 1) for replica in cluster.replicas(shard).values())
+    return any(replica.leading and replica.applier.due_ms() is not None for replica in replicas)

@@ -38,7 +38,12 @@ from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.runner import Plan
 from tenfold.chaos.selftest.sequences.steps import Script
 from tenfold.chaos.selftest.sim.cluster import SimCluster, Termination
-from tenfold.chaos.selftest.sim.convergence import choose_minimal_quorum, describe_unapplied, describe_unconverged
+from tenfold.chaos.selftest.sim.convergence import (
+    choose_minimal_quorum,
+    collect_fingerprints,
+    describe_unapplied,
+    describe_unconverged,
+)
 from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, SUCCESSION, USUAL_KINDS, draw_schedule
@@ -56,7 +61,7 @@ from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedS
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
-from tenfold.node.services.fingerprint import take_fingerprint
+from tenfold.proto.gen.explain_pb2 import StateFingerprint
 
 CHECK_INTERVAL_S = 0.1
 THOROUGH_CHECK_EVERY = 20
@@ -501,18 +506,17 @@ class Run:
                 task.cancel()
         for shard in range(self.cluster.shards + 1):
             deadline = self.loop.now + CONVERGE_TIMEOUT_S
-            while problem := describe_unapplied(self.cluster, shard):
+            while not (fingerprints := await collect_fingerprints(self.cluster, shard)):
                 if self.loop.now > deadline:
+                    problem = describe_unapplied(self.cluster, shard)
                     raise NeverConverged(
                         f"{CONVERGE_TIMEOUT_S:g} s after healing all nodes, with no client traffic: {problem}"
                     )
                 await asyncio.sleep(SETTLE_POLL_S)
-            self._compare_final_states(shard)
+            self._compare_final_states(shard, fingerprints)
 
-    def _compare_final_states(self, shard: int) -> None:
+    def _compare_final_states(self, shard: int, fingerprints: dict[str, StateFingerprint]) -> None:
         """Raise ViolationFound unless all replicas of a settled shard have the same state."""
-        replicas = self.cluster.replicas(shard)
-        fingerprints = {name: take_fingerprint(replicas[name]) for name in self.cluster.replica_nodes(shard)}
         index = next(iter(fingerprints.values())).index
         if disagreement := next(find_disagreements(shard, index, fingerprints), None):
             self.cluster.oracles.report_violation(FailureKind.STATE_MISMATCH, disagreement)
