@@ -1,13 +1,14 @@
 """Decides when election timeouts stretch. The Raft core only applies its warnings.
 
 Raft takes silence for a failure. A node is *congested* if it knows another reason for which heartbeats may be late. An
-election would then add to the load, and so cause further elections. There are four such reasons:
+election would then add to the load, and so cause further elections. There are five such reasons:
 
     reason          evidence                                              replicas that wait longer
     large frames    one is announced by a peer, or is being sent          leaders, and the followers of that peer
     many replicas   OVERLOAD_REPLICAS_MIN are awake                       leaders that are awake; all if ticks are late
     a busy host     a tick is late, in a large cluster                    all that are awake
     slow entries    a slice of applying outlasts a tick, with more left   all
+    a CPU limit     a benchmark has set one, as on all other nodes        all that are awake
 
 A warned follower waits about five election timeouts before it campaigns, and a leader before it steps down. A warning
 lasts for one election timeout, and changes no lease (see `RaftCore.note_congestion`). A replica is *awake* unless its
@@ -39,6 +40,7 @@ class Congestion:
         self._replicas = replicas
         self._peers = peers
         self._limits = limits
+        self._has_cpu_limit = False
 
     @property
     def is_sending_large_appends(self) -> bool:
@@ -50,6 +52,17 @@ class Congestion:
         """Look for congestion before `ticks` are delivered. The warnings also cover those ticks."""
         self._check_many_replicas(ticks)
         self._check_large_frames(ticks)
+        if self._has_cpu_limit:
+            self._warn_awake_replicas(ticks)
+
+    def note_cpu_limit(self, is_limited: bool) -> None:
+        """Handle the start or the end of a limit on the CPU time, under which a busy node pauses."""
+        self._has_cpu_limit = is_limited
+
+    def _warn_awake_replicas(self, ticks: int) -> None:
+        for replica in self._replicas:
+            if not replica.core.quiescent:
+                replica.core.note_congestion(ticks)
 
     def _check_large_frames(self, ticks: int) -> None:
         """Warn the cores whose heartbeats may be queued behind large frames, since all shards share the streams.
@@ -81,9 +94,7 @@ class Congestion:
         """Handle a tick that was late by `lag_s`. In a large cluster, elections would keep a busy host overloaded."""
         ticks = int(lag_s * 1000 / self._limits.tick_ms) + 1
         if ticks >= LATE_TICKS_MIN and self._peers.is_large_cluster:
-            for replica in self._replicas:
-                if not replica.core.quiescent:
-                    replica.core.note_congestion(ticks)
+            self._warn_awake_replicas(ticks)
 
     def note_apply_backlog(self, slice_s: float) -> None:
         """Handle a slice of applying that took `slice_s` and left entries waiting.
