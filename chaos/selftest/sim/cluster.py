@@ -540,10 +540,10 @@ class SimCluster:
             addresses, dial=lambda address: SimChannel(self.network, address), clock=clock, random=rng, **options
         )
         client._context.remote_variables = lambda: {"REDIS_URL": f"redis://{SHARED_HOST}:{REDIS_PORT}"}
-        client._context.connect = partial(self._connect_client, rng)
+        client._context.connect = partial(self.connect_client, rng)
         return client
 
-    async def _connect_client(
+    async def connect_client(
         self, rng: random.Random, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
     ) -> asyncio.Transport:
         """Open a client's TCP connection. On a shared port, any node accepts it that listens and is not paused."""

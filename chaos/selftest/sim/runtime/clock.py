@@ -39,11 +39,17 @@ class HostClock:
     def monotonic(self) -> float:
         return self._anchor_local_s + (self._true_time.now - self._anchor_true_s) * self.rate
 
+    def true_s(self) -> float:
+        return self._true_time.now
+
+    wall_s = monotonic
+    """The seconds since `WALL_START_MS`. A run in which the hosts must agree on the date replaces it with `true_s`."""
+
     def wall_ms(self) -> int:
-        return WALL_START_MS + int(self.monotonic() * 1000) + self.wall_offset_ms
+        return WALL_START_MS + int(self.wall_s() * 1000) + self.wall_offset_ms
 
     def wall_ns(self) -> int:
-        return self.wall_ms() * 1_000_000 + int(self.monotonic() * 1000 % 1 * 1_000_000)
+        return self.wall_ms() * 1_000_000 + int(self.wall_s() * 1000 % 1 * 1_000_000)
 
     def true_time_at(self, local_s: float) -> float:
         """Return the true time at which this clock will show `local_s`, at its current rate."""

@@ -13,9 +13,10 @@ import os
 import random
 import socket
 import subprocess
+import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from functools import partial, wraps
 from typing import Any, NoReturn
@@ -50,6 +51,7 @@ class Sandbox:
         self.on_refusal: Callable[[str], None] = lambda description: None
         self._loop = loop
         self._blocked_until = 0.0
+        self._is_in_thread = False
         self.process = Process(host, HostClock(self, offset_s=loop.now), hashes_in_order=True)
         self.process.context.run(SANDBOX.set, self)
 
@@ -65,7 +67,9 @@ class Sandbox:
         """Stop the process for this long, as `time.sleep` or SIGSTOP would."""
         if seconds < 0:
             raise ValueError("sleep length must be non-negative")
-        if not self.process.dead:
+        if self._is_in_thread:
+            self._blocked_until = self.now + seconds
+        elif not self.process.dead:
             self._blocked_until = self.now + seconds
             self._loop.pause(self.process)
             self._loop.schedule_at(self._blocked_until, self._resume_if_due)
@@ -73,6 +77,16 @@ class Sandbox:
     def _resume_if_due(self) -> None:
         if self._loop.now >= self._blocked_until:
             self._loop.resume(self.process)
+
+    async def run_in_thread(self, function: Callable[..., object], *arguments: object) -> object:
+        """Call a function at once, and return after the time that it has slept. Other tasks run meanwhile."""
+        blocked_until, self._is_in_thread = self._blocked_until, True
+        try:
+            return function(*arguments)
+        finally:
+            ends_at = self.now
+            self._blocked_until, self._is_in_thread = blocked_until, False
+            await asyncio.sleep(ends_at - self.now)
 
     def refuse(self, action: str) -> NoReturn:
         self.abort(f"the simulator has no {action}; run this file with `tenfold chaos run`")
@@ -99,6 +113,7 @@ def sandbox_patches() -> Iterator[Patch]:
     yield _replace(random.Random, "seed", partial(_seed, random.Random.seed))
     for owner, name in ((os, "urandom"), (random, "_urandom")):  # `uuid4` and `secrets` use these.
         yield _replace(owner, name, lambda sandbox, size: sandbox.entropy.randbytes(size))
+    yield _replace(asyncio, "to_thread", _to_thread)
     refused = {
         "sockets": ((socket.socket, "__init__"), (socket, "getaddrinfo"), (SimLoop, "getaddrinfo")),
         "threads": ((threading.Thread, "start"), (SimLoop, "run_in_executor")),
@@ -142,6 +157,14 @@ def _seed(
     original: Callable[..., None], sandbox: Sandbox, rng: random.Random, a: object = None, version: int = 2
 ) -> None:
     original(rng, sandbox.entropy.getrandbits(64) if a is None else a, version)
+
+
+def _to_thread(sandbox: Sandbox, *arguments: Any, **keywords: Any) -> Awaitable[object]:
+    """Allow the threads in which Tenfold's client accesses a file or calls a cache's loader."""
+    caller = sys._getframe(2)  # of the replacement, which has called this function
+    if not caller.f_globals.get("__name__", "").startswith("tenfold.client."):
+        sandbox.refuse("threads")
+    return sandbox.run_in_thread(*arguments)
 
 
 def _refuse(action: str, sandbox: Sandbox, *arguments: Any, **keywords: Any) -> NoReturn:

@@ -56,6 +56,7 @@ class SimSocket(asyncio.Transport):
         self._lane = lane
         self._protocol = asyncio.Protocol()  # until the connection is accepted
         self._unread: deque[bytes] = deque()
+        self._unsent: deque[bytes] = deque()
         self._is_reading = True
         self._is_closing = False
         self._has_sent_fin = False
@@ -70,7 +71,19 @@ class SimSocket(asyncio.Transport):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         if data and not self._has_sent_fin:
-            self._connection.transmit(self._lane, self.peer._receive, bytes(data))
+            self._send(bytes(data))
+
+    def _send(self, data: bytes) -> None:
+        """A user's process runs on to its next `await` when it is paused. What it writes until then must wait."""
+        self._unsent.append(data)
+        if self._lane.sender.paused:
+            self._network.loop.deliver(self._lane.sender, self._flush)
+        else:
+            self._flush()
+
+    def _flush(self) -> None:
+        while self._unsent:
+            self._connection.transmit(self._lane, self.peer._receive, self._unsent.popleft())
 
     def can_write_eof(self) -> bool:
         return True
@@ -78,7 +91,7 @@ class SimSocket(asyncio.Transport):
     def write_eof(self) -> None:
         if not self._has_sent_fin:
             self._has_sent_fin = True
-            self._connection.transmit(self._lane, self.peer._receive, FIN)
+            self._send(FIN)
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         """Do nothing, because the network takes all data at once."""

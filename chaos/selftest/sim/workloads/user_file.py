@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS, ClientFault
 from tenfold.chaos.selftest.bugs.patch import Patch
@@ -21,11 +21,11 @@ from tenfold.chaos.selftest.history import PROGRAM, History
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, both_ways, rng_for
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
-from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX, Sandbox, sandbox_patches
 from tenfold.chaos.selftest.sim.runtime.watchdog import watching_for_endless_loops
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.sim.workloads.user_services import FileServices
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.user.aiming import GIVE_UP_S, OUTLASTING_S_MAX, Aim, Point, client_name
@@ -54,16 +54,20 @@ class FileWorkload(SimulatedWorkload):
     timeout_s = FUNCTION_TIMEOUT_S + OUTLASTING_S_MAX
     _driver: SimulatedClients | None
 
+    def __init__(self, cluster: SimCluster, *arguments: Any, **keywords: Any) -> None:
+        super().__init__(cluster, *arguments, **keywords)
+        self._services = FileServices(cluster)
+
     @property
     def patches(self) -> list[Patch]:
-        """No constant of the product is changed, so that the cluster behaves like a real one."""
-        return list(sandbox_patches())
+        """Nothing is scaled down, so that the cluster behaves like a real one."""
+        return [*sandbox_patches(), *self._services.patches(self._seed)]
 
     async def start_clients(self) -> None:
         """Do nothing, because each process of the file starts its own client."""
 
     def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
-        return SimulatedClients(self.cluster, context, self.path, self._client_count, self.history)
+        return SimulatedClients(self._services, context, self.path, self._client_count, self.history)
 
     def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
         assert self._driver is not None
@@ -96,24 +100,6 @@ class FileWorkload(SimulatedWorkload):
         return [Failure(FailureKind.WORKLOAD_ERROR, text, line_of(error)) for text, error in pairs]
 
 
-def _refused_service(name: str) -> Any:
-    def refuse(client: Client) -> NoReturn:
-        sandbox = SANDBOX.get()
-        assert sandbox is not None
-        sandbox.refuse(f"`client.{name}`, only kv, lock, queue, stream and items")
-
-    return property(refuse)
-
-
-class _SimulatedClient(Client):
-    """A client without the services that need sockets or files."""
-
-    blob = _refused_service("blob")
-    cache = _refused_service("cache")
-    edge = _refused_service("edge")
-    search = _refused_service("search")
-
-
 async def _cancel_until_ended(loop: SimLoop, process: Process) -> None:
     """Keep cancelling the tasks of a dead process, whose `finally` blocks would wait for replies that never come.
 
@@ -131,12 +117,13 @@ class SimulatedClients(BaseWorkload):
     """Starts the processes and injects their faults. The number 0 stands for the process of `setup` or `check`."""
 
     def __init__(
-        self, cluster: SimCluster, context: WorkloadContext, path: Path, count: int, history: Callable[[], History]
+        self, services: FileServices, context: WorkloadContext, path: Path, count: int, history: Callable[[], History]
     ) -> None:
         super().__init__(context.recorder)
         self.has_failed = False
         self.model: object = None
-        self._cluster = cluster
+        self._services = services
+        cluster = self._cluster = services.cluster
         self._loop = cluster.loop
         self._context = context
         self._path = path
@@ -220,15 +207,8 @@ class SimulatedClients(BaseWorkload):
             self._exit(number)
 
     async def _connect(self, sandbox: Sandbox, rng: random.Random, zone: str) -> Client:
-        network = self._cluster.network
         while True:
-            client = _SimulatedClient(
-                list(network.names),
-                zone=zone,
-                dial=lambda address: SimChannel(network, address),
-                clock=sandbox.process.clock,
-                random=rng,
-            )
+            client = self._services.create_client(sandbox.process.clock, rng, zone)
             with suppress(Unreachable, DeadlinePassed):
                 await client.start()
                 return client

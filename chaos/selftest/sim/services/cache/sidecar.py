@@ -45,9 +45,10 @@ CACHE_PATCHES = (
     Patch(leader_table, "start_task", _start_task_in_process),
     Patch(set_order, "IS_REPEATABLE", True),
     Patch(runner, "INLINE_S", 3600.0),  # The loop blocks while a script's thread runs, so their order is fixed.
-    Patch(shard_state, "PAGE_BYTES", 1024),  # A handover takes several pages, between which it can fail.
 )
 """A run that has a `CacheSidecar` must apply these."""
+SMALL_PAGES = Patch(shard_state, "PAGE_BYTES", 1024)
+"""A handover takes several pages, between which it can fail."""
 KEEPS_RETIRED_S = (0.0, 0.0, DEADLINE_S, 6 * DEADLINE_S)
 """Each process draws one of these. With 0, a short outage outlasts a former leader's keys, as a long one does."""
 REDRAW_EVERY_S = 2.0
@@ -81,8 +82,18 @@ class CacheSidecar(Sidecar):
         try:
             await server.start()
             self.cluster.network.listening[f"{self.host.ip}:{REDIS_PORT}"] = SimListener(process, server.accept)
-            while True:
-                server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
-                await asyncio.sleep(REDRAW_EVERY_S)
+            await self._serve(server)
         finally:
             server.close()
+
+    async def _serve(self, server: RedisServer) -> None:
+        await asyncio.Event().wait()
+
+
+class ForgetfulCacheSidecar(CacheSidecar):
+    """Keeps the keys of a shard that it no longer leads only briefly, and for a random time."""
+
+    async def _serve(self, server: RedisServer) -> None:
+        while True:
+            server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
+            await asyncio.sleep(REDRAW_EVERY_S)

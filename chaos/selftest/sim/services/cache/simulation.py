@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from types import MappingProxyType
 
-from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
+from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, SMALL_PAGES, ForgetfulCacheSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
 from tenfold.chaos.selftest.workloads.cache.races.clients import VALUE_BYTES, RacingWriters
@@ -26,8 +26,8 @@ class SimulatedCacheWorkload(SimulatedWorkload):
     extra_fault_kinds = ("succession",)
     rate_per_s = 100
     ranges = MappingProxyType({**DATABASE_RANGES, "value_bytes_max": (VALUE_BYTES, 1 << 20)})
-    scale_down_patches = CACHE_PATCHES
-    sidecar_factories = (CacheSidecar,)
+    scale_down_patches = (*CACHE_PATCHES, SMALL_PAGES)
+    sidecar_factories = (ForgetfulCacheSidecar,)
 
 
 SIMULATED_WORKLOAD = SimulatedCacheWorkload

@@ -115,7 +115,7 @@ def test_time_and_chance_follow_the_seed(simulate):
         ("socket.socket()", "unknown", "design.py:5: the simulator has no sockets"),
         ("threading.Thread().start()", "unknown", "design.py:5: the simulator has no threads"),
         ("with contextlib.suppress(Exception): await asyncio.to_thread(int)", "unknown", "design.py:5: the simulator"),
-        ("client.blob", "unknown", "design.py:5: the simulator has no `client.blob`"),
+        ("client.edge", "unknown", "design.py:5: the simulator has no `client.edge`"),
         ("{}['x']", "unknown", "design.py:5: KeyError: 'x' (client"),
         ("raise SystemExit", "unknown", "design.py:5: SystemExit"),
         ("asyncio.create_task(divide())", "unknown", "design.py:8: ZeroDivisionError"),

@@ -1,0 +1,150 @@
+"""The client that a simulated workload file gets, and the sidecars that serve its blobs and its cache.
+
+A sidecar stays *dormant* until some client first uses its service, so a file pays only for what it uses. Unlike in the
+built-in workloads, the services have their production periods and sizes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import ssl
+import time
+from collections.abc import Iterator
+from functools import cached_property, partial
+from types import MappingProxyType, SimpleNamespace
+from typing import Any, NoReturn
+
+from tenfold.chaos.selftest.bugs.patch import Patch
+from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SHARED_HOST, SimCluster
+from tenfold.chaos.selftest.sim.host import Host
+from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
+from tenfold.chaos.selftest.sim.runtime.clock import HostClock
+from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX
+from tenfold.chaos.selftest.sim.services.blob.simulation import BlobSidecar
+from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
+from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
+from tenfold.client.blob import Blob
+from tenfold.client.blob.bodies import Bodies
+from tenfold.client.client import Client
+from tenfold.client.stream import events, producer, window_worker, windowed
+from tenfold.cluster.formats.chunks import fragment_count
+from tenfold.cluster.formats.key_ring import KEY_BYTES
+from tenfold.cluster.local import master_keys
+from tenfold.cluster.ports import Clock, Spawn
+from tenfold.node.app import Node
+from tenfold.node.engines.cache.sharding import leader_table
+
+VARIABLES = MappingProxyType(
+    {
+        "REDIS_URL": f"redis://{SHARED_HOST}:{REDIS_PORT}",
+        # `blob.presign` needs these. Nothing serves its URLs.
+        "AWS_ENDPOINT_URL": "http://s3.invalid",
+        "TENFOLD_EDGE_URL": "http://edge.invalid",
+        "AWS_ACCESS_KEY_ID": "simulated",
+        "AWS_SECRET_ACCESS_KEY": "simulated",
+    }
+)
+LISTENER_POLL_S = 0.01
+SINGLE_NODE_MAINTENANCE_S = 1.0
+"""Without peers, the cache's maintenance only frees memory. At its usual interval it would dominate an idle run."""
+
+
+class _OnDemand:
+    """The sidecars of one service on all nodes."""
+
+    def __init__(self, cluster: SimCluster, sidecar_class: type[Sidecar]) -> None:
+        self._loop = cluster.loop
+        self._is_used = False
+        self._dormant: dict[str, tuple[Sidecar, Node, Spawn]] = {}
+        self._sidecar_class = sidecar_class
+        cluster.sidecar_factories.append(self._create)
+
+    def _create(self, cluster: SimCluster, host: Host) -> SimpleNamespace:
+        sidecar = self._sidecar_class(cluster, host)
+        return SimpleNamespace(handlers=sidecar.handlers, open=partial(self._open, sidecar))
+
+    def _open(self, sidecar: Sidecar, node: Node, spawn: Spawn) -> None:
+        if self._is_used:
+            sidecar.open(node, spawn)
+        else:
+            self._dormant[sidecar.host.name] = (sidecar, node, spawn)
+
+    def start(self) -> None:
+        self._is_used = True
+        for sidecar, node, spawn in self._dormant.values():
+            if sidecar.host.node is node and sidecar.host.process is not None:
+                self._loop.deliver(sidecar.host.process, sidecar.open, node, spawn)
+        self._dormant.clear()
+
+
+class FileServices:
+    """Adds blobs and the cache to a cluster whose nodes have not started yet."""
+
+    def __init__(self, cluster: SimCluster) -> None:
+        self.cluster = cluster
+        self._blobs = _OnDemand(cluster, BlobSidecar)
+        self._cache = _OnDemand(cluster, CacheSidecar)
+
+    def patches(self, seed: int) -> Iterator[Patch]:
+        """Yield what makes the services repeatable, and lets all machines agree on the date."""
+        yield from CACHE_PATCHES
+        if len(self.cluster.hosts) == 1:
+            yield Patch(leader_table, "MAINTENANCE_INTERVAL_S", SINGLE_NODE_MAINTENANCE_S)
+            # One node stands for a whole cluster. It stores whole the objects whose fragments it cannot spread.
+            yield Patch(Bodies, "check_coding", lambda bodies, coding: coding and fragment_count(coding))
+        entropy = random.Random(f"{seed}/keys")
+        cipher = master_keys.DataKeyCipher({"simulated": entropy.randbytes(KEY_BYTES)})
+        yield Patch(master_keys, "secrets", SimpleNamespace(token_bytes=entropy.randbytes))
+        yield Patch(master_keys, "MasterKeys", lambda path: cipher)
+        # The cache, lifecycle rules and items expire by the nodes' wall clocks, which would be up to a day apart.
+        yield Patch(HostClock, "wall_s", HostClock.true_s)
+        for module in (events, producer, window_worker, windowed):  # They have imported the real function by name.
+            yield Patch(module, "time", _read_wall_clock)
+
+    def create_client(self, clock: Clock, rng: random.Random, zone: str) -> Client:
+        """Return a client that the caller has yet to start."""
+        network = self.cluster.network
+        dial = partial(SimChannel, network)
+        client = _SimulatedClient(list(network.names), zone=zone, dial=dial, clock=clock, random=rng)
+        client.blob_sidecars = self._blobs
+        client._context.remote_variables = lambda: VARIABLES
+        client._context.connect = partial(self._connect_to_cache, rng)
+        return client
+
+    async def _connect_to_cache(
+        self, rng: random.Random, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
+    ) -> asyncio.Transport:
+        """A real node starts its Redis server on the first connection too, which waits meanwhile."""
+        self._cache.start()
+        while self._is_cache_starting():
+            await asyncio.sleep(LISTENER_POLL_S)
+        return await self.cluster.connect_client(rng, protocol, host, port, tls)
+
+    def _is_cache_starting(self) -> bool:
+        addresses = [f"{host.ip}:{REDIS_PORT}" for host in self.cluster.hosts.values() if host.node is not None]
+        return bool(addresses) and not any(map(self.cluster.network.server_at, addresses))
+
+
+def _read_wall_clock() -> float:
+    return time.time()
+
+
+def _refused_service(name: str) -> Any:
+    def refuse(client: Client) -> NoReturn:
+        sandbox = SANDBOX.get()
+        assert sandbox is not None
+        sandbox.refuse(f"`client.{name}`, only kv, lock, queue, stream, blob, cache and items")
+
+    return property(refuse)
+
+
+class _SimulatedClient(Client):
+    blob_sidecars: _OnDemand
+    edge = _refused_service("edge")
+    search = _refused_service("search")
+
+    @cached_property
+    def blob(self) -> Blob:
+        self.blob_sidecars.start()
+        return super().blob
