@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import Callable
 
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.replication.congestion import Congestion
@@ -69,6 +70,7 @@ class ApplyScheduler:
         self._apply_now: dict[Replica, None] = {}
         self._apply_when_idle: dict[Replica, None] = {}
         self._apply_next_tick: dict[Replica, None] = {}
+        self._reading_ahead: dict[Replica, Pieces[None]] = {}  # for the first entry in `to_apply`
         self._batch_age_ticks = 0
         self._batch_bytes_at_last_tick = 0
 
@@ -92,6 +94,7 @@ class ApplyScheduler:
         """Apply no more entries of `replica`."""
         for schedule in (self._apply_now, self._apply_when_idle, self._apply_next_tick):
             schedule.pop(replica, None)
+        self._reading_ahead.pop(replica, None)
 
     def tick(self, ticks: int) -> None:
         """Age the batch and release the deferred entries. Ask for a round if either is now due."""
@@ -155,7 +158,7 @@ class ApplyScheduler:
             replica = next(iter(replicas))
             to_apply = replica.to_apply
             while to_apply:
-                replica.apply(to_apply.popleft(), now)
+                self._advance(replica, now)
                 now = self._clock.monotonic()
                 if now >= deadline:
                     break
@@ -168,6 +171,14 @@ class ApplyScheduler:
             if now >= deadline:
                 return now - started_at
         return 0.0
+
+    def _advance(self, replica: Replica, now: float) -> None:
+        """Do one piece of reading ahead for the replica's next entry. After the last piece, apply that entry."""
+        pieces = self._reading_ahead.pop(replica, None) or replica.applier.read_ahead(replica.to_apply[0])
+        for _ in pieces:
+            self._reading_ahead[replica] = pieces
+            return
+        replica.apply(replica.to_apply.popleft(), now)
 
     # -- the batch -----------------------------------------------------------------------------------------------------
 

@@ -3,7 +3,7 @@
 A "frame" is one message on the stream to a peer, and holds the Raft messages of many shards.
 
 This runs for every message, so it skips the optional fields that have their default and never copies a payload
-itself. `Entry.parsed` is not sent, because only the proposing leader uses it.
+itself. `Entry.parsed` is not sent, because it is a cache of the payload.
 """
 
 from __future__ import annotations

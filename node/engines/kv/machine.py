@@ -22,13 +22,14 @@ from __future__ import annotations
 
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from operator import itemgetter
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.kv_puts import BULK_DECODE_OPS_MIN, decode_puts
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import ReadView, View
 from tenfold.node.engines.kv.range_counts import RANGE_KEYS_MAX, RangeCounts
 from tenfold.node.replication.state_machine.interface import Stamp
@@ -77,6 +78,10 @@ _ITEM_OVERHEAD_BYTES = 24  # The most that an item's protobuf tags, lengths and 
 _LARGE_RECORD_DIVISOR = 64
 """A record is large if it exceeds `value_bytes_max` divided by this number."""
 _CACHED_HEADERS_MAX = 16_384
+_READ_AHEAD_KEYS_MIN = 16
+"""Fewer values are read within some 20 ms, whatever their size, so reading small ones twice would not pay."""
+_READ_AHEAD_PIECE_KEYS = 256
+"""A piece ends after this many small records, or after a large one."""
 _SKIPPED_VALUES_FACTOR = 4
 """A page without values must still read them. It ends after this multiple of `scan_bytes_max`."""
 
@@ -189,6 +194,24 @@ class KvMachine:
         if len(command.ops) >= BULK_DECODE_OPS_MIN:
             return decode_puts(command, body) or command
         return command
+
+    def read_ahead(
+        self, commands: Sequence[KvCommand | PlainPuts], pulse_ms: int | None, view: ReadView
+    ) -> Pieces[None]:
+        """Cache the headers of the large records that the next entry deletes, compares or expires."""
+        if pulse_ms is None:
+            keys = [key for command in commands if not isinstance(command, dict) for key in _keys_read_by(command)]
+        else:
+            keys = self.keys_due(view, pulse_ms, self._limits.pulse_keys_max)
+        if len(keys) < _READ_AHEAD_KEYS_MIN:
+            return
+        if len(self._large_headers) + len(keys) > _CACHED_HEADERS_MAX:
+            self._large_headers = {key: self._large_headers[key] for key in keys if key in self._large_headers}
+        uncached = [key for key in dict.fromkeys(keys) if key not in self._large_headers]
+        for count, key in enumerate(uncached, 1):
+            self._read_header(key, view)
+            if key in self._large_headers or count % _READ_AHEAD_PIECE_KEYS == 0:
+                yield
 
     # -- commands ------------------------------------------------------------------------------------------------------
 
@@ -461,15 +484,15 @@ class KvMachine:
         self._update_caches(expired)
         self._load_earliest_expiry(view, from_ms)
 
-    def keys_due(self, view: ReadView, now_ms: int) -> list[bytes]:
-        """Return the keys whose entries in the expiry index are due at `now_ms`.
+    def keys_due(self, view: ReadView, now_ms: int, limit: int | None = None) -> list[bytes]:
+        """Return the keys whose entries in the expiry index are due at `now_ms`, or the first `limit` of them.
 
         They include every key that has expired by then, and may include others whose entries are stale.
         """
         if self._earliest_expiry_ms is None or self._earliest_expiry_ms > now_ms:
             return []
         due = view.scan(_expiry_key(self._earliest_expiry_ms), _expiry_key(now_ms + 1))
-        return [expiry_key[_EXPIRY_KEY_HEADER.size :] for expiry_key, _ in due]
+        return [expiry_key[_EXPIRY_KEY_HEADER.size :] for expiry_key, _ in islice(due, limit)]
 
     # -- reset ---------------------------------------------------------------------------------------------------------
 
@@ -525,6 +548,15 @@ def _read(key: bytes, view: ReadView | _WriteBuffer) -> Record:
     """Return a key's record. A missing key has version 0."""
     record = view.get(_DATA_PREFIX + key)
     return decode(record) if record is not None else (0, 0, b"")
+
+
+def _keys_read_by(command: KvCommand) -> list[bytes]:
+    """Return the keys whose records a command may read. Only a put, which is kind 0, reads nothing."""
+    if command.ops:
+        return [op.key for op in command.ops if op.kind]
+    transaction = command.transaction
+    compared = [compare.key for compare in transaction.compares]
+    return compared + [op.key for op in (*transaction.then_ops, *transaction.else_ops) if op.kind]
 
 
 def _is_counter(value: bytes) -> bool:

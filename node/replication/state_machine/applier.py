@@ -19,6 +19,7 @@ from typing import cast
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.pieces import Pieces
 from tenfold.cluster.ports import View
 from tenfold.cluster.raft.messages import Entry
 from tenfold.cluster.types import EntryKind
@@ -29,6 +30,7 @@ from tenfold.node.replication.state_machine.interface import (
     Command,
     LeaderExecutedMachine,
     Query,
+    ReadAheadMachine,
     RestorableMachine,
     Stamp,
     StateMachine,
@@ -57,7 +59,7 @@ _TIME_LEFT_DIVISOR = 1000
 
 @dataclass(slots=True, eq=False)
 class ParsedEntry:
-    """What a leader keeps in `Entry.parsed`, so that it need not parse its own entries again."""
+    """What `Entry.parsed` holds until the entry is applied, so that no replica parses an entry twice."""
 
     payload: EntryPayload
     commands: list[Command | None]
@@ -81,6 +83,9 @@ class Applier:
         # The state machine of the lock service, if the shard has one, is recognised by its method `check_holder`.
         lock_machine = next((machine for machine in machines.values() if hasattr(machine, "check_holder")), None)
         self._lock_holders = cast("LockHolders | None", lock_machine)
+        self._read_ahead_machines = {
+            name: machine for name, machine in machines.items() if isinstance(machine, ReadAheadMachine)
+        }
         self._stamp_interval_ms = limits.lock_stamp_ms
         self._views: dict[str, View] = {}
 
@@ -102,6 +107,24 @@ class Applier:
     def session_view(self) -> View:
         """The view that holds the session table."""
         return self._views["session"]
+
+    def read_ahead(self, entry: Entry) -> Pieces[None]:
+        """Do the slow reads of the next entry in pieces, because `apply` cannot be interrupted."""
+        if entry.kind not in (_NORMAL, _PULSE):
+            return
+        if entry.parsed is None:
+            payload = EntryPayload.FromString(entry.payload)
+            entry.parsed = ParsedEntry(payload, [None] * len(payload.requests))
+        parsed: ParsedEntry = entry.parsed
+        pulse_ms = max(self.time_ms, parsed.payload.time_ms) if entry.kind == _PULSE else None
+        for name, machine in self._read_ahead_machines.items():
+            commands = []
+            for position, request in enumerate(parsed.payload.requests):
+                if request.capability == name and not request.open_session:
+                    if parsed.commands[position] is None:
+                        parsed.commands[position] = self.machines[name].parse(request.body)
+                    commands.append(parsed.commands[position])
+            yield from machine.read_ahead(commands, pulse_ms, self._views[name])
 
     def apply(self, entry: Entry, *, want_results: bool) -> list[Outcome] | None:
         """Apply one committed entry. With `want_results`, return one outcome per request, in order.

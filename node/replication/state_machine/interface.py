@@ -89,6 +89,17 @@ class PreloadingMachine(Protocol):
         """Read a received snapshot, and change nothing. After a call of the result, the next `load` uses that work."""
 
 
+@runtime_checkable
+class ReadAheadMachine(Protocol):
+    """A state machine for which one small entry can mean reading much stored data."""
+
+    def read_ahead(self, commands: Sequence[Command], pulse_ms: int | None, view: ReadView) -> Pieces[None]:
+        """Cache what the next entry will read. It has `commands`, or is a pulse at the shard time `pulse_ms`.
+
+        The entry's results must be the same if this is left out or abandoned.
+        """
+
+
 class RestorableMachine(StateMachine, Protocol):
     """A state machine whose rows a snapshot of the cluster's data holds (see docs/internals/snapshots.md)."""
 
