@@ -59,6 +59,8 @@ async def on_flush(router: Router, context: Context, shard: bytes, deadline_ms: 
 
     It deletes the shard's items if the deadline is AT_ONCE, and otherwise makes them expire by that wall-clock time.
     """
+    if int(deadline_ms) != AT_ONCE:  # It visits every item, so the node's shards take turns.
+        await router.slices.turn()
     state = await router.wait_for_lease(int(shard))
     space = state.spaces.get(MEMCACHED_DATABASE)
     if int(deadline_ms) == AT_ONCE:
