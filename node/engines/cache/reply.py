@@ -46,15 +46,21 @@ class Context(NamedTuple):
         It identifies the client among those that wait for a key, and orders them. Only the internal commands `_WAIT`,
         `_NEWS` and `_UNWAIT` have it.
         """
-        return self.identity
+        return self.identity.partition(b" ")[0]
+
+    @property
+    def waiting_group(self) -> bytes | None:
+        """The consumer group of a blocked XREADGROUP. Nodes up to 0.8.0 take it for a part of `waiting_since`."""
+        _, has_group, group = self.identity.partition(b" ")
+        return group if has_group else None
 
     def with_lock_token(self, lock_token: bytes) -> Context:
         """Return a copy for the commands that take, use or release locks under this token."""
         return self._replace(identity=lock_token)
 
-    def with_waiting_since(self, waiting_since: bytes) -> Context:
+    def with_waiting_since(self, waiting_since: bytes, group: bytes | None = None) -> Context:
         """Return a copy for the waits of a blocking command, such as BLPOP, that began at this time."""
-        return self._replace(identity=waiting_since)
+        return self._replace(identity=waiting_since if group is None else b"%b %b" % (waiting_since, group))
 
     def encode(self) -> bytes:
         """Return the context as a single command argument, to be sent to another node."""

@@ -22,7 +22,7 @@ from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace
 from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
-from tenfold.node.engines.cache.reply import PendingReply
+from tenfold.node.engines.cache.reply import Context, PendingReply
 from tenfold.node.engines.cache.resp import NULL_ARRAY_REPLY, NULL_REPLY, RESP2, PairMap, concatenate, decode, encode
 from tenfold.node.engines.cache.sharding.waits import WAIT_S
 from tenfold.node.engines.cache.transactions.locks import group_keys_by_node
@@ -103,6 +103,8 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
     assert command.blocking is not None
     deadline_s = connection.engine.monotonic() + timeout_s
     waiting_since = b"%d" % connection.engine.unique_time_ns()  # The longest wait is served first.
+    group = parse_read(args).group if command.name == "XREADGROUP" else None
+    context = connection.context.with_waiting_since(waiting_since, group)
     is_first_try = True
     while True:
         wait_args = args
@@ -116,7 +118,7 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
             return reply
         is_first_try = False
         started_at = connection.engine.monotonic()
-        woken = await _wait_at_leaders(connection, command.blocking, wait_args, waiting_since, deadline_s)
+        woken = await _wait_at_leaders(connection, command.blocking, wait_args, context, deadline_s)
         if not woken:
             await asyncio.sleep(max(0.0, min(started_at + RETRY_S, deadline_s) - connection.engine.monotonic()))
 
@@ -227,17 +229,16 @@ async def _group_position(connection: Connection, key: bytes, name: bytes) -> by
 
 
 async def _wait_at_leaders(
-    connection: Connection, blocking: Blocking, args: list[bytes], waiting_since: bytes, deadline_s: float
+    connection: Connection, blocking: Blocking, args: list[bytes], context: Context, deadline_s: float
 ) -> bool:
     """Wait until a leader says that a key may have data, at most until the monotonic time `deadline_s`.
 
-    `waiting_since` sets the client's position in the queue of waiters. Returns False on a timeout or an error.
+    `context` sets the client's position in the queue of waiters. Returns False on a timeout or an error.
 
     `args` is the command whose keys are waited for. For streams it is an XREAD, whose ids are the positions after
     which an entry is awaited. The waits that remain after the first answer are cancelled.
     """
     engine = connection.engine
-    context = connection.context.with_waiting_since(waiting_since)
     keys_by_node = group_keys_by_node(engine, context, dict.fromkeys(blocking.keys(args)))
     waits = {}
     for node, keys in keys_by_node.items():

@@ -110,11 +110,28 @@ class BlockedClient(PendingReply):
     Its reply is the key that is worth trying again, or a null reply if the wait ends without one.
     """
 
-    __slots__ = ("waiting_since",)
+    __slots__ = ("group", "waiting_since")
 
-    def __init__(self, waiting_since: bytes) -> None:
+    def __init__(self, waiting_since: bytes, group: bytes | None) -> None:
         super().__init__()
         self.waiting_since = waiting_since
+        self.group = group
+        """The consumer group for which it reads a stream."""
+
+
+def _readers_to_wake(stream: Stream, readers: list[BlockedClient]) -> list[BlockedClient]:
+    """Return one reader of each consumer group for each entry that the group has not delivered, and all others."""
+    entries_left: dict[bytes, int] = {}
+    chosen = []
+    for reader in sorted(readers, key=lambda reader: reader.waiting_since):
+        if reader.group is not None and (group := stream.groups.get(reader.group)) is not None:
+            if group.name not in entries_left:
+                entries_left[group.name] = len(stream.ids) - stream.ids.count_up_to(group.last_id)
+            if not entries_left[group.name]:
+                continue
+            entries_left[group.name] -= 1
+        chosen.append(reader)
+    return chosen
 
 
 class ShardState:
@@ -291,7 +308,7 @@ class ShardState:
         self._wake_timers[db_key] = asyncio.get_running_loop().call_later(delay_s, self._wake_blocked, db_key)
 
     def _wake_blocked(self, db_key: DatabaseKey) -> None:
-        """Wake the client that has waited longest for a key, or all readers of a stream, if the key exists.
+        """Wake the client that has waited longest for a key, or the readers of new entries, if the key exists.
 
         The next client is woken by the first one's pop, or after NEXT_WAITER_S.
         """
@@ -300,8 +317,13 @@ class ShardState:
         clients = [client for client in self.blocked_clients.get(db_key, ()) if client.reply is None]
         if not clients or (value := self.space(db).find(key)) is None:
             return
-        if not isinstance(value, Stream):
+        if isinstance(value, Stream):
+            clients = _readers_to_wake(value, clients)
+            is_left_to_them = any(client.group is not None for client in clients)
+        else:
             clients = [min(clients, key=lambda client: client.waiting_since)]
+            is_left_to_them = True
+        if is_left_to_them:  # They may have gone, or take from another key.
             self._schedule_wake(db_key, NEXT_WAITER_S)
         for client in clients:
             client.set_reply(encode(key, RESP2))

@@ -35,7 +35,7 @@ async def wait_for_keys(
     for key, state in local_keys.items():
         if (value := state.space(context.db).find(key)) is not None and is_ready(key, value):
             return encode(key, RESP2)
-    client = BlockedClient(context.waiting_since)
+    client = BlockedClient(context.waiting_since, context.waiting_group)
     for key, state in local_keys.items():
         state.blocked_clients.setdefault((context.db, key), []).append(client)
     timer = asyncio.get_running_loop().call_later(WAIT_S, client.set_reply, NULL_REPLY[RESP2])
@@ -60,7 +60,7 @@ async def wait_for_entries(router: Router, context: Context, *pairs: bytes) -> b
     """Handle `_NEWS`: wait until one of the streams has an entry after its position.
 
     `pairs` alternates between a stream's key and the id of the last entry that the client has read. The reply is as
-    for `wait_for_keys`. Once the wait has begun, any change of a stream ends it, even one that adds no entry.
+    for `wait_for_keys`. Once the wait has begun, any change of a stream ends it, unless it is for a consumer group.
     """
     positions = {key: parse_id(after) for key, after in zip(pairs[::2], pairs[1::2], strict=True)}
 

@@ -18,6 +18,7 @@ from tenfold.node.engines.cache.memory import assembly, keyspace, lazy_free, mem
 from tenfold.node.engines.cache.memory import sizes as size_estimates
 from tenfold.node.engines.cache.memory.changes import ElementChanges
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES, pack
+from tenfold.node.protocols.redis import blocking
 from tenfold.node.replication import slices
 from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.keyspaces import new_keyspace
@@ -311,3 +312,22 @@ async def test_flushing_a_cache_visits_no_key_and_breaks_only_watches_on_its_key
         await client.flushdb()
         assert [state.is_unchanged(0, key, token) for key, token in tokens.items()] == [False, True]
         assert await client.dbsize() == 0 == state.host.memory.used_bytes
+
+
+@pytest.mark.long
+async def test_an_entry_in_a_cache_wakes_one_reader_of_each_group(monkeypatch):
+    async with asyncio.timeout(60), World(nodes=1, shards=1) as world:
+        client = world.client()
+        groups = ["a", "a b"]
+        for group in groups:
+            await client.xgroup_create("k", group, mkstream=True)
+        reads = [asyncio.create_task(client.xreadgroup(name, "c", {"k": ">"}, count=1, block=0)) for name in groups * 8]
+        state = await world.engines["n1"].wait_for_lease(1)
+        await world.until(lambda: len(state.blocked_clients.get((0, b"k"), ())) == 16, "all are blocked")
+        monkeypatch.setattr(blocking, "_read_groups", tries := Mock(wraps=blocking._read_groups))
+        await client.xadd("k", {"f": "v"})
+        await world.until(lambda: sum(read.done() for read in reads) == 2, "each group has delivered the entry")
+        assert tries.call_count < 16
+        for _ in range(7):
+            await client.xadd("k", {"f": "v"})
+        assert all(await asyncio.gather(*reads))
