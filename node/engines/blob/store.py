@@ -159,9 +159,11 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         return BlobResult(left=self._start_cleaning(op.bucket, call))
 
     def buckets(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
-        """Return the buckets of this shard. `ruled` says whether a bucket has lifecycle rules."""
+        """Return this shard's buckets, or the one that the query names. `ruled` says whether it has lifecycle rules."""
         answer = BlobAnswer()
-        for name, made_ms, stored in self._sql("SELECT name, made, settings FROM bucket"):
+        select = "SELECT name, made, settings FROM bucket"
+        rows = self._sql(f"{select} WHERE name=?", (query.bucket,)) if query.bucket else self._sql(select)
+        for name, made_ms, stored in rows:
             settings = BlobSettings.FromString(stored)
             answer.buckets.add(name=name, made_ms=made_ms, ruled=bool(settings.rules), location=settings.location)
         return answer
