@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from msgspec import msgpack
 
 FEATURE_BATCHED_MIGRATIONS = "batched migrations"
-"""Feature flag: the node has the batched migrations of queues and blobs."""
+"""Feature flag: the node has the batched migrations of queues, streams and blobs."""
 KEYS_PER_BATCH = 100
 CREATE_POSITIONS = "CREATE TABLE IF NOT EXISTS backfill(name TEXT PRIMARY KEY, position BLOB) WITHOUT ROWID"
 

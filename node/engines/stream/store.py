@@ -27,6 +27,7 @@ import xxhash
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.record_batches import pack, validate_topic_name
 from tenfold.node.engines.database.base import BaseStore, CallContext
+from tenfold.node.engines.database.batched_migrations import BatchedMigration
 from tenfold.proto.gen.stream_group_pb2 import GroupAnswer, GroupOp, GroupPart, GroupQuery, GroupResult, GroupTopic
 from tenfold.proto.gen.stream_pb2 import StreamCommand, StreamOp
 
@@ -40,6 +41,30 @@ AFTER_ALL_NAMES = b"\xff" * 4097
 NO_OFFSET = -1
 """Committing this deletes a group's offset."""
 
+ROWS_BY_PARTITION = BatchedMigration(
+    name="stream.partition_row",
+    script="""
+    CREATE TABLE stream_partition_row(grp BLOB, name BLOB, topic TEXT, partition INTEGER,
+        PRIMARY KEY(grp, topic, partition, name)) WITHOUT ROWID;
+    CREATE TRIGGER stream_partition_row_insert AFTER INSERT ON stream_row BEGIN
+        INSERT INTO stream_partition_row VALUES(new.grp, new.name, new.topic, new.partition) ON CONFLICT DO NOTHING;
+    END;
+    CREATE TRIGGER stream_partition_row_delete AFTER DELETE ON stream_row BEGIN
+        DELETE FROM stream_partition_row
+        WHERE grp=old.grp AND topic=old.topic AND partition=old.partition AND name=old.name;
+    END""",
+    select_keys="""SELECT grp, name, topic, partition FROM stream_row WHERE (grp, name, topic, partition)>(?, ?, ?, ?)
+                   ORDER BY grp, name, topic, partition""",
+    before_first_key=(b"", b"", "", -1),
+    backfill="INSERT OR IGNORE INTO stream_partition_row VALUES(?,?,?,?)",
+)
+"""An index, so that a partition's new owner reads its rows without skipping those of all other partitions."""
+
+SELECT_PARTITION_ROWS = """
+    SELECT name, topic, partition, value, number, news
+    FROM stream_partition_row CROSS JOIN stream_row USING (grp, name, topic, partition)
+    WHERE grp=:grp AND topic=:topic AND partition=:partition AND name>=:first AND name<:last
+    ORDER BY name"""
 SELECT_ROWS = """
     SELECT name, topic, partition, value, number, news FROM stream_row
     WHERE grp=:grp AND name>=:first AND name<:last AND (:topic='' OR (topic=:topic AND partition=:partition))
@@ -77,6 +102,7 @@ PRIMARY KEY(grp, topic, id)) WITHOUT ROWID;
 number INTEGER, news INTEGER,
             PRIMARY KEY(grp, name, topic, partition)) WITHOUT ROWID;
         CREATE INDEX stream_row_news ON stream_row(grp, name) WHERE news"""
+    batched_migrations = (ROWS_BY_PARTITION,)
 
     # -- membership ----------------------------------------------------------------------------------------------------
 
@@ -282,7 +308,12 @@ number INTEGER, news INTEGER,
         }
         answer = GroupAnswer()
         size = 0
-        statement = SELECT_UNDELIVERED_ROWS if query.news else SELECT_ROWS
+        if query.news:
+            statement = SELECT_UNDELIVERED_ROWS
+        elif query.topic and ROWS_BY_PARTITION.is_complete(self._sql):
+            statement = SELECT_PARTITION_ROWS
+        else:
+            statement = SELECT_ROWS
         for name, topic, partition, value, number, news in self._sql(statement, parameters):
             is_full = size > PAGE_BYTES or len(answer.rows) >= limit
             if is_full and name != answer.rows[-1].name:
