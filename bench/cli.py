@@ -6,26 +6,17 @@ from types import MappingProxyType
 
 import typer
 
-from tenfold.bench import (
-    compare,
-    costs,
-    dashboard,
-    fixture,
-    lock,
-    move,
-    quorums,
-    replication,
-    scale,
-    simulator,
-)
-from tenfold.bench.explore import command as explore
-from tenfold.bench.failover import command as failover
-from tenfold.bench.hops import command as hops
-from tenfold.bench.paired import command as paired
-from tenfold.bench.runs import command as runs
-from tenfold.bench.saturation import command as load
-from tenfold.bench.space import growth, soak
-from tenfold.bench.suite import command as suite
+from tenfold.bench.internal import costs, dashboard, fixture, lock, move, simulator
+from tenfold.bench.internal.explore import command as explore
+from tenfold.bench.internal.hops import command as hops
+from tenfold.bench.internal.paired import command as paired
+from tenfold.bench.internal.space import growth, soak
+from tenfold.bench.internal.suite import command as suite
+from tenfold.bench.studies import quorums, replication, scale
+from tenfold.bench.studies.compare import command as compare
+from tenfold.bench.studies.diff import command as runs
+from tenfold.bench.studies.failover import command as failover
+from tenfold.bench.studies.load import command as load
 from tenfold.client.cli.typer_classes import SectionedGroup
 
 USERS_BENCHMARKS = ("load", "replication", "quorums", "scale", "failover", "compare", "diff")

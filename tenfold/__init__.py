@@ -191,7 +191,7 @@ def _import_group(path: Path) -> typer.Typer:
 @cache
 def _add_simulator_benchmark(sim_app: typer.Typer) -> None:
     """Add `tenfold sim bench` to its group, once. The group cannot do so, because chaos must not import bench."""
-    from tenfold.bench import simulator
+    from tenfold.bench.internal import simulator
 
     sim_app.add_typer(simulator.alias_app)
 

@@ -37,7 +37,7 @@ MOVED_MODULES = {
     "tenfold.client.seen": "tenfold.client.core.sync_wrapper",
     "tenfold.client.watch": "tenfold.client.kv.watch",
     "tenfold.cluster.records": "tenfold.cluster.formats.record_batches",
-    "tenfold.node.storage.floor": "tenfold.bench.wal",
+    "tenfold.node.storage.floor": "tenfold.bench.internal.wal",
     # Released in 0.5.0.
     "tenfold.chaos.against": "tenfold.chaos.programs.against",
     "tenfold.chaos.against.servers": "tenfold.chaos.programs.against.servers",
@@ -46,7 +46,20 @@ MOVED_MODULES = {
     "tenfold.chaos.faults.convergence": "tenfold.chaos.base.convergence",
     "tenfold.chaos.selftest.faults.rounds": "tenfold.chaos.nemesis.schedules.rounds",
     "tenfold.chaos.faults.rounds": "tenfold.chaos.nemesis.schedules.rounds",
+    # Released in 0.8.0.
+    "tenfold.bench.compare": "tenfold.bench.studies.compare.command",
+    "tenfold.bench.runs.folders": "tenfold.bench.harness.folders",
+    "tenfold.bench.runs.points": "tenfold.bench.harness.points",
 }
+
+BENCH_FOLDERS = {
+    "harness": "cluster faults instrumented_cluster load options peers ratios redis_connections report targets",
+    "studies": "failover quorums replication scale",
+    "studies.compare": "bounds comparisons guards",
+    "internal": "costs dashboard explore fixture hops lock manual move overhead paired redis_writes report_size "
+    "simulator space suite switchable_node tls wal",
+}
+"""The modules that were directly in `tenfold.bench` in 0.8.0, by the package that has them now."""
 
 MOVED_TREES = {
     "tenfold.chaos.sim.bugs": "tenfold.chaos.selftest.bugs",
@@ -56,6 +69,13 @@ MOVED_TREES = {
     **{
         f"tenfold.chaos.{name}": f"tenfold.chaos.selftest.{name}"
         for name in ("checkers", "experiment", "history", "sim", "workloads")
+    },
+    "tenfold.bench.runs": "tenfold.bench.studies.diff",
+    "tenfold.bench.saturation": "tenfold.bench.studies.load",
+    **{
+        f"tenfold.bench.{name}": f"tenfold.bench.{folder}.{name}"
+        for folder, names in BENCH_FOLDERS.items()
+        for name in names.split()
     },
 }
 """Modules that have moved together with everything below them, except what `MOVED_MODULES` lists.

@@ -60,7 +60,7 @@ GROUPS = {
     **{f"process/{stem}": "process-1" for stem in ("test_blob_commands", "test_examples", "test_inspecting")},
     **dict.fromkeys(("ui/test_page", "ui/test_services"), "commands"),
     "tidy/test_documents": "commands",
-    "bench/test_space": "commands",
+    "bench/internal/test_space": "commands",
     "examples/test_experiments": "commands",
 }
 """The group of each module that starts real clusters. Other modules of tests/process are spread over `PROCESS_GROUPS`.

@@ -8,11 +8,12 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tenfold import compose
-from tenfold.bench import compare, report_size
-from tenfold.bench.guards import Verdict
-from tenfold.bench.paired import command as paired
-from tenfold.bench.paired import probe
-from tenfold.bench.targets import Target, render_targets
+from tenfold.bench.harness.targets import Target, render_targets
+from tenfold.bench.internal import report_size
+from tenfold.bench.internal.paired import command as paired
+from tenfold.bench.internal.paired import probe
+from tenfold.bench.studies.compare import command as compare
+from tenfold.bench.studies.compare.guards import Verdict
 from tenfold.client.cli.output import run_app
 
 

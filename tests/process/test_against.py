@@ -13,7 +13,7 @@ import pytest
 import redis
 import yaml
 
-from tenfold.bench.peers.redis import RedisServers
+from tenfold.bench.harness.peers.redis import RedisServers
 
 pytestmark = pytest.mark.long
 

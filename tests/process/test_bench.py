@@ -8,20 +8,21 @@ import shutil
 import pytest
 
 from tenfold import compose
-from tenfold.bench import compare, lock, move
-from tenfold.bench.cluster import SHARDS, VALUE_BYTES, BenchCluster
-from tenfold.bench.comparisons import edge, kv, requests, stream
-from tenfold.bench.load import ProcessUsage, measure, measure_window
-from tenfold.bench.peers import etcd, h2load, nginx, postgres, redis, zookeeper
-from tenfold.bench.peers.etcd import EtcdClient, EtcdCluster
-from tenfold.bench.peers.plain_client import PlainClient
-from tenfold.bench.replication.cases import Case, Followers, Setup, Work
-from tenfold.bench.replication.counts import count_per_write
-from tenfold.bench.replication.follower_faults import FollowerFault, measure_follower_faults
-from tenfold.bench.replication.modes import LeaderFault, measure_modes
-from tenfold.bench.replication.recovery import measure_recovery
-from tenfold.bench.replication.runner import measure_setup
-from tenfold.bench.replication.testbed import describe_missing_postgres, open_testbed
+from tenfold.bench.harness.cluster import SHARDS, VALUE_BYTES, BenchCluster
+from tenfold.bench.harness.load import ProcessUsage, measure, measure_window
+from tenfold.bench.harness.peers import etcd, h2load, nginx, postgres, redis, zookeeper
+from tenfold.bench.harness.peers.etcd import EtcdClient, EtcdCluster
+from tenfold.bench.harness.peers.plain_client import PlainClient
+from tenfold.bench.internal import lock, move
+from tenfold.bench.studies.compare import command as compare
+from tenfold.bench.studies.compare.comparisons import edge, kv, requests, stream
+from tenfold.bench.studies.replication.cases import Case, Followers, Setup, Work
+from tenfold.bench.studies.replication.counts import count_per_write
+from tenfold.bench.studies.replication.follower_faults import FollowerFault, measure_follower_faults
+from tenfold.bench.studies.replication.modes import LeaderFault, measure_modes
+from tenfold.bench.studies.replication.recovery import measure_recovery
+from tenfold.bench.studies.replication.runner import measure_setup
+from tenfold.bench.studies.replication.testbed import describe_missing_postgres, open_testbed
 from tenfold.client.cli.output import run_app
 
 LIMIT_S = 60.0

@@ -11,7 +11,7 @@ import psutil
 import pytest
 import yaml
 
-from tenfold.bench.explore.command import PROGRAMS
+from tenfold.bench.internal.explore.command import PROGRAMS
 from tests.process.explorations import TENFOLD, assert_ok, chaos
 
 PRELUDE = """\

@@ -17,7 +17,7 @@ from types import SimpleNamespace
 import msgspec
 from google.protobuf.message import Message
 
-from tenfold.bench.explore.command import PROGRAMS
+from tenfold.bench.internal.explore.command import PROGRAMS
 from tenfold.chaos.programs.explore.command.program_runner import program_runner
 from tenfold.chaos.programs.explore.command.session import ExploreOptions, build_explored_experiment, settings_for
 from tenfold.chaos.programs.explore.runs import Run

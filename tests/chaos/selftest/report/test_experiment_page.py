@@ -2,7 +2,7 @@
 
 import pytest
 
-from tenfold.bench.report_size import BYTES_TARGET, measure_report
+from tenfold.bench.internal.report_size import BYTES_TARGET, measure_report
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod, find_fault_periods
 from tenfold.chaos.selftest.checkers.outages import find_fault_outages

@@ -7,7 +7,7 @@ import pytest
 from kazoo.client import KazooClient
 
 from tenfold import SyncLocalCluster
-from tenfold.bench.peers.zookeeper import describe_missing
+from tenfold.bench.harness.peers.zookeeper import describe_missing
 from tests.node.protocols.zookeeper.frames import TIMEOUT_S, FrameClient
 
 

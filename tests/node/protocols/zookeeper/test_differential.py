@@ -9,7 +9,7 @@ import subprocess
 import pytest
 from kazoo.client import KazooClient
 
-from tenfold.bench.peers.zookeeper import JAVA_OPTIONS, MAIN_CLASS
+from tenfold.bench.harness.peers.zookeeper import JAVA_OPTIONS, MAIN_CLASS
 from tenfold.cluster.local.free_ports import free_ports
 from tenfold.node.engines.zookeeper.model import STAT, Error, Op, Stat
 from tenfold.node.protocols.zookeeper.wire import Reader

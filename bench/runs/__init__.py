@@ -1,1 +1,0 @@
-"""Finished runs of any benchmark: how they are kept, and `tenfold bench diff`, which compares two of them."""

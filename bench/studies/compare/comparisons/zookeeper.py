@@ -1,0 +1,46 @@
+"""The ZooKeeper protocol of three nodes against three ZooKeeper servers, with one kazoo client for each node."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from functools import partial
+
+from tenfold.bench.harness.cluster import BenchCluster
+from tenfold.bench.harness.load import Figures, Measurement, default_warmup_s, log_figures
+from tenfold.bench.harness.peers.zookeeper import ZooKeeperClient, describe_missing
+from tenfold.bench.internal.lock import start_zookeeper
+from tenfold.bench.studies.compare.guards import Comparison, higher_is_better
+
+CALLERS = 48
+WARM_WINDOW_SHARE = 1.25
+"""The default window of four seconds gives ZooKeeper the longest warm-up that `bench lock` allows."""
+
+
+async def compare_with_zookeeper(rounds: int, seconds: float) -> list[Comparison]:
+    """Compare the rates at which callers create and delete a znode each, after ZooKeeper's JIT has warmed up."""
+    skip_reason = describe_missing()
+    results = [] if skip_reason else await _measure_rounds(rounds, seconds)
+    name = f"zookeeper, creates and deletes by {CALLERS} callers, against ZooKeeper"
+    return [higher_is_better(name, "tenfold", "zookeeper", results, skip_reason)]
+
+
+async def _measure_rounds(rounds: int, seconds: float) -> list[Figures]:
+    results: list[Figures] = []
+    async with BenchCluster(nodes=3, replicas=3) as cluster, AsyncExitStack() as stack:
+        runs = filter(None, map(cluster.local.layout.read_run, cluster.local.nodes))
+        client = await stack.enter_async_context(ZooKeeperClient([run.endpoints["zookeeper"] for run in runs]))
+        measurements: dict[str, Measurement] = {
+            "tenfold": partial(
+                client.measure, CALLERS, cluster.usage(), seconds=seconds, warmup_s=default_warmup_s(seconds)
+            ),
+            "zookeeper": await start_zookeeper(stack, CALLERS, seconds, WARM_WINDOW_SHARE),
+        }
+        for number in range(1, rounds + 1):
+            phases = {system: await measure() for system, measure in measurements.items()}
+            results.append({system: phase.operations / phase.seconds for system, phase in phases.items()})
+            log_figures(f"round {number}, pairs/s", results[-1])
+            log_figures(
+                f"round {number}, servers' CPU us/pair",
+                {system: phase.nodes_cpu_us for system, phase in phases.items()},
+            )
+    return results

@@ -1,0 +1,1 @@
+"""`tenfold bench diff`: compare two runs of any benchmark."""

@@ -1,0 +1,72 @@
+"""`tenfold bench diff`: compare two runs of one benchmark."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+import typer
+
+from tenfold.bench.harness.folders import Run, read_run
+from tenfold.bench.harness.points import Document, Point
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption
+from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.bench.studies.diff.page import describe_measurement, render_text, write_page
+from tenfold.client.cli.command import command
+from tenfold.client.cli.output import Output
+from tenfold.cluster.errors import invalid
+
+app = typer.Typer()
+
+PAGE = "diff.html"
+NAMES_OF_COMPARE = {"compare", "peers"}
+
+
+@command(app)
+def diff(
+    output: Output,
+    a: Annotated[Path, typer.Argument(help="The first run: its JSON report, or its folder.")],
+    b: Annotated[Path, typer.Argument(help="The run to compare with the first.")],
+    out: OutOption = DEFAULT_OUT,
+) -> None:
+    """Compare two runs of a benchmark, and show which differences exceed the noise.
+
+    The page diff.html has the figures of both. The command warns if their hosts or options differ. A difference does
+    not change the exit code.
+    """
+    run_a, run_b = read_run(a), read_run(b)
+    name_a, name_b = run_a.description.benchmark, run_b.description.benchmark
+    if name_a != name_b and {name_a, name_b} != NAMES_OF_COMPARE:
+        raise invalid(str(b), f"is a run of `bench {name_b}`, but {a} is one of `bench {name_a}`")
+    result = compare_runs(run_a, run_b)
+    out.mkdir(parents=True, exist_ok=True)
+    write_page(out / PAGE, result)
+    document = {
+        "a": _run_document(run_a),
+        "b": _run_document(run_b),
+        "warnings": result.warnings,
+        "differences": [
+            {
+                "measurement": describe_measurement(row.a, row.b),
+                "a": _point_document(row.a),
+                "b": _point_document(row.b),
+                "verdict": row.verdict.value,
+                "exceeds_noise": row.exceeds_noise,
+            }
+            for row in result.differences
+        ],
+        "only_a": list(map(_point_document, result.only_a)),
+        "only_b": list(map(_point_document, result.only_b)),
+        "page": str(out / PAGE),
+    }
+    output.result(document, render_text(result, out / PAGE))
+
+
+def _run_document(run: Run) -> Document:
+    return {"path": str(run.path), **msgspec.structs.asdict(run.description)}
+
+
+def _point_document(point: Point) -> Document:
+    return asdict(point) | {"settings": dict(point.settings)}

@@ -1,0 +1,140 @@
+"""The page of the failover benchmark: a bar for each fault and system, and each fault's waits over time."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from tenfold.bench.harness.report import describe_machine
+from tenfold.bench.harness.targets import describe_missed
+from tenfold.bench.studies.failover.results import FaultResult, Results, Table
+from tenfold.bench.studies.failover.systems import ATTEMPT_TIMEOUT_S, ETCD, TENFOLD
+from tenfold.chaos.base.report.markup import Html, details, element, format_duration, section, table
+from tenfold.chaos.base.report.page import (
+    DASHED,
+    CurveChart,
+    Heading,
+    Lane,
+    LaneChart,
+    LegendEntry,
+    LineChart,
+    Page,
+    Series,
+    Span,
+)
+
+TONES = {TENFOLD: 0, ETCD: 1}
+SYSTEM_NAMES = {TENFOLD: "Tenfold", ETCD: "etcd"}
+METHOD = (
+    "Each cluster has three processes on this host. Twelve writers each start 20 puts a second, in Tenfold one for "
+    "each shard. The fault hits the node that leads the most shards. A wait lasts from when a put was due until it "
+    "was acknowledged, with all retries, and is also measured while the node returns. A gap is the longest time in "
+    "which a shard acknowledged nothing. Both clients repeat a request that gets no answer for "
+    f"{ATTEMPT_TIMEOUT_S:g} s. etcd's first attempts go to all nodes in turn, and its "
+    "retries avoid the faulty node. A shard is at full speed while its median wait is as usual. "
+    "Before stalled-disk, the clients are held back so that shards become idle, which does not count as a wait. "
+    "Faults of disks and clocks cannot be injected into etcd."
+)
+
+
+def write_page(path: Path, results: Results) -> None:
+    """Write a page that needs no other file and no network."""
+    main_results = results.at(results.main_timeout_ms)
+    times = [time for result in main_results for time, _ in result.worst.timeline]
+    page = Page(duration_s=max(times), bands=(), start_s=min(times))
+    cards = [
+        _render_timeouts(page, results) if results.jitter else None,
+        _render_waits(page, results),
+        _render_timelines(page, main_results),
+        section("How this was measured", f"{METHOD} {results.missing_etcd}".strip()),
+    ]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    page.write(path, _build_heading(results), cards)
+
+
+def _build_heading(results: Results) -> Heading:
+    own_results = [result for result in results.at(results.main_timeout_ms) if result.system == TENFOLD]
+    worst = max(own_results, key=lambda result: result.worst.wait_s)
+    missed = describe_missed(results.targets())
+    return Heading(
+        subject="Measured on this host, with real processes.",
+        verdict="Failover",
+        tone="warning" if missed else "good",
+        sentence=f"The longest wait of Tenfold's clients was {worst.wait_text}, under {worst.scenario.name}.",
+        notes=[missed.capitalize()] if missed else [],
+        figures=[
+            ("election timeout", format_duration(results.main_timeout_ms / 1000)),
+            ("rounds of each fault", str(results.rounds)),
+            ("cores", str(describe_machine()["cpus"])),
+        ],
+    )
+
+
+def _render_table(figures: Table) -> Html:
+    return table(*figures, numbers=[column for column in figures.columns if column not in ("fault", "system")])
+
+
+def _render_waits(page: Page, results: Results) -> Html:
+    main_results = results.at(results.main_timeout_ms)
+    lanes = []
+    for result in main_results:
+        name = SYSTEM_NAMES[result.system]
+        bar = Span(0, result.worst.wait_s, result.wait_text, TONES[result.system], f"{name}: {result.wait_text}")
+        lanes.append(Lane(result.scenario.name if result.system == TENFOLD else "in etcd", [bar]))
+    systems = dict.fromkeys(result.system for result in main_results)
+    legend = [LegendEntry(SYSTEM_NAMES[system], TONES[system]) for system in systems]
+    end = 1.05 * max(result.worst.wait_s for result in main_results)
+    chart = LaneChart("The longest wait of any client, by fault", lanes, legend, bands=[], start=0, end=end)
+    return section(
+        "How long do clients wait?",
+        "Each bar is the longest wait of any put in any round.",
+        page.chart(chart),
+        details("Figures", _render_table(results.fault_table())),
+    )
+
+
+def _render_timelines(page: Page, results: Sequence[FaultResult]) -> Html:
+    """Return a chart for each fault, with the worst round of each system."""
+    charts = []
+    for name in dict.fromkeys(result.scenario.name for result in results):
+        same_fault = [result for result in results if result.scenario.name == name]
+        series = [
+            Series(SYSTEM_NAMES[result.system], list(result.worst.timeline), TONES[result.system])
+            for result in same_fault
+        ]
+        chart = page.chart(LineChart(f"Waits under {name}", series, is_latency=True))
+        length = f" It began at 0 s, and lasted at least {same_fault[0].planned_length_s:g} s."
+        meaning = element("p.muted", same_fault[0].worst.meaning, length)
+        charts.append(element("article", element("h3", name), meaning, chart))
+    introduction = "The longest wait of the puts that were due at each time, in the worst round."
+    return section("What happens during each fault?", introduction, charts)
+
+
+def _render_timeouts(page: Page, results: Results) -> Html:
+    """Return the two sides of the trade-off: the time to fail over, and the elections that nothing called for."""
+    timeouts_ms = results.election_timeouts_ms
+    ticks = [(float(position), format_duration(ms / 1000)) for position, ms in enumerate(timeouts_ms)]
+    faults = list(dict.fromkeys(result.scenario.name for result in results.faults))
+    gaps: dict[str, Series] = {}
+    for result in results.faults:
+        label = f"{result.scenario.name}, {SYSTEM_NAMES[result.system]}"
+        empty = Series(label, [], faults.index(result.scenario.name), DASHED if result.system == ETCD else 0)
+        gaps.setdefault(label, empty).points.append(
+            (timeouts_ms.index(result.election_timeout_ms), result.median_gap_s)
+        )
+    elections: dict[str, Series] = {}
+    for jitter in results.jitter:
+        line = elections.setdefault(jitter.system, Series(SYSTEM_NAMES[jitter.system], [], TONES[jitter.system]))
+        line.points.append((timeouts_ms.index(jitter.election_timeout_ms), jitter.elections_per_minute))
+    charts = [
+        CurveChart("Time to fail over (median gap), by election timeout", [*gaps.values()], ticks, is_latency=True),
+        CurveChart("Needless elections per shard and minute, by election timeout", [*elections.values()], ticks, False),
+    ]
+    introduction = (
+        "A short election timeout replaces a hung leader sooner, but also a healthy one whose messages are late. For "
+        f"the second chart no node failed, and every message between nodes took 0 to {results.jitter[0].jitter_ms:g} "
+        "ms. It counts every new term, also one that returns a shard to its preferred leader."
+    )
+    articles = [element("article", element("h3", chart.label), page.chart(chart)) for chart in charts]
+    figures = details("Figures", _render_table(results.jitter_table()), is_open=len(ticks) == 1)
+    return section("Which election timeout?", introduction, articles if len(ticks) > 1 else None, figures)

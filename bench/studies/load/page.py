@@ -1,0 +1,127 @@
+"""The HTML page of `tenfold bench load`."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from pathlib import Path
+
+from tenfold.bench.studies.load.curve import Step
+from tenfold.bench.studies.load.results import (
+    STEP_COLUMNS,
+    STEP_LEGEND,
+    Results,
+    format_rate,
+    format_step,
+    format_zone_latency,
+    group_by_zone,
+    has_collapsed,
+)
+from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency
+from tenfold.bench.studies.replication.plan import format_replicas
+from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
+
+TICKS_MAX = 6
+METHOD = (
+    "Requests arrive at random times, whether or not earlier ones have been answered. Latency counts from when a "
+    "request was due, and covers the requests that succeeded. Beyond saturation it grows for as long as a step lasts. "
+    "All nodes and generators share this host, and fsync is on."
+)
+
+
+def write_page(path: Path, results: Results) -> None:
+    """Write a page that needs no other file and no network."""
+    page = Page(duration_s=0.0, bands=())  # No chart here has a time axis.
+    latency = section(
+        "Latency against throughput",
+        METHOD,
+        _render_latency(page, results, "Median latency", lambda step: step.p50_ms),
+        _render_latency(page, results, "p99 latency", lambda step: step.p99_ms),
+    )
+    sections = [_render_zones(results), latency, _render_overload(page, results), _render_steps(results)]
+    page.write(path, _build_heading(results), sections)
+
+
+def _build_heading(results: Results) -> Heading:
+    copes_with_overload = all(curve.peak_per_s and not has_collapsed(curve) for curve in results.curves)
+    are_zones_within = all(latency.is_within for placement in results.placements for latency in placement.latencies)
+    return Heading(
+        subject=f"Workload: {results.workload}.",
+        verdict="Your load",
+        tone="good" if copes_with_overload and are_zones_within else "warning",
+        sentence="How much the cluster carries, and what limits it.",
+        notes=[
+            (element("strong", f"{format_replicas(curve.replicas)}."), " ", results.describe(curve))
+            for curve in results.curves
+        ],
+        figures=[
+            (f"peak with {format_replicas(curve.replicas)}", f"{format_rate(curve.peak_per_s)}/s")
+            for curve in results.curves
+        ],
+    )
+
+
+def _rate_ticks(highest_per_s: float) -> list[tuple[float, str]]:
+    """Return round rates from 0 to at least `highest_per_s`."""
+    power = 10 ** math.floor(math.log10(highest_per_s / TICKS_MAX))
+    interval = next(factor * power for factor in (1, 2, 5, 10) if factor * power * TICKS_MAX >= highest_per_s)
+    rates = (number * interval for number in range(math.ceil(highest_per_s / interval) + 1))
+    return [(rate, f"{format_rate(rate)}/s") for rate in rates]
+
+
+def _render_latency(page: Page, results: Results, title: str, latency_ms: Callable[[Step], float]) -> Html:
+    series = [
+        Series(
+            format_replicas(curve.replicas),
+            [(step.served_per_s, latency_ms(step) / 1000) for step in curve.steps if step.has_latencies],
+            tone,
+        )
+        for tone, curve in enumerate(results.curves)
+    ]
+    title = f"{title}, by the requests served a second"
+    ticks = _rate_ticks(max(curve.peak_per_s for curve in results.curves) or 1)
+    chart = CurveChart(title, series, ticks, is_latency=True, is_logarithmic=True)
+    return element("article", element("h3", title), page.chart(chart))
+
+
+def _render_overload(page: Page, results: Results) -> Html:
+    series = [
+        Series(format_replicas(curve.replicas), [(step.offered_per_s, step.served_per_s) for step in curve.steps], tone)
+        for tone, curve in enumerate(results.curves)
+    ]
+    title = "Requests served a second, by the offered rate"
+    ticks = _rate_ticks(max(curve.steps[-1].offered_per_s for curve in results.curves))
+    return section(
+        title,
+        "A line that stays level copes with overload. It should keep 80% of its peak at twice that rate.",
+        page.chart(CurveChart(title, series, ticks, is_latency=False)),
+    )
+
+
+def _render_zones(results: Results) -> Html | None:
+    if not results.placements:
+        return None
+    return section(
+        "What each zone waits",
+        f"One caller at a time. {results.describe_zones()}",
+        [_render_placement(results, placement) for placement in results.placements],
+    )
+
+
+def _render_placement(results: Results, placement: Placement) -> Html:
+    def render_cell(latency: ZoneLatency) -> Content:
+        text = format_zone_latency(latency)
+        return text if latency.is_within else badge(text, "warning")
+
+    rows = [[zone, *map(render_cell, latencies)] for zone, latencies in group_by_zone(placement).items()]
+    figures = table(("client in", *REQUESTS), rows, numbers=REQUESTS) if rows else None
+    return element("article", element("h3", results.name_placement(placement)), figures)
+
+
+def _render_steps(results: Results) -> Html:
+    tables = [
+        details(format_replicas(curve.replicas), table(STEP_COLUMNS, map(format_step, curve.steps), STEP_COLUMNS))
+        for curve in results.curves
+    ]
+    return section("All steps", STEP_LEGEND, tables)

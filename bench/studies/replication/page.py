@@ -1,0 +1,262 @@
+"""Build the sections of the replication benchmark's report, and render them as an HTML page and as plain text.
+
+A topic is one question of the report. A sweep varies one setting and becomes one chart. A check compares a latency
+under an injected delay with the theoretical minimum plus the latency without that delay.
+"""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.harness.report import describe_machine
+from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
+from tenfold.bench.studies.replication.freshness import DELAYS_MS
+from tenfold.bench.studies.replication.plan import Metric, Sweep
+from tenfold.bench.studies.replication.results import Check, Results
+from tenfold.bench.studies.replication.tables import (
+    Table,
+    tabulate_counts,
+    tabulate_follower_faults,
+    tabulate_freshness,
+    tabulate_modes,
+    tabulate_recovery,
+)
+from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
+from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
+from tenfold.client.cli.output import render_table
+
+HEADLINE_TOPICS = ("replicas", "rtt", "followers")
+SUMMARY_WIDTH = 100
+QUICK_CAUTION = "This was a quick trial, so its figures are noisy. Leave out --quick for figures to quote."
+CHECK_COLUMNS = ("write", "injected delay", "minimum", "without delay", "their sum", "measured", "verdict")
+NUMERIC_CHECK_COLUMNS = ("minimum", "without delay", "their sum", "measured")
+
+
+class Section(NamedTuple):
+    """The findings of one topic, and its tables. A topic with sweeps starts with one for each."""
+
+    topic: str
+    question: str
+    findings: Sequence[str]
+    tables: Sequence[Table]
+
+    def to_document(self) -> dict[str, object]:
+        return {**self._asdict(), "tables": [sweep_table._asdict() for sweep_table in self.tables]}
+
+
+def build_sections(results: Results) -> list[Section]:
+    """Return a section with findings and tables for each topic that the plan varies."""
+    tables = {
+        name: [_tabulate(results.for_topic(name), sweep) for sweep in sweeps]
+        for name, sweeps in results.plan.sweeps().items()
+    }
+    if results.follower_faults:
+        tables["followers"].append(tabulate_follower_faults(results))
+    if results.recovery:
+        tables["recovery"] = [tabulate_recovery(results)]
+    if results.freshness:
+        tables["freshness"] = [tabulate_freshness(results)]
+    if results.counts:
+        tables["counts"] = [tabulate_counts(results)]
+    if results.modes:
+        tables["modes"] = [tabulate_modes(results)]
+    return [
+        Section(name, TOPICS[name].question, TOPICS[name].find(results.for_topic(name)), tables[name])
+        for name in tables
+    ]
+
+
+def _tabulate(results: Results, sweep: Sweep) -> Table:
+    """Return a sweep as a table, with a row for each of its lines and each of its theoretical minimums."""
+    rows = []
+    for label, cases in sweep.lines.items():
+        figures = [results.figure(case, sweep.metric) if case.is_possible else None for case in cases]
+        rows.append([label, *(_format_figure(figure, sweep.metric) for figure in figures)])
+    for label, cases in sweep.minimums.items():
+        rows.append([label, *(format_ms(case.minimum_ms(results.disk_fsync_ms)) for case in cases)])
+    return Table(sweep.title, ["", *sweep.ticks], rows)
+
+
+def _format_figure(figure: Figure | None, metric: Metric) -> str:
+    """Format a median with the range of its rounds, as in "2.1 ms (1.9 to 2.6)". None is an impossible case."""
+    if figure is None:
+        return "-"
+    if metric is Metric.THROUGHPUT:
+        return f"{figure.median:,.0f} ({figure.low:,.0f} to {figure.high:,.0f})"
+    low, high = (format_ms(value).removesuffix(" ms") for value in (figure.low, figure.high))
+    return f"{format_ms(figure.median)} ({low} to {high})"
+
+
+def _format_check(check: Check) -> list[str]:
+    """Return the cells of a check, in the order of `CHECK_COLUMNS`."""
+    setup = check.case.setup
+    delay = f"round trip {setup.rtt_ms:g} ms" if setup.rtt_ms else f"fsync {setup.fsync_ms:g} ms"
+    latencies = map(format_ms, (check.minimum_ms, check.undelayed_ms, check.expected_ms, check.measured_ms))
+    return [check.case.work_name, delay, *latencies, check.verdict]
+
+
+def render_summary(results: Results, sections: Sequence[Section], detailed_topics: Collection[str] = ()) -> str:
+    """Return the answers that head the page, or those that `--only` selects, as plain text.
+
+    The answers of `detailed_topics` are included too, each with its tables.
+    """
+    answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
+    blocks = []
+    for part in sections:
+        is_detailed = part.topic in detailed_topics
+        if is_detailed or part.topic in (results.plan.only or HEADLINE_TOPICS):
+            blocks.append(f"{part.question}\n{answer.fill(part.findings[0])}")
+        if is_detailed:
+            blocks += map(_render_table, part.tables)
+    if results.checks():
+        blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
+    if failures := results.count_failures():
+        blocks.append(f"Failed requests: {failures:,}.")
+    return "\n\n".join(blocks)
+
+
+def _render_table(figures: Table) -> str:
+    return f"{figures.title}\n{render_table(figures.columns, figures.rows)}"
+
+
+def render_text(results: Results, sections: Sequence[Section]) -> str:
+    """Return the report as plain text: each section's findings and tables, and then the checks."""
+    blocks = []
+    for part in sections:
+        blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
+        blocks += map(_render_table, part.tables)
+    if checks := results.checks():
+        blocks.append(render_table(CHECK_COLUMNS, [_format_check(check) for check in checks]))
+    return "\n\n".join([*blocks, summarize_checks(results)])
+
+
+def write_page(path: Path, results: Results, sections: Sequence[Section]) -> None:
+    """Write a page that needs no other file and no network."""
+    page = Page(duration_s=0.0, bands=())  # No chart here has a time axis.
+    sweeps = results.plan.sweeps()
+    cards = [
+        _render_section(page, results.for_topic(part.topic), part, sweeps.get(part.topic, ())) for part in sections
+    ]
+    path.parent.mkdir(parents=True, exist_ok=True)
+    page.write(path, _build_heading(results, sections), [*cards, _render_checks(results), _render_method(results)])
+
+
+def _build_heading(results: Results, sections: Sequence[Section]) -> Heading:
+    """Return the top of the page, which warns if a request failed or a latency is outside the tolerance."""
+    machine = describe_machine()
+    failures = results.count_failures()
+    is_correct = not failures and not any(result.is_violation for result in results.modes)
+    is_as_expected = is_correct and all(check.is_within for check in results.checks())
+    topics = results.plan.only or HEADLINE_TOPICS
+    answers = {part.topic: part.findings[0] for part in sections if part.topic in topics}
+    warning = "Some results below are unexpected. If other programs were running, measure again without them."
+    subject = "Measured on this host, with one real process for each replica." if is_as_expected else warning
+    return Heading(
+        subject=f"{QUICK_CAUTION} {subject}" if results.plan.is_quick else subject,
+        verdict="What replication costs",
+        tone="good" if is_as_expected and not results.plan.is_quick else "warning",
+        sentence="A commit waits for the nearest majority and for an fsync.",
+        notes=[(element("strong", TOPICS[topic].question), " ", answer) for topic, answer in answers.items()],
+        figures=[
+            ("cores for all nodes and the client", str(machine["cpus"])),
+            ("fsync of this disk", format_ms(results.disk_fsync_ms)),
+            ("Python", str(machine["python"])),
+            ("failed requests", f"{failures:,}"),
+        ],
+    )
+
+
+def _render_section(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> Html:
+    """Return a topic's card: its answer and first figure, and folded below them its explanation and the rest."""
+    answer, *further_findings = part.findings
+    figures = _render_figures(page, results, part, sweeps)
+    folded = details(
+        "Explanation, charts and figures",
+        element("p.muted", TOPICS[part.topic].explanation),
+        element("ul", (element("li", finding) for finding in further_findings)) if further_findings else None,
+        figures[1:],
+    )
+    return section(part.question, None, element("p", answer), figures[:1], folded)
+
+
+def _render_figures(page: Page, results: Results, part: Section, sweeps: Sequence[Sweep]) -> list[Content]:
+    """Return the tables that belong to no sweep, and a chart with a folded table for each sweep."""
+    tables = [table(columns, rows, numbers=columns[1:]) for _, columns, rows in part.tables[len(sweeps) :]]
+    if not sweeps:
+        return [page.chart(_build_freshness_chart(results)), *tables] if part.topic == "freshness" else [*tables]
+    charts = [
+        element(
+            "article",
+            element("h3", sweep.title),
+            page.chart(_build_chart(results, sweep)),
+            details(
+                "Figures, with their lowest and highest round",
+                table(sweep_table.columns, sweep_table.rows, numbers=sweep.ticks),
+            ),
+        )
+        for sweep, sweep_table in zip(sweeps, part.tables, strict=False)
+    ]
+    return [*tables, *charts]
+
+
+def _build_chart(results: Results, sweep: Sweep) -> CurveChart:
+    """Return a sweep's chart, with a solid line for each measured series and a dashed one for each minimum."""
+    positions = sweep.positions or range(len(sweep.ticks))
+    is_latency = sweep.metric is not Metric.THROUGHPUT
+    divisor = 1000 if is_latency else 1  # A chart takes latencies in seconds.
+    series = []
+    # A tone is the number of a colour, and a dash is the number of a line pattern, of which 0 is solid.
+    for tone, (label, cases) in enumerate(sweep.lines.items()):
+        values = [results.figure(case, sweep.metric).median / divisor if case.is_possible else None for case in cases]
+        series.append(Series(label, list(zip(positions, values, strict=True)), tone))
+    for dash, (label, cases) in enumerate(sweep.minimums.items(), 1):
+        values = [case.minimum_ms(results.disk_fsync_ms) / divisor for case in cases]
+        series.append(Series(label, list(zip(positions, values, strict=True)), "muted", dash))
+    ticks = list(zip(positions, sweep.ticks, strict=True))
+    return CurveChart(sweep.title, series, ticks, is_latency, sweep.is_logarithmic)
+
+
+def _build_freshness_chart(results: Results) -> CurveChart:
+    """Return the percentage of fresh reads by the time since the write, with a line for each round trip."""
+    series = []
+    for tone, curve in enumerate(results.freshness):
+        percentages = [100 * point.fresh / point.reads if point.reads else None for point in curve.points]
+        series.append(Series(f"% fresh, {curve.label}", list(enumerate(percentages)), tone))
+    ticks: list[tuple[float, str]] = [(position, f"{ms} ms") for position, ms in enumerate(DELAYS_MS)]
+    return CurveChart("Percentage of fresh reads, by the time since the write", series, ticks, is_latency=False)
+
+
+def _render_checks(results: Results) -> Html | None:
+    """Return the table that compares latencies with their theoretical minimum, or None if no delay was injected."""
+    rows: list[list[Content]] = []
+    for check in results.checks():
+        *cells, verdict = _format_check(check)
+        rows.append([*cells, badge(verdict, "good" if check.is_within else "warning")])
+    if not rows:
+        return None
+    introduction = (
+        "With a delay injected, a commit should take the theoretical minimum plus the latency without delay, within "
+        f"{TOLERANCE}. A protocol that spent an extra round trip would be slower by the whole delay. A busy machine "
+        "can cause deviations in either direction. The minimum here counts only the injected delay."
+    )
+    checks = table(CHECK_COLUMNS, rows, numbers=NUMERIC_CHECK_COLUMNS)
+    folded = details("Explanation and figures", element("p.muted", introduction), checks)
+    return section("How close is each service to the minimum?", None, element("p", summarize_checks(results)), folded)
+
+
+def _render_method(results: Results) -> Html:
+    """Return the section that describes how the figures were measured."""
+    plan = results.plan
+    return section(
+        "How this was measured",
+        "Each cluster has one real process per replica on this host, a single shard, and fsync on. Unless a chart "
+        "says otherwise, there are three replicas, one caller and values of 100 bytes. The charts show each point's "
+        "median round. Two figures count as different only if their rounds do not overlap. The ratios for replicas, "
+        "one slow follower and sockets have longer, paired rounds, which continue until the confidence intervals are "
+        "narrow or --sampling-seconds have passed. Each ratio gives their number. All other points have "
+        f"{plan.rounds} rounds of at least {plan.seconds:g} s. For steadier figures, raise --seconds and --rounds.",
+    )

@@ -1,0 +1,330 @@
+"""The settings of a run, and the sweeps that they give. A sweep varies one setting and becomes one chart.
+
+The grid is the report's table of key operations, whose rows the JSON calls `cells`. A topic is one question of the
+report, such as what a slow disk costs, and has one or two sweeps.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import Enum, auto
+from typing import NamedTuple, TypeVar
+
+from tenfold.bench.studies.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
+from tenfold.cluster.formats.counts import format_count
+
+GRID_CALLERS = (1, 64)
+GRID_BATCH = 100
+MANY_CALLERS = 64
+TRANSPORTS = ("grpc", "socket")
+SWEPT_TOPICS = (
+    "replicas",
+    "rtt",
+    "zones",
+    "followers",
+    "fsync",
+    "reads",
+    "mixes",
+    "batches",
+    "values",
+    "open_loop",
+    "transport",
+)
+"""The topics that have sweeps, in the order of the report."""
+SELECTABLE_TOPICS = (*SWEPT_TOPICS, "recovery")
+
+Line = TypeVar("Line")
+"""What is fixed along one line of a chart, such as a setup."""
+Tick = TypeVar("Tick")
+"""What varies along the horizontal axis, such as a batch size."""
+
+
+class Metric(Enum):
+    """What a sweep shows: the median latency, its 99th percentile, or operations per second."""
+
+    P50 = auto()
+    P99 = auto()
+    THROUGHPUT = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Sweep:
+    """The cases of one chart. `lines` maps each line's label to its cases, one for each tick of the horizontal axis."""
+
+    title: str
+    ticks: Sequence[str]
+    lines: Mapping[str, Sequence[Case]]
+    metric: Metric = Metric.P50
+    positions: Sequence[float] = ()
+    """The places of the ticks on a linear axis. Without them, the ticks are evenly spaced."""
+    minimums: Mapping[str, Sequence[Case]] = field(default_factory=dict)
+    """Lines that show the theoretical minimum of their cases. These need no measurement."""
+    is_logarithmic: bool = False
+
+
+class Series(NamedTuple):
+    """Cases that are sampled in paired rounds of their own, so that the ratio of each to the one before it is known."""
+
+    topic: str
+    metric: Metric
+    cases: tuple[Case, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """The values of each setting, in ascending order, and the time spent on a case.
+
+    `replicas` contains BASE_REPLICAS, `writes` is not empty, and both lists of delays start with 0.
+    """
+
+    writes: tuple[Work, ...]
+    reads: tuple[Work, ...]
+    replicas: tuple[int, ...]
+    rtts_ms: tuple[float, ...]
+    fsyncs_ms: tuple[float, ...]
+    batches: tuple[int, ...]
+    value_sizes: tuple[int, ...]
+    rates_per_s: tuple[int, ...]
+    callers: tuple[int, ...]
+    rounds: int
+    seconds: float
+    sampling_s: float = 0.0
+    """The time limit for narrowing the confidence intervals of `paired_series`."""
+    mixes: tuple[Work, ...] = ()
+    only: tuple[str, ...] = ()
+    """If not empty, only these of `SELECTABLE_TOPICS` are measured, without the grid."""
+    is_quick: bool = False
+
+    def includes(self, topic: str) -> bool:
+        if topic == "recovery" and self.is_quick:
+            return topic in self.only  # Even small rebuilds would double the time of a trial.
+        return not self.only or topic in self.only
+
+    @property
+    def zone_layouts(self) -> dict[str, Setup]:
+        """Three placements of the followers. It is empty if no round trip is added.
+
+        Far is the longest round trip, and near is the second longest.
+        """
+        if len(self.rtts_ms) < 2:
+            return {}
+        near_ms, far_ms = self.rtts_ms[-2:]
+        return {
+            "both near": Setup(rtt_ms=near_ms),
+            "one near, one far": Setup(rtt_ms=near_ms, far_rtt_ms=far_ms),
+            "both far": Setup(rtt_ms=far_ms),
+        }
+
+    def paired_series(self) -> list[Series]:
+        """Return the series whose ratios the report quotes. These differences are too small for a few short rounds."""
+        factors = list(map(Setup, self.replicas))
+        followers = [Setup(), Setup(followers=Followers.ONE_SLOW)]
+        transports = [Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS]
+
+        def latencies(topic: str, work: Work, setups: Sequence[Setup]) -> Series:
+            return Series(topic, Metric.P50, tuple(Case(work, setup) for setup in setups))
+
+        def throughputs(topic: str, setups: Sequence[Setup]) -> Series:
+            return Series(topic, Metric.THROUGHPUT, tuple(Case(Work.PUT, setup, MANY_CALLERS) for setup in setups))
+
+        candidates = [
+            latencies("replicas", self.writes[0], factors),
+            throughputs("replicas", factors),
+            latencies("followers", self.writes[0], followers),
+            latencies("transport", Work.PUT, transports),
+            throughputs("transport", transports),
+        ]
+        return [series for series in candidates if self.includes(series.topic) and len(series.cases) > 1]
+
+    def other_factor_series(self) -> list[Series]:
+        """Return the latency by replication factor of each kind of write that `paired_series` leaves out."""
+        if not self.includes("replicas"):
+            return []
+        lines = _lines_by_work(self.writes[1:], list(map(Setup, self.replicas))).values()
+        possible_lines = [tuple(case for case in line if case.is_possible) for line in lines]
+        return [Series("replicas", Metric.P50, cases) for cases in possible_lines if len(cases) > 1]
+
+    def counted_cases(self) -> list[Case]:
+        """Return the cases whose messages, bytes and fsyncs are counted."""
+        return [Case(Work.PUT, Setup(replicas), callers) for callers in GRID_CALLERS for replicas in self.replicas]
+
+    def grid(self) -> list[Case]:
+        """Return the cases of the report's `cells`: keys by replication factor, operation and number of callers."""
+        if self.only:
+            return []
+        cases: list[Case] = []
+        for setup in map(Setup, self.replicas):
+            cases += [Case(Work.PUT, setup, callers) for callers in self.callers]
+            cases += [Case(Work.PUT, setup, callers, batch=GRID_BATCH) for callers in GRID_CALLERS]
+            cases += [Case(work, setup, callers) for work in self.reads for callers in GRID_CALLERS]
+        return cases
+
+    def sweeps(self) -> dict[str, list[Sweep]]:
+        """Return the sweeps of each topic. A topic whose setting has nothing to vary is left out."""
+        topics = {
+            "replicas": _sweep_replicas(self),
+            "rtt": _sweep_rtts(self),
+            "zones": _sweep_zones(self),
+            "followers": _sweep_followers(self),
+            "fsync": _sweep_fsyncs(self),
+            "reads": _sweep_reads(self),
+            "mixes": _sweep_mixes(self),
+            "batches": _sweep_batches(self),
+            "values": _sweep_values(self),
+            "open_loop": _sweep_rates(self),
+            "transport": _sweep_transports(self),
+        }
+        included = {topic: topics[topic] for topic in SWEPT_TOPICS if self.includes(topic)}
+        return {topic: sweeps for topic, sweeps in included.items() if len(sweeps[0].ticks) > 1 and sweeps[0].lines}
+
+    def cases(self) -> list[Case]:
+        """Return every case that the report needs, once."""
+        lines = [line for sweeps in self.sweeps().values() for sweep in sweeps for line in sweep.lines.values()]
+        cases = [*self.grid(), *(case for line in lines for case in line)]
+        return [case for case in dict.fromkeys(cases) if case.is_possible]
+
+
+def format_replicas(replicas: int) -> str:
+    return format_count(replicas, "replica")
+
+
+def format_callers(callers: int) -> str:
+    return format_count(callers, "caller")
+
+
+def format_size(size_bytes: int) -> str:
+    return f"{size_bytes // 1024} KiB" if size_bytes % 1024 == 0 else f"{size_bytes:,} bytes"
+
+
+def _build_lines(
+    lines: Mapping[str, Line], ticks: Sequence[Tick], build_case: Callable[[Line, Tick], Case]
+) -> dict[str, list[Case]]:
+    """Return, by label, the cases that `build_case` makes of each line's value and every tick."""
+    return {label: [build_case(line, tick) for tick in ticks] for label, line in lines.items()}
+
+
+def _lines_by_work(works: Sequence[Work], setups: Sequence[Setup]) -> dict[str, list[Case]]:
+    """Return one line for each kind of request, with a case for each setup."""
+    return _build_lines({work.value: work for work in works}, setups, Case)
+
+
+def _setups_by_replicas(plan: Plan) -> dict[str, Setup]:
+    """Return a fault-free setup for each replication factor, by its label, such as "3 replicas"."""
+    return {format_replicas(replicas): Setup(replicas) for replicas in plan.replicas}
+
+
+def _caller_ticks(plan: Plan) -> list[str]:
+    """Return the labels of an axis over the numbers of callers."""
+    return list(map(format_callers, plan.callers))
+
+
+def _minimum_line(setups: Sequence[Setup]) -> dict[str, list[Case]]:
+    """Return the `Sweep.minimums` for a put in each of these setups."""
+    return {"theoretical minimum": [Case(Work.PUT, setup) for setup in setups]}
+
+
+def _sweep_replicas(plan: Plan) -> list[Sweep]:
+    """Return the latency of each kind of write by replication factor, and the throughput of puts by callers."""
+    setups = _setups_by_replicas(plan)
+    latencies = _lines_by_work(plan.writes, list(setups.values()))
+    throughputs = _build_lines(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
+    return [
+        Sweep("Median latency of one caller", list(setups), latencies, minimums=_minimum_line([*setups.values()])),
+        Sweep("Puts per second", _caller_ticks(plan), throughputs, Metric.THROUGHPUT),
+    ]
+
+
+def _sweep_delays(title: str, works: Sequence[Work], setups: Mapping[float, Setup]) -> Sweep:
+    """Return the latency of `works` on a linear axis of delays. `setups` maps each delay in milliseconds to a setup."""
+    ticks = [f"{delay_ms:g} ms" for delay_ms in setups]
+    lines = _lines_by_work(works, list(setups.values()))
+    minimums = _minimum_line(list(setups.values()))
+    if any(setup.fsync_ms for setup in setups.values()) and any(work.fsyncs == 2 for work in works):
+        # All kinds of write with two fsyncs have the same minimum, so an insert stands for them.
+        minimums["minimum with two fsyncs"] = [Case(Work.INSERT, setup) for setup in setups.values()]
+    if any(setup.rtt_ms for setup in setups.values()) and Work.LOCK in works:
+        minimums["minimum with two commits"] = [Case(Work.LOCK, setup) for setup in setups.values()]
+    return Sweep(title, ticks, lines, positions=list(setups), minimums=minimums)
+
+
+def _sweep_rtts(plan: Plan) -> list[Sweep]:
+    """Return the latency by round trip: once for each kind of write, and once for each replication factor."""
+    setups = {rtt_ms: Setup(rtt_ms=rtt_ms) for rtt_ms in plan.rtts_ms}
+    by_service = _sweep_delays("Median latency by the round trip between nodes", plan.writes, setups)
+    lines = _build_lines(
+        _setups_by_replicas(plan), plan.rtts_ms, lambda setup, rtt_ms: Case(Work.PUT, replace(setup, rtt_ms=rtt_ms))
+    )
+    return [by_service, replace(by_service, title="The same for a put, by replication factor", lines=lines)]
+
+
+def _sweep_fsyncs(plan: Plan) -> list[Sweep]:
+    """Return the latency of each kind of write by the delay of an fsync."""
+    setups = {fsync_ms: Setup(fsync_ms=fsync_ms) for fsync_ms in plan.fsyncs_ms}
+    return [_sweep_delays("Median latency by the time added to each fsync", plan.writes, setups)]
+
+
+def _sweep_reads(plan: Plan) -> list[Sweep]:
+    """Return the latency of each read consistency level by round trip."""
+    setups = [Setup(rtt_ms=rtt_ms) for rtt_ms in plan.rtts_ms]
+    ticks = [f"{rtt_ms:g} ms" for rtt_ms in plan.rtts_ms]
+    minimums = {"one round trip": [Case(READS["linearizable"], setup) for setup in setups]}
+    title = "Median latency by the round trip between nodes"
+    return [Sweep(title, ticks, _lines_by_work(plan.reads, setups), positions=plan.rtts_ms, minimums=minimums)]
+
+
+def _sweep_mixes(plan: Plan) -> list[Sweep]:
+    """Return the throughput and the p99 of each YCSB mix, with uniform and with Zipfian keys."""
+    mixes = {work.value: work for work in plan.mixes}
+    lines = _build_lines(mixes, (False, True), lambda work, skew: Case(work, callers=MANY_CALLERS, is_zipfian=skew))
+    ticks = ["uniform keys", "Zipfian keys"]
+    return [
+        Sweep(f"Operations per second of {MANY_CALLERS} callers", ticks, lines, Metric.THROUGHPUT),
+        Sweep("99th percentile of their latency", ticks, lines, Metric.P99),
+    ]
+
+
+def _sweep_zones(plan: Plan) -> list[Sweep]:
+    """Return the latency of each kind of write with none, one and both of the followers far away."""
+    setups = list(plan.zone_layouts.values())
+    title = "Median latency by where the two followers are"
+    lines = _lines_by_work(plan.writes, setups)
+    return [Sweep(title, list(plan.zone_layouts), lines, minimums=_minimum_line(setups))]
+
+
+def _sweep_followers(plan: Plan) -> list[Sweep]:
+    """Return the latency of each kind of write with healthy, slow and dead followers."""
+    lines = _lines_by_work(plan.writes, [Setup(followers=followers) for followers in Followers])
+    return [Sweep("Median latency by the condition of the two followers", list(map(str, Followers)), lines)]
+
+
+def _sweep_batches(plan: Plan) -> list[Sweep]:
+    """Return one caller's throughput by batch size, for each replication factor."""
+    lines = _build_lines(_setups_by_replicas(plan), plan.batches, lambda setup, size: Case(Work.PUT, setup, batch=size))
+    ticks = [f"{size:,}" for size in plan.batches]
+    return [Sweep("Puts per second of one caller, by batch size", ticks, lines, Metric.THROUGHPUT)]
+
+
+def _sweep_values(plan: Plan) -> list[Sweep]:
+    """Return the latency of a put by value size, for each replication factor."""
+    setups = _setups_by_replicas(plan)
+    lines = _build_lines(setups, plan.value_sizes, lambda setup, size: Case(Work.PUT, setup, value_bytes=size))
+    return [Sweep("Median latency of a put, by value size", list(map(format_size, plan.value_sizes)), lines)]
+
+
+def _sweep_rates(plan: Plan) -> list[Sweep]:
+    """Return the median and the p99 of an open loop by arrival rate, without delay and with the longest round trip."""
+    setups = {f"{rtt_ms:g} ms round trip": Setup(rtt_ms=rtt_ms) for rtt_ms in (0.0, plan.rtts_ms[-1])}
+    lines = _build_lines(setups, plan.rates_per_s, lambda setup, rate: Case(Work.PUT, setup, rate_per_s=rate))
+    ticks = [f"{rate:,}/s" for rate in plan.rates_per_s]
+    return [
+        Sweep("Median latency of puts, by arrival rate", ticks, lines, is_logarithmic=True),
+        Sweep("99th percentile of the same", ticks, lines, Metric.P99, is_logarithmic=True),
+    ]
+
+
+def _sweep_transports(plan: Plan) -> list[Sweep]:
+    """Return the throughput of puts by callers, for each transport between the nodes."""
+    setups = {transport: Setup(BASE_REPLICAS, transport) for transport in TRANSPORTS}
+    lines = _build_lines(setups, plan.callers, lambda setup, callers: Case(Work.PUT, setup, callers))
+    return [Sweep("Puts per second", _caller_ticks(plan), lines, Metric.THROUGHPUT)]

@@ -1,0 +1,213 @@
+"""How long it takes to rebuild a lost replica, against a plain copy of its data, and what clients notice meanwhile.
+
+A follower of a three-node cluster is killed, loses its disk, and is started again. The *rebuild* lasts from then until
+its new replica votes and has caught up. The *copy* sends as many bytes as the keys and values have from one file over
+a TCP connection to another file, and syncs that. The values are random, so compression helps neither.
+
+Each round rebuilds the replica twice: once in an idle cluster, and once while clients send puts. Every measurement
+starts from a *settled* cluster, whose nodes have finished the flushes and compactions that earlier writes caused.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import socket
+import tempfile
+import time
+from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import NamedTuple
+
+from tenfold.bench.harness.cluster import FILL_BATCH, KEY_BYTES, BenchCluster, RandomData
+from tenfold.bench.harness.faults import injected
+from tenfold.bench.harness.load import LoadGenerator, Phase, ProcessUsage
+from tenfold.bench.harness.peers.servers import HOST
+from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.studies.replication.cases import BASE_REPLICAS
+from tenfold.bench.studies.replication.testbed import SHARD
+from tenfold.client.cli.output import note
+from tenfold.cluster.limits import KIB, MIB
+from tenfold.cluster.local.launcher import poll_until
+
+SIZES_MIB = (10, 100)
+QUICK_SIZES_MIB = (2, 20)
+PAIR_BYTES = KIB
+CALLERS = 4
+PUTS_PER_S = 100
+HEALTHY_S = 3.0
+"""At this rate, a shorter baseline would have too few puts for a 99th percentile."""
+SETTLED_CORES = 0.1
+"""Three idle nodes use a fraction of this, and one compaction a multiple."""
+SETTLED_S = 0.5
+SETTLE_TIMEOUT_S = 60.0
+REBUILD_TIMEOUT_S = 300.0
+POLL_S = 0.05
+
+
+class Rebuild(NamedTuple):
+    """One round. `healthy` has the clients' puts before the loss, and `rebuilding` those during the rebuild."""
+
+    copy_s: float
+    healthy: Phase
+    rebuilding: Phase
+    failures: int
+    """All failed puts, including those while the node was down."""
+    idle_s: float
+    """The time of the rebuild without clients."""
+
+
+class Recovery(NamedTuple):
+    """The rounds of one size of data."""
+
+    data_mib: int
+    rounds: Sequence[Rebuild]
+
+    @property
+    def rebuild_ms(self) -> Figure:
+        return Figure.of([rebuild.rebuilding.seconds * 1000 for rebuild in self.rounds])
+
+    @property
+    def idle_rebuild_ms(self) -> Figure:
+        return Figure.of([rebuild.idle_s * 1000 for rebuild in self.rounds])
+
+    @property
+    def copy_ms(self) -> Figure:
+        return Figure.of([rebuild.copy_s * 1000 for rebuild in self.rounds])
+
+    @property
+    def healthy(self) -> Phase:
+        return Phase.total([rebuild.healthy for rebuild in self.rounds])
+
+    @property
+    def rebuilding(self) -> Phase:
+        return Phase.total([rebuild.rebuilding for rebuild in self.rounds])
+
+    @property
+    def failures(self) -> int:
+        return sum(rebuild.failures for rebuild in self.rounds)
+
+    def to_document(self) -> dict[str, object]:
+        return {
+            "data_mib": self.data_mib,
+            "rebuild_ms": round(self.rebuild_ms.median, 3),
+            "rounds_rebuild_ms": self.rebuild_ms.to_document(),
+            "idle_rebuild_ms": round(self.idle_rebuild_ms.median, 3),
+            "copy_ms": round(self.copy_ms.median, 3),
+            "rounds_copy_ms": self.copy_ms.to_document(),
+            "healthy": _latencies(self.healthy),
+            "rebuilding": _latencies(self.rebuilding),
+            "failures": self.failures,
+        }
+
+
+def _latencies(phase: Phase) -> dict[str, float]:
+    quantiles = {"p50_ms": 0.5, "p99_ms": 0.99, "max_ms": 1.0}
+    return {name: round(phase.latency_ms(quantile), 3) for name, quantile in quantiles.items()}
+
+
+async def measure_recovery(sizes_mib: Sequence[int], rounds: int) -> list[Recovery]:
+    """Grow one cluster through the ascending sizes, and rebuild a replica `rounds` times at each."""
+    results = []
+    stored_pairs = 0
+    async with BenchCluster(BASE_REPLICAS, BASE_REPLICAS, shards=1) as cluster:
+        for size_mib in sizes_mib:
+            note(f"bench: rebuilding a replica of {size_mib} MiB")
+            while count := min(FILL_BATCH, size_mib * MIB // PAIR_BYTES - stored_pairs):
+                await cluster.put_all(
+                    [(os.urandom(KEY_BYTES), os.urandom(PAIR_BYTES - KEY_BYTES)) for _ in range(count)]
+                )
+                stored_pairs += count
+            results.append(Recovery(size_mib, [await _measure_round(cluster, size_mib) for _ in range(rounds)]))
+    return results
+
+
+async def _measure_round(cluster: BenchCluster, size_mib: int) -> Rebuild:
+    await _wait_until_settled(cluster)
+    copy_s = await asyncio.to_thread(time_copy, size_mib)
+    follower = await _wipe_a_follower(cluster)
+    started = time.perf_counter()
+    await _wait_until_rebuilt(cluster, follower)
+    idle_s = time.perf_counter() - started
+
+    await _wait_until_settled(cluster)
+    put = RandomData(seed=1).put_operation(cluster.client.kv.put)
+    await put()  # The first put opens the client's session.
+    generator = LoadGenerator(put, CALLERS, ProcessUsage([]), PUTS_PER_S)
+    try:
+        healthy = await generator.start_phase("healthy", HEALTHY_S)
+        await generator.start_phase("down")
+        follower = await _wipe_a_follower(cluster)
+        rebuilding = await generator.start_phase("rebuilding")
+        await _wait_until_rebuilt(cluster, follower)
+    finally:
+        await generator.stop()
+    return Rebuild(copy_s, healthy, rebuilding, Phase.total(generator.phases).failures.total(), idle_s)
+
+
+async def _wait_until_settled(cluster: BenchCluster) -> None:
+    """Wait until every replica has caught up, and the nodes use hardly any CPU time."""
+    await cluster.wait_until_caught_up()
+    usage = ProcessUsage([status.pid for status in await cluster.local.status() if status.pid is not None])
+
+    async def is_settled() -> bool:
+        before_s = usage.cpu_seconds()
+        await asyncio.sleep(SETTLED_S)
+        return usage.cpu_seconds() - before_s < SETTLED_CORES * SETTLED_S
+
+    await poll_until(is_settled, SETTLE_TIMEOUT_S, "the nodes did not become idle")
+    await asyncio.to_thread(os.sync)  # Otherwise a put's fsync waits for the files that were just written or deleted.
+
+
+async def _wipe_a_follower(cluster: BenchCluster) -> str:
+    """Delete the disk of a node that leads no shard, start the node again, and return its name."""
+    leaders = await cluster.local.wait_ready()
+    follower = next(node for node in cluster.local.nodes if node not in leaders.values())
+    async with injected(cluster.local, "wipe", follower):
+        return follower
+
+
+async def _wait_until_rebuilt(cluster: BenchCluster, node: str) -> None:
+    await poll_until(lambda: _votes(cluster, node), REBUILD_TIMEOUT_S, f"{node} was not rebuilt", POLL_S)
+
+
+async def _votes(cluster: BenchCluster, node: str) -> bool:
+    """Return whether a node's replica has applied a configuration in which it votes, and so all earlier entries."""
+    replies = [status.reply for status in await cluster.local.status() if status.node == node and status.reply]
+    return any(
+        replica.replica in replica.voters and replica.configuration_applied and not replica.outgoing
+        for reply in replies
+        for replica in reply.replicas
+        if replica.shard == SHARD and not replica.quarantine
+    )
+
+
+def time_copy(size_mib: int) -> float:
+    """Return the seconds that it takes to copy a file of this size over loopback, and to sync the copy."""
+    with (
+        tempfile.TemporaryFile() as source,
+        tempfile.TemporaryFile() as target,
+        socket.create_server((HOST, 0)) as listener,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        for _ in range(size_mib):
+            source.write(os.urandom(MIB))
+        source.seek(0)
+        os.fsync(source.fileno())  # Otherwise the copy's sync may have to write this too.
+        sender = socket.create_connection(listener.getsockname())
+        receiver, _ = listener.accept()
+
+        def send() -> None:
+            with sender:
+                sender.sendfile(source)
+
+        started = time.perf_counter()
+        sending = pool.submit(send)
+        with receiver, receiver.makefile("rb") as incoming:
+            shutil.copyfileobj(incoming, target, MIB)
+        sending.result()
+        target.flush()
+        os.fsync(target.fileno())
+        assert target.tell() == size_mib * MIB
+        return time.perf_counter() - started

@@ -1,0 +1,153 @@
+"""How runs are kept, and what `tenfold bench diff` says about two of them."""
+
+import csv
+import json
+import random
+from importlib.metadata import version
+from pathlib import Path
+
+import pytest
+
+from tenfold import compose
+from tenfold.bench.harness.folders import read_run
+from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.harness.report import publish
+from tenfold.bench.harness.targets import ratio_at_least
+from tenfold.bench.studies.diff.differences import compare_runs
+from tenfold.client.cli.output import Exit, Output, run_app
+from tests.bench.studies.replication.model import ideal_ms, run
+
+__all__ = ["run"]
+
+FEW = ("--only=fsync", "--service=keys")
+
+
+@pytest.fixture
+def diff(tmp_path, capsys):
+    def diff(a, b, *options, exit_code=0):
+        capsys.readouterr()
+        arguments = ["bench", "diff", str(a), str(b), "--out", str(tmp_path / "diff"), *options]
+        assert run_app(compose(arguments), arguments) == exit_code
+        captured = capsys.readouterr()
+        return json.loads(captured.out) if "--json" in options else captured.out + captured.err
+
+    return diff
+
+
+@pytest.fixture
+def keep(tmp_path):
+    """Publish a report with these fields, and return the folder of its run."""
+
+    def keep(name, **fields):
+        publish(Output(json_wanted=False), tmp_path, name, fields, "", "")
+        return Path(json.loads((tmp_path / f"{name}.json").read_text())["folder"])
+
+    return keep
+
+
+def read_csv(folder):
+    return list(csv.DictReader(Path(folder, "points.csv").read_text().splitlines()))
+
+
+def clear_medians(result):
+    rows = [row for row in result["differences"] if row["exceeds_noise"] and row["a"]["metric"] == "p50_ms"]
+    return {row["measurement"]: row["verdict"] for row in rows}
+
+
+def test_a_second_run_keeps_the_first_and_only_the_changed_figure_differs(run, diff):
+    first = run(*FEW)
+    second = run(*FEW, model=lambda case: ideal_ms(case) + 20 * (case.setup.fsync_ms == 10))
+    folder = Path(first["folder"])
+    assert json.loads((folder / "replication.json").read_text()) == first and (folder / "replication.html").exists()
+    assert json.loads((folder.parent / "replication.json").read_text()) == second
+    assert (first["version"], first["options"]["--service"]) == (version("tenfold"), "keys")
+    assert first["machine"]["host"]
+    medians = {row["fsync_ms"]: row["value"] for row in read_csv(folder) if row["metric"] == "p50_ms"}
+    assert medians == {"0.0": "3.0", "2.0": "5.0", "10.0": "13.0"}
+    result = diff(folder, folder.parent / "replication.json", "--json")
+    assert clear_medians(result) == {"put, replicas 3, fsync 10 ms slower": "higher"}
+    assert not [warning for warning in result["warnings"] if "differ" in warning]
+
+
+@pytest.mark.long
+def test_a_delay_of_only_one_run_is_compared_with_the_others_delay_or_with_none(run, diff):
+    a, b = run(*FEW, "--fsync=2")["folder"], run(*FEW, "--fsync=5,30")["folder"]
+    result = diff(a, b, "--json")
+    assert list(clear_medians(result)) == [f"put, replicas 3, fsync {ms} ms slower" for ms in ("2 → 5", "0 → 30")]
+    assert "The options differ: --fsync is 2 in A and 5,30 in B." in result["warnings"]
+    assert list(clear_medians(diff(b, a, "--json")).values()) == ["lower", "lower"]
+
+
+@pytest.mark.long
+def test_a_report_of_the_release_0_6_0_is_compared_with_a_new_run(run, diff):
+    released = Path(__file__).parents[3] / "process" / "of_9a5c75f0" / "replication.json"
+    result = diff(released, run(model=lambda case: 9000)["folder"], "--json")
+    assert clear_medians(result)["put, replicas 3"] == "higher" and not result["only_a"]
+    assert any("A is from 0.6.0 or earlier" in warning for warning in result["warnings"])
+
+
+@pytest.mark.long
+def test_a_kept_run_of_the_release_0_7_0_is_compared_with_a_new_run(run, diff):
+    released = Path(__file__).parents[3] / "process" / "of_b832dca5" / "benchmark"
+    result = diff(released, run(model=lambda case: 90_000)["folder"], "--json")
+    assert clear_medians(result)["put, replicas 3"] == "higher" and not result["only_a"]
+
+
+@pytest.mark.parametrize(("rounds", "false_alarms_max"), [(2, 12), (3, 2)])
+def test_noise_alone_rarely_counts_as_a_difference(keep, rounds, false_alarms_max):
+    rng = random.Random(1)
+
+    def noisy_run(scale):
+        figures = [Figure.of([scale * rng.lognormvariate(0, 0.2) for _ in range(rounds)]) for _ in range(100)]
+        return read_run(keep("x", rows=[{"ms": row.median, "rounds_ms": row.to_document()} for row in figures]))
+
+    same, slower = (compare_runs(noisy_run(1), noisy_run(scale)).differences for scale in (1, 3))
+    assert sum(row.exceeds_noise for row in same) <= false_alarms_max
+    assert sum(row.exceeds_noise for row in slower) >= 95
+
+
+@pytest.mark.parametrize(("rounds", "verdict"), [(1, "noise unknown"), (6, "higher")])
+def test_targets_and_samples_have_a_known_noise_only_with_enough_rounds(keep, rounds, verdict):
+    def measured(value):
+        target = ratio_at_least("ratio", 1, "ours", "theirs", [{"ours": value, "theirs": 1}] * rounds)
+        return read_run(keep("x", findings=[target.to_document()], gaps_ms=[value] * rounds))
+
+    assert [row.verdict for row in compare_runs(measured(1), measured(2)).differences] == [verdict] * 2
+
+
+def test_another_host_is_a_warning_and_names_stay_text(keep, diff, tmp_path):
+    name = "=1+<script>"
+    a = keep("x", machine={"cpus": 2}, load_average=1, **{name: 1})
+    b = keep("x", machine={"cpus": 8}, load_average=9, **{name: 2})
+    (a / "x.json").write_text((a / "x.json").read_text(), encoding="utf-16")  # As PowerShell redirects --json.
+    text = diff(a, b)
+    assert "Warning: The hosts differ: cpus is 2 in A and 8 in B." in text and "was 1 in A and 9 in B" in text
+    assert "=1+&lt;script&gt;" in (tmp_path / "diff" / "diff.html").read_text()
+    assert read_csv(a)[0]["metric"] == f"'{name}"
+
+
+@pytest.mark.parametrize(
+    ("content", "message"),
+    [
+        (None, "cannot be read"),
+        ("name,value", "is not the JSON report"),
+        ("[]", "is not the JSON report"),
+        ('{"benchmark": "replication", "machine": {}, "points": [{}]}', "lacks the field 'work'"),
+        ('{"benchmark": "lock", "machine": {}}', "is a run of `bench lock`"),
+    ],
+)
+def test_a_file_that_cannot_be_compared_is_named(keep, diff, tmp_path, content, message):
+    if content is not None:
+        (tmp_path / "other.json").write_text(content)
+    error = diff(keep("x"), tmp_path / "other.json", exit_code=Exit.USAGE)
+    assert "other.json" in error and message in error and not (tmp_path / "diff").exists()
+
+
+def test_slow_puts_and_failures_are_named_although_they_have_no_rounds(run, diff, tmp_path):
+    report = run(*FEW)
+    for name, count in (("a", 0), ("b", 200)):
+        report["follower_faults"] = [{"fault": "slow disk", "slow_puts": count}]
+        report["points"][0]["failures"] = {"Unavailable": count}
+        (tmp_path / f"{name}.json").write_text(json.dumps(report))
+    output = diff(tmp_path / "a.json", tmp_path / "b.json")
+    assert "slow puts" in output and "Failed operations: 0 in A and 200 in B." in output

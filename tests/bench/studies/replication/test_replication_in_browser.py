@@ -1,0 +1,56 @@
+"""The page of the replication benchmark in Chromium."""
+
+import re
+
+import pytest
+from playwright.sync_api import expect
+
+from tenfold.bench.studies.replication.cases import Work
+from tenfold.bench.studies.replication.page import build_sections, write_page
+from tenfold.bench.studies.replication.plan import Plan
+from tests.bench.studies.replication.model import model_results
+from tests.browser import browser, page
+
+__all__ = ["browser", "page"]
+
+pytestmark = pytest.mark.long
+
+PLAN = Plan(
+    writes=(Work.PUT, Work.BLOB_COPIES, Work.BLOB_CODED),
+    reads=(Work.GET_LEASE,),
+    replicas=(1, 3),
+    rtts_ms=(0, 40),
+    fsyncs_ms=(0, 10),
+    batches=(1, 100),
+    value_sizes=(100, 1024),
+    rates_per_s=(10, 100),
+    callers=(1, 64),
+    rounds=1,
+    seconds=1,
+)
+
+
+@pytest.mark.extended
+def test_the_page_draws_every_chart_by_itself(page, tmp_path):
+    results = model_results(PLAN, lambda case: 3 + case.setup.rtt_ms)
+    sections = build_sections(results)
+    path = tmp_path / "page.html"
+    write_page(path, results, sections)
+    requests = []
+    page.on("request", lambda request: requests.append(request.url))
+    page.goto(path.as_uri())
+    expect(page.locator("header.verdict")).to_contain_text("a put takes 43.0 ms instead of 3.0 ms")
+    expect(page.locator("header.verdict")).not_to_contain_text(re.compile("rounds|confidence|tolerance"))
+    for section in sections:
+        card = page.locator("section", has_text=section.question)
+        expect(card.locator(".chart:visible, table:visible"), section.question).to_have_count(1)
+    for summary in page.locator("section > details > summary").all():
+        summary.click()
+    expect(page.locator(".chart:has(.chart-dot)")).to_have_count(sum(map(len, PLAN.sweeps().values())))
+    expect(page.locator("section", has_text="weaker modes")).to_contain_text("0 of 9 lost")
+    chart = page.locator("section", has_text="What does a slow link cost?").locator(".chart").first
+    chart.locator(".chart-plot").focus()
+    expect(chart.locator(".chart-readout")).to_contain_text("40 msput43 ms")
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.wait_for_function("() => document.documentElement.scrollWidth <= 390")
+    assert requests == [path.as_uri()]
