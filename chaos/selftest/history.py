@@ -133,6 +133,46 @@ class LockFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """Only in histories of version 0.1: a client renews the lease, and the renewals are not recorded."""
 
 
+class Access(msgspec.Struct, omit_defaults=True, frozen=True, gc=False):
+    """What a request of a workload file does to one object, or to all whose names begin with a prefix."""
+
+    space: str
+    """The kind of object and its container, such as `key` or `message of orders`."""
+    name: str
+    writes: bool = False
+    is_prefix: bool = False
+    ttl_s: float = 0
+    """The TTL or the visibility timeout that it sets."""
+    keeps_ttl: bool = False
+    """Whether the write is known to leave an earlier TTL in force, unless it sets one."""
+    found: bool | None = None
+    """Whether the object existed before, if the result tells."""
+    delivery: int = 0
+    """The delivery count of a received message."""
+
+
+class RequestFacts(msgspec.Struct, omit_defaults=True, gc=False):
+    """A call of a workload file to its client; see `workloads/user/calls.py`."""
+
+    number: int
+    name: str = ""
+    line: str = ""
+    callers: list[str] = []
+    """The user's further lines on the stack, innermost first."""
+    text: str = ""
+    accesses: list[Access] | None = None
+    """A completion has them only if the result has changed them."""
+    result: str = ""
+
+
+class AssertionFacts(msgspec.Struct, omit_defaults=True, gc=False):
+    """What a failed assertion of a workload file refers to."""
+
+    variables: dict[str, str] = {}
+    operations: list[tuple[int, int]] = []
+    """The client and the start time of each recorded operation among the variables."""
+
+
 class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """One line of a history. A field has one meaning: a new kind of fact gets a new field."""
 
@@ -184,6 +224,8 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     argument: Json = None
     result: Json = None
     assertions: int = 0
+    request: RequestFacts | None = None
+    assertion: AssertionFacts | None = None
 
     # Events of `NEMESIS`.
     joint_fault: str | None = None

@@ -10,8 +10,6 @@ from __future__ import annotations
 import ast
 import inspect
 import linecache
-import re
-import reprlib
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Iterable
@@ -19,14 +17,14 @@ from pathlib import Path
 from types import FrameType, ModuleType
 
 from tenfold.chaos.selftest.models.check import require_model
+from tenfold.chaos.selftest.workloads.user.assertions import quote_statement
+from tenfold.chaos.selftest.workloads.user.values import to_one_line
 from tenfold.cluster.errors import TenfoldError, invalid
 
 MODULE_NAME = "__workload__"
 """The file's `__name__`. Its stem could be that of a standard module, such as `queue`."""
 COUNT_ASSERTION = "__count_assertion__"
 MESSAGE_CHARACTERS_MAX = 500
-MEMORY_ADDRESS = re.compile(r" at 0x[0-9a-f]+")
-"""It differs between two runs of a seed, so it must not enter a history."""
 
 Function = Callable[..., Awaitable[object]]
 
@@ -37,6 +35,7 @@ class WorkloadFile:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._filename = str(path.resolve())
+        self._shown_names = {self._filename: path.name}
         self.assertions = 0
         """How many of its `assert` statements have run."""
         self.has_assertions = False
@@ -56,13 +55,32 @@ class WorkloadFile:
         except ValueError as error:
             raise self._mistake(str(error)) from None
 
+    def find_lines(self, frames: Iterable[tuple[FrameType, int]]) -> list[str]:
+        """Return those of the frames that are in the file or in a module beside it, as in `invoices.py:12`."""
+        return [f"{name}:{line}" for frame, line in frames if (name := self._name_file(frame))]
+
     def find_line(self, frames: Iterable[tuple[FrameType, int]]) -> str:
-        """Return the first of these frames that is in the file, as in `invoices.py:12`, or "" if none is."""
-        lines = (line for frame, line in frames if frame.f_code.co_filename == self._filename)
-        return next((f"{self.path.name}:{line}" for line in lines), "")
+        """Return the first of `find_lines`, or "" if there is none."""
+        return next(iter(self.find_lines(frames)), "")
+
+    def _name_file(self, frame: FrameType) -> str:
+        """Return the path of a frame's file from the workload's directory, or "" unless it was imported from there."""
+        filename = frame.f_code.co_filename
+        if filename not in self._shown_names:
+            package = str(frame.f_globals.get("__name__")).partition(".")[0]
+            name = filename.removeprefix(f"{Path(self._filename).parent}/")
+            is_beside = package != "tenfold" and name.startswith((f"{package}.py", f"{package}/"))
+            self._shown_names[filename] = name if is_beside else ""
+        return self._shown_names[filename]
+
+    def read_source(self, name: str) -> str:
+        """Return the text of a file that `find_lines` has named."""
+        filename = next((filename for filename, shown in self._shown_names.items() if shown == name), "")
+        linecache.checkcache(filename)
+        return "".join(linecache.getlines(filename))
 
     def locate(self, error: BaseException) -> str:
-        """Return the innermost line of the file through which an exception has passed, or ""."""
+        """Return the innermost of the user's lines through which an exception has passed, or ""."""
         return self.find_line(reversed([*traceback.walk_tb(error.__traceback__)]))
 
     def describe(self, error: BaseException) -> str:
@@ -71,18 +89,13 @@ class WorkloadFile:
         text = f"{type(error).__name__}{message}"
         frames = [*traceback.walk_tb(error.__traceback__)]
         if isinstance(error, AssertionError) and frames and self.find_line(frames[-1:]):
-            text = f"assertion failed{message or self._quote_assertion(*frames[-1])}"
-        text = " ".join(MEMORY_ADDRESS.sub("", text).split())
+            text = f"assertion failed{message or quote_statement(*frames[-1])}"
+        text = to_one_line(text)
         if len(text) > MESSAGE_CHARACTERS_MAX:
             text = f"{text[:MESSAGE_CHARACTERS_MAX]}..."
-        return f"{self.locate(error) or self.path.name}: {text}"
-
-    def _quote_assertion(self, frame: FrameType, line: int) -> str:
-        """Return the source of an assertion that has no message, with the values of its local variables."""
-        source = linecache.getline(self._filename, line).strip()
-        names = dict.fromkeys(re.findall(r"(?<![\w.])[^\W\d]\w*", source))
-        values = [f"{name} = {reprlib.repr(frame.f_locals[name])}" for name in names if name in frame.f_locals]
-        return f": `{source}`" + (f", where {', '.join(values)}" if values else "")
+        lines = self.find_lines(reversed(frames)) or [self.path.name]
+        caller = next((line for line in lines if line.startswith(f"{self.path.name}:")), lines[0])
+        return f"{lines[0]}: {text}" + (f" (called from {caller})" if caller != lines[0] else "")
 
     def _run_module(self) -> ModuleType:
         code = compile(self._parse(), self._filename, "exec", dont_inherit=True, optimize=0)

@@ -29,8 +29,10 @@ from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
 from tenfold.chaos.selftest.models.operation import Operation, Outcome
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.user.aiming import Point
+from tenfold.chaos.selftest.workloads.user.calls import CallLog
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile
 from tenfold.chaos.selftest.workloads.user.history import History
+from tenfold.chaos.selftest.workloads.user.interception import intercept_calls
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
@@ -75,6 +77,8 @@ class Program:
         self._hold_numbers = itertools.count(1)
         self._history_start_s = client._context.clock.monotonic() - workload.recorder.now_ns() / 1e9
         client._context = replace(client._context, observer=self)  # `Client` has no public argument for this.
+        self.calls = CallLog(file, self._record, workload.recorder.now_ns)
+        intercept_calls(client, self.calls)
 
     # -- the user's functions ------------------------------------------------------------------------------------------
 
