@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import asyncio
-import atexit
+import ctypes
 import random
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
@@ -110,7 +110,7 @@ async def _cancel_until_ended(loop: SimLoop, process: Process) -> None:
         if not [task for task in process.tasks if task.cancel()]:
             return
     loop.pause(process)
-    atexit.register(lambda: process)
+    ctypes.pythonapi.Py_IncRef(ctypes.py_object(process))  # Any ordinary reference is dropped when Python exits.
 
 
 class SimulatedClients(BaseWorkload):
