@@ -12,11 +12,13 @@ from tenfold.bench.internal.hops import command as hops
 from tenfold.bench.internal.paired import command as paired
 from tenfold.bench.internal.space import growth, soak
 from tenfold.bench.internal.suite import command as suite
-from tenfold.bench.studies import quorums, replication, scale
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.diff import command as runs
 from tenfold.bench.studies.failover import command as failover
 from tenfold.bench.studies.load import command as load
+from tenfold.bench.studies.quorums import command as quorums
+from tenfold.bench.studies.replication import command as replication
+from tenfold.bench.studies.scale import command as scale
 from tenfold.client.cli.typer_classes import SectionedGroup
 
 USERS_BENCHMARKS = ("load", "replication", "quorums", "scale", "failover", "compare", "diff")

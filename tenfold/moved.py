@@ -48,6 +48,11 @@ MOVED_MODULES = {
     "tenfold.chaos.faults.rounds": "tenfold.chaos.nemesis.schedules.rounds",
     # Released in 0.8.0.
     "tenfold.bench.compare": "tenfold.bench.studies.compare.command",
+    "tenfold.bench.saturation.distributions": "tenfold.bench.harness.drivers.distributions",
+    "tenfold.bench.saturation.workloads": "tenfold.bench.harness.drivers.workloads",
+    "tenfold.bench.space.datasets": "tenfold.bench.harness.drivers.datasets",
+    "tenfold.bench.studies.load.distributions": "tenfold.bench.harness.drivers.distributions",
+    "tenfold.bench.studies.load.workloads": "tenfold.bench.harness.drivers.workloads",
     "tenfold.bench.runs.folders": "tenfold.bench.harness.folders",
     "tenfold.bench.runs.points": "tenfold.bench.harness.points",
 }

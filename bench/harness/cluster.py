@@ -10,12 +10,13 @@ from tenfold.bench.harness.load import Operation, ProcessUsage
 from tenfold.client.cli.output import note
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
-from tenfold.client.kv.results import Put
+from tenfold.client.kv.results import Delete, Put
 from tenfold.cluster.local.health import CatchUpGoal, first_health_problem, voters_by_shard
 from tenfold.cluster.local.launcher import poll_until
 from tenfold.cluster.local.local_cluster import LocalCluster
 
 SHARDS = 12
+REPLICAS_MAX = 7
 KEY_BYTES = 16
 VALUE_BYTES = 100
 FILL_BATCH = 500
@@ -24,6 +25,13 @@ CATCH_UP_TIMEOUT_S = 60.0
 
 Pair = tuple[bytes, bytes]
 """A key and its value."""
+
+
+async def write_batch(client: Client, entries: Sequence[Put | Delete], deadline_s: float | None = None) -> None:
+    """Write the entries in one batch. Raises the error of the first one that failed."""
+    for result in await client.kv.batch(entries, deadline_s=deadline_s):
+        if result.error is not None:
+            raise result.error
 
 
 class RandomData:
@@ -107,9 +115,7 @@ class BenchCluster:
 
     async def put_all(self, pairs: Sequence[Pair]) -> None:
         """Write the pairs in one batch. Raises the error of the first entry that failed."""
-        for result in await self.client.kv.batch([Put(key, value) for key, value in pairs]):
-            if result.error is not None:
-                raise result.error
+        await write_batch(self.client, [Put(key, value) for key, value in pairs])
 
     async def fill(self, data: RandomData, keys: int) -> list[Pair]:
         """Write `keys` random keys and return them with their values."""

@@ -11,7 +11,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from tenfold.bench.harness.points import Document, Point, list_points
+from tenfold.bench.harness.points import POINT_INDEX, Document, Point, list_points
+from tenfold.bench.harness.released_reports import released_index
 from tenfold.cluster.errors import invalid
 
 POINTS_CSV = "points.csv"
@@ -61,7 +62,7 @@ def write_points(path: Path, points: Sequence[Point]) -> None:
         writer.writerow(["name", *settings, "metric", "value", "low", "high"])
         for point in points:
             values = map(dict(point.settings).get, settings)
-            cells = [point.name, *values, point.metric, point.value, *(point.spread or (None, None))]
+            cells = [point.title, *values, point.metric, point.value, *(point.spread or (None, None))]
             writer.writerow(map(_quote_formula, cells))
 
 
@@ -80,6 +81,8 @@ def read_run(path: Path) -> Run:
     try:
         report = json.loads(path.read_bytes())
         description = msgspec.convert(report, Description)
+        if POINT_INDEX not in report:
+            report[POINT_INDEX] = released_index(report)
         points = {point.key: point for point in list_points(report)}
     except OSError as error:
         raise invalid(str(path), f"cannot be read: {error.strerror}") from None

@@ -1,4 +1,4 @@
-"""Benchmark reports as JSON and text, and the command-line options that the benchmarks share."""
+"""The report that every benchmark ends with, and the command-line options that the benchmarks share."""
 
 from __future__ import annotations
 
@@ -7,19 +7,23 @@ import math
 import os
 import platform
 import shutil
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import datetime
 from importlib.metadata import version
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
+import msgspec
 import psutil
 import typer
 
 from tenfold.bench.harness.folders import POINTS_CSV, create_run_folder, write_points
+from tenfold.bench.harness.points import POINT_INDEX, PointIndex, every_field, list_points
 from tenfold.bench.harness.points import Document as Document
-from tenfold.bench.harness.points import list_points
-from tenfold.client.cli.output import Exit, Output, fail, note, render_table
+from tenfold.bench.harness.targets import Target, describe_missed, render_targets
+from tenfold.bench.harness.text import Block, render_blocks
+from tenfold.client.cli.output import Exit, Output, fail, note
 
 
 def _refuse_nan(number: float) -> float:
@@ -35,28 +39,64 @@ RoundsOption = Annotated[int, typer.Option(min=1, max=100, help="Measure each fi
 OutOption = Annotated[Path, typer.Option("--out", help="Write the report to this directory.", file_okay=False)]
 QuickOption = Annotated[bool, typer.Option("--quick", help="Run a short trial. Its figures are too noisy to quote.")]
 DEFAULT_OUT = Path("build/bench")
+INTERRUPTED = "bench: interrupted; cleaning up"
 
 
-class Column(NamedTuple):
-    """A table column: its heading, the field of a row that it shows, and how to format that."""
+@dataclass(frozen=True, slots=True)
+class Report:
+    """The result of the benchmark `name`: the `fields` of NAME.json, the `text` of NAME.txt, a page and points."""
 
-    heading: str
-    field: str
-    format_spec: str = ""
-    """A specification for `format`. "d" rounds to an integer, and "" leaves the value as it is."""
+    name: str
+    fields: Document
+    text: list[Block]
+    summary: str = ""
+    """What the terminal shows, if the text is too long for it."""
+    points: PointIndex | None = None
+    """Which fields have the figures for points.csv and `tenfold bench diff`. By default, every number is one."""
+    targets: Sequence[Target] | None = None
+    """They become the field `findings`, points, and the last table of the text. One that is missed is a failure."""
+    page: Callable[[Path], None] | None = None
+    """Writes NAME.html to the given path, which becomes the field `page`."""
+    plots: Mapping[str, Callable[[Path], bool]] = field(default_factory=dict)
+    """By file name, a function that draws the plot. It returns False if matplotlib is missing."""
+    failure: str = ""
+    """If this is not empty, the command fails with it."""
 
-    def format_cell(self, row: Document) -> object:
-        """Return this column's value in `row`, formatted with `format_spec`. "d" rounds it to an integer."""
-        value = row[self.field]
-        if self.format_spec == "d":
-            return round(value)
-        return format(value, self.format_spec) if self.format_spec else value
+    def publish(self, output: Output, directory: Path) -> None:
+        """Write the files to `directory`, print the report, and fail the command if the benchmark has failed.
 
+        The next run replaces these files, so they are also copied to a folder of this run, beside its points.csv.
+        """
+        directory.mkdir(parents=True, exist_ok=True)
+        finished_at = datetime.now().astimezone()
+        folder = create_run_folder(directory, self.name, finished_at)
+        json_path, text_path, page_path = (directory / f"{self.name}.{suffix}" for suffix in ("json", "txt", "html"))
+        document = {"benchmark": self.name, **_describe_run(output, finished_at, folder), **self._results(page_path)}
+        text = render_blocks([*self.text, render_targets(self.targets) if self.targets else ""])
+        json_path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
+        text_path.write_text(text + "\n", encoding="utf-8")
+        paths = [json_path, text_path]
+        if self.page is not None:
+            self.page(page_path)
+            paths.append(page_path)
+        paths += [directory / name for name, draw in self.plots.items() if draw(directory / name)]
+        for path in paths:
+            shutil.copy(path, folder)
+        write_points(folder / POINTS_CSV, list_points(json.loads(json_path.read_bytes())))
+        note(f"bench: wrote {', '.join(map(str, paths))}")
+        note(f"bench: this run is kept in {folder}; compare it with another by `tenfold bench diff`")
+        output.result(document, self.summary or text)
+        if failure := self.failure or describe_missed(self.targets or ()):
+            fail(Exit.FAILED, failure)
 
-def render_rows(columns: Sequence[Column], rows: Sequence[Document]) -> str:
-    """Return a text table that shows `columns` of each row."""
-    headings = tuple(column.heading for column in columns)
-    return render_table(headings, [[column.format_cell(row) for column in columns] for row in rows])
+    def _results(self, page_path: Path) -> Document:
+        results = dict(self.fields)
+        if self.targets is not None:
+            results["findings"] = [target.to_document() for target in self.targets]
+        if self.page is not None:
+            results["page"] = str(page_path)
+        results[POINT_INDEX] = msgspec.to_builtins(every_field(self.fields) if self.points is None else self.points)
+        return results
 
 
 def publish(
@@ -69,38 +109,23 @@ def publish(
     *plots: Path,
     summary: str = "",
 ) -> None:
-    """Write the report to NAME.json and NAME.txt in `directory`, and print it, or its `summary` if it has one.
+    """Publish the report of `bench load`, whose `plots` have already been written."""
+    from tenfold.bench.harness.released_reports import LOAD
 
-    `plots` are files that the caller has already written. The next run replaces all of these, so they are also copied
-    to a folder of this run, beside its points.csv. If `failure` is not empty, the command fails with it.
-    """
-    directory.mkdir(parents=True, exist_ok=True)
-    finished_at = datetime.now().astimezone()
-    folder = create_run_folder(directory, name, finished_at)
+    files = {plot.name: Path.exists for plot in plots}
+    Report(name, results, [text], summary, LOAD, plots=files, failure=failure).publish(output, directory)
+
+
+def _describe_run(output: Output, finished_at: datetime, folder: Path) -> Document:
     options = {option: value for option, value in output.options.items() if option != "--out"}
-    document = {
-        "benchmark": name,
+    return {
         "version": version("tenfold"),
         "finished_at": finished_at.isoformat(timespec="seconds"),
         "options": json.loads(json.dumps(options, default=str)),  # Some are paths.
         "machine": describe_machine(),
         "load_average": round(os.getloadavg()[0], 1),
         "folder": str(folder),
-        **results,
     }
-    json_path = directory / f"{name}.json"
-    json_path.write_text(json.dumps(document, indent=2) + "\n", encoding="utf-8")
-    text_path = directory / f"{name}.txt"
-    text_path.write_text(text + "\n", encoding="utf-8")
-    paths = (json_path, text_path, *plots)
-    for path in paths:
-        shutil.copy(path, folder)
-    write_points(folder / POINTS_CSV, list_points(json.loads(json_path.read_bytes())))
-    note(f"bench: wrote {', '.join(map(str, paths))}")
-    note(f"bench: this run is kept in {folder}; compare it with another by `tenfold bench diff`")
-    output.result(document, summary or text)
-    if failure:
-        fail(Exit.FAILED, failure)
 
 
 def describe_machine() -> dict[str, object]:

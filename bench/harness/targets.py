@@ -45,6 +45,7 @@ class Target:
         """Return the target, its measurement and whether it is met, for the JSON report."""
         return {
             "name": self.name,
+            "label": label_of(self.name),
             "unit": self.unit,
             "figure": None if self.figure is None else round(self.figure, 3),
             "spread": None if self.spread is None else [round(value, 3) for value in self.spread],

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.peers.redis import describe_missing
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, RoundsOption, SecondsOption, publish
+from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report, RoundsOption, SecondsOption
 from tenfold.bench.internal import overhead, redis_writes, report_size, tls, wal
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.client.cli.command import command
@@ -33,7 +33,7 @@ def _render_figures(figures: Document, indent: str = "") -> str:
 async def measure_overhead(output: Output, out: OutOption = DEFAULT_OUT, seconds: SecondsOption = 60) -> None:
     """Measure what the metrics and the request hook cost under four loads, while no fault is active."""
     figures = await overhead.measure_overhead(seconds)
-    publish(output, out, "overhead", figures, _render_figures(figures), "")
+    Report("overhead", figures, [_render_figures(figures)]).publish(output, out)
 
 
 @command(app, "redis-writes")
@@ -44,7 +44,7 @@ async def measure_redis_writes(
     if missing := describe_missing():
         fail(Exit.FAILED, missing)
     rows = await redis_writes.compare(seconds)
-    publish(output, out, "redis-writes", {"rows": [row._asdict() for row in rows]}, redis_writes.render(rows), "")
+    Report("redis-writes", {"rows": [row._asdict() for row in rows]}, [redis_writes.render(rows)]).publish(output, out)
 
 
 @command(app, "report-size")
@@ -56,7 +56,8 @@ def measure_report_size(
     """Measure the size of a long experiment's report.html, and the time to write it."""
     with tempfile.TemporaryDirectory() as directory:
         figures = report_size.measure_report(operations, Path(directory, HTML_REPORT))
-    publish(output, out, "report-size", figures, _render_figures(figures), report_size.describe_excess(figures))
+    report = Report("report-size", figures, [_render_figures(figures)], failure=report_size.describe_excess(figures))
+    report.publish(output, out)
 
 
 @command(app, "tls")
@@ -65,7 +66,7 @@ async def measure_tls(
 ) -> None:
     """Compare the throughput and CPU time of clusters with and without TLS."""
     figures = await tls.measure_workloads(rounds, seconds)
-    publish(output, out, "tls", {"workloads": figures}, _render_figures(figures), "")
+    Report("tls", {"workloads": figures}, [_render_figures(figures)]).publish(output, out)
 
 
 @command(app, "wal")
@@ -73,4 +74,4 @@ async def measure_wal(output: Output, out: OutOption = DEFAULT_OUT, seconds: Sec
     """Measure the write-ahead log alone, on the disk that holds --out."""
     out.mkdir(parents=True, exist_ok=True)
     figures = await wal.measure_log(seconds, out)
-    publish(output, out, "wal", figures, _render_figures(figures), "")
+    Report("wal", figures, [_render_figures(figures)]).publish(output, out)

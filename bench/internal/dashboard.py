@@ -15,8 +15,9 @@ import typer
 
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.load import ProcessUsage
-from tenfold.bench.harness.report import DEFAULT_OUT, Column, OutOption, publish, render_rows
-from tenfold.bench.harness.targets import Target, describe_missed, render_targets
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.targets import Target
+from tenfold.bench.harness.text import Column, render_rows
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.cluster.local.node_command import environment
@@ -130,6 +131,4 @@ async def dashboard(
         name = f"added to the nodes by {row.view}"
         targets.append(Target(name, "% of a core", CPU_PERCENT_MAX, at_least=False, figure=added_percent))
     documents = [row._asdict() for row in rows]
-    document = {"rows": documents, "findings": [target.to_document() for target in targets]}
-    text = f"{render_rows(COLUMNS, documents)}\n\n{render_targets(targets)}"
-    publish(output, out, "dashboard", document, text, describe_missed(targets))
+    Report("dashboard", {"rows": documents}, [render_rows(COLUMNS, documents)], targets=targets).publish(output, out)

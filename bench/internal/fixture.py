@@ -19,8 +19,8 @@ from typing import Annotated
 
 import typer
 
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
-from tenfold.bench.harness.targets import Target, describe_missed, render_targets
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.targets import Target
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, render_table
 from tenfold.cluster.local.node_command import environment
@@ -116,6 +116,5 @@ def fixture(
         for name, limit_ms in limits_ms.items()
     ]
     rows = [[name, round(min(times)), round(median(times)), round(max(times))] for name, times in durations_ms.items()]
-    text = f"{render_table(('step', 'min ms', 'median ms', 'max ms'), rows)}\n\n{render_targets(targets)}"
-    document = {"durations_ms": durations_ms, "findings": [target.to_document() for target in targets]}
-    publish(output, out, "fixture", document, text, describe_missed(targets))
+    table = render_table(("step", "min ms", "median ms", "max ms"), rows)
+    Report("fixture", {"durations_ms": durations_ms}, [table], targets=targets).publish(output, out)

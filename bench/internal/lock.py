@@ -27,16 +27,13 @@ from tenfold.bench.harness.load import (
     Figures,
     Measurement,
     Operation,
-    Phase,
-    ProcessUsage,
-    default_warmup_s,
     measure_round,
     measure_window,
 )
 from tenfold.bench.harness.peers import zookeeper
-from tenfold.bench.harness.peers.servers import enter_temporary_directory
-from tenfold.bench.harness.report import DEFAULT_OUT, Column, Document, OutOption, publish, render_rows
-from tenfold.bench.harness.targets import Target, describe_missed, ratio_at_least, render_targets
+from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report
+from tenfold.bench.harness.targets import Target, ratio_at_least
+from tenfold.bench.harness.text import Column, render_rows
 from tenfold.chaos.base.statistics import quantiles
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
@@ -51,17 +48,6 @@ LATE_MS_MAX = 250.0
 EARLY_LEASES_BOUND = 1.0
 """A target's upper bound is exclusive, so this allows no lease at all to be freed early."""
 TTL_MS = 10_000
-
-WARM_WINDOW_S = 5.0
-"""The longest warm-up window."""
-WARM_WINDOW_SHARE = 0.5
-"""Up to that limit, a warm-up window lasts this fraction of `--seconds`."""
-WARM_WINDOWS_MIN = 4
-WARM_WINDOWS_MAX = 24
-WARM_PAIRS_MIN = 20_000
-"""The JVM compiles code after it has run often enough. Until then, a pair takes two or three times the CPU."""
-WARM_GAIN = 0.05
-"""If a window is cheaper than all earlier ones by this fraction, the servers are still warming up."""
 
 LEASES = 200
 CONCURRENT_LEASES = 25
@@ -123,55 +109,13 @@ async def measure_locks(callers: int, rounds: int, seconds: float, *, with_zooke
         worst_delay_ms = max(expiry.late_ms for expiry in expiries)
         note(f"bench: {len(expiries)} leases expired, and were freed at most {worst_delay_ms:.0f} ms late")
         if with_zookeeper:
-            measurements[ZOOKEEPER] = await start_zookeeper(stack, callers, seconds)
+            measurements[ZOOKEEPER] = await zookeeper.start_zookeeper(stack, callers, seconds)
         unsharded = await stack.enter_async_context(BenchCluster(nodes=3, replicas=3, shards=1))
         for system, cluster in ((TENFOLD, sharded), (ONE_SHARD, unsharded)):
             operation = acquire_release_operation(cluster.client.lock)
             measurements[system] = partial(measure_window, operation, callers, cluster.usage(), seconds)
         results = [await measure_round(f"round {number}, pairs/s", measurements) for number in range(1, rounds + 1)]
     return LockResults(results, expiries)
-
-
-async def start_zookeeper(
-    stack: AsyncExitStack, callers: int, seconds: float, warm_window_share: float = WARM_WINDOW_SHARE
-) -> Measurement:
-    """Start ZooKeeper, warm it up and return its measurement. It runs until `stack` is closed."""
-    cluster = await stack.enter_async_context(zookeeper.ZooKeeperCluster(enter_temporary_directory(stack)))
-    client = await stack.enter_async_context(zookeeper.ZooKeeperClient(cluster.addresses))
-    await cluster.wait_ready(client.is_ready)
-    measure = partial(client.measure, callers, ProcessUsage(cluster.pids))
-    window_s = min(WARM_WINDOW_S, warm_window_share * seconds)
-    await warm_up_zookeeper(partial(measure, seconds=window_s, warmup_s=0.0))
-    return partial(measure, seconds=seconds, warmup_s=default_warmup_s(seconds))
-
-
-async def warm_up_zookeeper(run_window: Measurement) -> None:
-    """Run windows of load until ZooKeeper is warm. After `WARM_WINDOWS_MAX` windows, give up with a warning."""
-    windows: list[Phase] = []
-    while len(windows) < WARM_WINDOWS_MAX and not is_warm(windows):
-        windows.append(await run_window())
-    note(
-        f"bench: ZooKeeper's warm-up took {sum(window.seconds for window in windows):.0f} s: "
-        f"{windows[0].nodes_cpu_us:.0f}, now {windows[-1].nodes_cpu_us:.0f} us of CPU per pair"
-    )
-    if not is_warm(windows):
-        note(
-            "bench: warning: ZooKeeper is not warm yet, which favours Tenfold; "
-            f"if --seconds is below {WARM_WINDOW_S / WARM_WINDOW_SHARE:g}, raise it, or else use a less busy host"
-        )
-
-
-def is_warm(windows: Sequence[Phase]) -> bool:
-    """Return whether the servers have done enough work and have stopped getting faster.
-
-    They have stopped if neither of the last two windows beats the best earlier one by `WARM_GAIN`. The measure is CPU
-    time per pair, which depends less on the machine's other work than latency does.
-    """
-    if len(windows) < WARM_WINDOWS_MIN or sum(window.operations for window in windows) < WARM_PAIRS_MIN:
-        return False
-    costs = [window.nodes_cpu_us for window in windows]
-    *earlier_costs, second_last_cost, last_cost = costs
-    return min(second_last_cost, last_cost) > (1 - WARM_GAIN) * min(earlier_costs)
 
 
 def _unique_lock_names() -> Iterator[str]:
@@ -293,8 +237,7 @@ async def lock(
         "callers": callers,
         "seconds": seconds,
         "expiry": expiry_summary,
-        "findings": [target.to_document() for target in targets],
     }
     expiry_text = ", ".join(f"{name} {value}" for name, value in expiry_summary.items())
-    text = f"{render_rows(COLUMNS, build_rows(results))}\n\nexpiry: {expiry_text}\n\n{render_targets(targets)}"
-    publish(output, out, "lock", document, text, describe_missed(targets))
+    table = render_rows(COLUMNS, build_rows(results))
+    Report("lock", document, [table, f"expiry: {expiry_text}"], targets=targets).publish(output, out)

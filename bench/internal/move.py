@@ -15,8 +15,10 @@ import typer
 
 from tenfold.bench.harness.cluster import BenchCluster, Pair, RandomData
 from tenfold.bench.harness.load import LoadGenerator, Operation, Phase
-from tenfold.bench.harness.report import DEFAULT_OUT, Column, Document, OutOption, QuickOption, publish, render_rows
-from tenfold.bench.harness.targets import Target, describe_missed, render_targets
+from tenfold.bench.harness.points import Rows, every_field
+from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, QuickOption, Report
+from tenfold.bench.harness.targets import Target
+from tenfold.bench.harness.text import Column, render_rows
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note
 from tenfold.proto.gen import meta_pb2
@@ -149,9 +151,14 @@ async def move(output: Output, out: OutOption = DEFAULT_OUT, quick: QuickOption 
         "moved": outcome.moved,
         "replicas": outcome.replicas,
         "phases": outcome.phases,
-        "findings": [target.to_document() for target in outcome.targets],
     }
-    text = f"{render_rows(COLUMNS, outcome.phases)}\n\n{render_targets(outcome.targets)}"
     failed = sum(phase["failures"] for phase in outcome.phases)
-    failure = f"{failed} operations failed" if failed else describe_missed(outcome.targets)
-    publish(output, out, "move", document, text, failure)
+    report = Report(
+        "move",
+        document,
+        [render_rows(COLUMNS, outcome.phases)],
+        points=every_field(document, phases=Rows(names=("$phase",))),
+        targets=outcome.targets,
+        failure=f"{failed} operations failed" if failed else "",
+    )
+    report.publish(output, out)

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Annotated, NamedTuple
 
 import typer
 
-from tenfold.bench.harness.report import DEFAULT_OUT, publish
+from tenfold.bench.harness.points import Rows, every_field
+from tenfold.bench.harness.report import DEFAULT_OUT, Report
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.cli import Minutes, check_minutes, parse_seeds
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
@@ -127,4 +128,5 @@ def bench(
     }
     failed = [run.result for run in runs if run.result.verdict != Verdict.OK]
     failure = f"seed {failed[0].seed} ended with {failed[0].verdict}" if failed else ""
-    publish(output, out, "sim", document, _render_runs(runs), failure)
+    points = every_field(document, seeds=Rows(settings=("seed",)))
+    Report("sim", document, [_render_runs(runs)], points=points, failure=failure).publish(output, out)

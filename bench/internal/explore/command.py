@@ -10,7 +10,8 @@ from typing import Annotated
 
 import typer
 
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
+from tenfold.bench.harness.points import Rows
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
 from tenfold.bench.internal.explore.compiled import BuildError, build
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
@@ -169,4 +170,5 @@ async def bench_explore(
     problem = f"these correct programs did not pass with their check: {', '.join(refused)}" if refused else ""
     if names and left_out and not problem:
         problem = f"these programs cannot be built: {', '.join(left_out)}"
-    publish(output, out, "explore", {"trials": list(map(asdict, trials)), "left_out": left_out}, text, problem)
+    fields = {"trials": list(map(asdict, trials)), "left_out": left_out}
+    Report("explore", fields, [text], points={"trials": Rows(names=("$name",))}, failure=problem).publish(output, out)

@@ -20,7 +20,7 @@ import typer
 from tenfold.bench.harness.cluster import VALUE_BYTES
 from tenfold.bench.harness.instrumented_cluster import instrumented_cluster
 from tenfold.bench.harness.redis_connections import OK_REPLY, RedisConnections
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, publish
+from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report
 from tenfold.bench.internal.hops.timeline import ARRIVAL, LEADER, SPANS_FILE, Row, Span, typical_rows
 from tenfold.client.cache import pack
 from tenfold.client.cli.command import command
@@ -72,14 +72,14 @@ async def measure_hops(
     """List what the nodes do for one request, with the microseconds and bytecode instructions of each hop."""
     latency_us, rows = await _trace(request, requests)
     hops = [row for row in rows if row.depth == 0]
-    report = {
+    fields = {
         "request": request.value,
         "latency_us": latency_us,
         "hops": len(hops),
         "instructions": sum(hop.instructions for hop in hops),
         "rows": [row._asdict() for row in rows],
     }
-    publish(output, out, f"hops-{request.value}", report, _render(report, rows), "")
+    Report(f"hops-{request.value}", fields, [_render(fields, rows)]).publish(output, out)
 
 
 async def _trace(kind: RequestKind, requests: int) -> tuple[float, list[Row]]:

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.options import parse_names
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, RoundsOption, SecondsOption, publish
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report, RoundsOption, SecondsOption
 from tenfold.bench.internal.paired.sides import PairedRun, Results, Side
 from tenfold.bench.internal.paired.table import SEARCHED_EXAMPLES, render_markdown_table
 from tenfold.client.cli.command import command
@@ -78,4 +78,4 @@ async def paired(
     sides = [_parse_side(text) for text in side] if side else [INSTALLED]
     results = await measure(sides, parse_names("--only", only, PARTS) if only else DEFAULT_PARTS, rounds, seconds)
     text = render_markdown_table([measured.name for measured in sides], results)
-    publish(output, out, "paired", {"samples": results}, text, "")
+    Report("paired", {"samples": results}, [text]).publish(output, out)

@@ -9,7 +9,7 @@ from cassandra.auth import PlainTextAuthProvider
 from cassandra.cluster import Cluster
 from cassandra.concurrent import execute_concurrent_with_args
 
-from tenfold.bench.internal.space.datasets import CALLERS, DEADLINE_S, Dataset
+from tenfold.bench.harness.drivers.datasets import CALLERS, DEADLINE_S, Dataset
 from tenfold.client.client import Client
 
 PARTITIONS = 16

@@ -13,9 +13,9 @@ from typing import NamedTuple
 import psutil
 from neo4j import GraphDatabase, Session
 
+from tenfold.bench.harness.drivers.datasets import WrongDataError
 from tenfold.bench.harness.load import ProcessUsage
 from tenfold.bench.harness.targets import Target
-from tenfold.bench.internal.space.datasets import WrongDataError
 from tenfold.bench.internal.space.usage import MIB
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.engines.graph.limits import GRAPH_ENTITIES_MAX

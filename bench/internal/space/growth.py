@@ -14,13 +14,14 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from tenfold.bench.harness.drivers import datasets
+from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys
 from tenfold.bench.harness.load import ProcessUsage
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, QuickOption, publish
+from tenfold.bench.harness.points import Rows, every_field
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, QuickOption, Report
 from tenfold.bench.harness.targets import Target, describe_missed, render_targets
-from tenfold.bench.internal.space import datasets
 from tenfold.bench.internal.space.backup_memory import measure_backup_memory
 from tenfold.bench.internal.space.cassandra_rows import CassandraRows
-from tenfold.bench.internal.space.datasets import Dataset, RedisKeys
 from tenfold.bench.internal.space.graphs import MEASURED_RELATIONSHIPS, measure_graphs
 from tenfold.bench.internal.space.mongo_documents import MongoDocuments
 from tenfold.bench.internal.space.shapes.catalog import SHAPES
@@ -256,7 +257,11 @@ async def growth(
     failures = [shape.problem for shape in shapes]
     if not quick:  # A quick run is too small to judge.
         failures.append(describe_missed(targets))
-    tables = [render_targets(service_targets)] if service_targets else []
-    if shapes:
-        tables.append(render_shapes(shapes))
-    publish(output, out, "growth", document, "\n\n".join(tables), "; ".join(filter(None, failures)))
+    report = Report(
+        "growth",
+        document,
+        [render_targets(service_targets) if service_targets else "", render_shapes(shapes) if shapes else ""],
+        points=every_field(document, shapes=Rows(names=("$name",))),
+        failure="; ".join(filter(None, failures)),
+    )
+    report.publish(output, out)

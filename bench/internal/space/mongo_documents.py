@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
 
-from tenfold.bench.internal.space.datasets import Dataset
+from tenfold.bench.harness.drivers.datasets import Dataset
 from tenfold.client.client import Client
 
 STATES = ("new", "paid", "sent")

@@ -20,11 +20,11 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from tenfold.bench.harness.drivers import datasets
+from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys, WrongDataError
 from tenfold.bench.harness.faults import injected
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
-from tenfold.bench.harness.targets import Target, describe_missed, render_targets
-from tenfold.bench.internal.space import datasets
-from tenfold.bench.internal.space.datasets import Dataset, RedisKeys, WrongDataError
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.targets import Target
 from tenfold.bench.internal.space.usage import MIB, cpu_seconds_by_pid, disk_mib_by_folder, memory_mib
 from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
 from tenfold.chaos.selftest.duration import parse_duration
@@ -327,7 +327,12 @@ async def soak(
         f"{results.written_mib:.0f} MiB written, {results.live_mib:.0f} MiB live, {len(results.faults)} faults; "
         f"{'; '.join(results.problems) or 'all data is correct'}"
     )
-    document = {"duration_s": duration_s, **asdict(results), "findings": [target.to_document() for target in targets]}
-    plots = [out / "soak.svg"] if plot(out / "soak.svg", results.samples) else []
-    failure = "; ".join(results.problems) or describe_missed(targets)
-    publish(output, out, "soak", document, f"{summary}\n\n{render_targets(targets)}", failure, *plots)
+    report = Report(
+        "soak",
+        {"duration_s": duration_s, **asdict(results)},
+        [summary],
+        targets=targets,
+        plots={"soak.svg": lambda path: plot(path, results.samples)},
+        failure="; ".join(results.problems),
+    )
+    report.publish(output, out)

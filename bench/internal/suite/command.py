@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
 
@@ -120,4 +120,5 @@ def bench_suite(
         pairs.append(Round(real, timing))
     figures = summarize(pairs, budget_s, report)
     problem = "some tests fail only on Tenfold, so the times do not compare" if figures["fail_only_on_tenfold"] else ""
-    publish(output, out, "suite", {**figures, "rounds": list(map(asdict, pairs))}, render(pairs, figures), problem)
+    fields = {**figures, "rounds": list(map(asdict, pairs))}
+    Report("suite", fields, [render(pairs, figures)], failure=problem).publish(output, out)

@@ -17,7 +17,7 @@ import typer
 
 from tenfold.bench.harness.labels import label_of
 from tenfold.bench.harness.options import parse_names
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, QuickOption, publish
+from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, QuickOption, Report
 from tenfold.bench.studies.compare.bounds import read_bounds
 from tenfold.bench.studies.compare.comparisons import (
     blob,
@@ -168,4 +168,5 @@ async def compare(
         entries += await _run_part(part, rounds or default_rounds, seconds or default_window_s)
     document = {"findings": entries}
     # The report is named after the command as it was typed: `compare` or its old name `peers`.
-    publish(output, out, context.info_name or "", document, render_results(entries), describe_regressions(entries))
+    report = Report(context.info_name or "", document, [render_results(entries)], failure=describe_regressions(entries))
+    report.publish(output, out)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
@@ -69,4 +68,10 @@ def _run_document(run: Run) -> Document:
 
 
 def _point_document(point: Point) -> Document:
-    return asdict(point) | {"settings": dict(point.settings)}
+    return {
+        "name": point.title,
+        "settings": dict(point.settings),
+        "metric": point.metric,
+        "value": point.value,
+        "spread": point.spread,
+    }

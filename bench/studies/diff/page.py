@@ -48,7 +48,7 @@ METHOD = (
 
 def describe_measurement(a: Point, b: Point) -> str:
     """Return a name such as "put, replicas 3, round trip 2 → 40 ms". Default settings are left out."""
-    parts = [a.name] if a.name else []
+    parts = [a.title] if a.name else []
     for (name, value_a), (_, value_b) in zip(a.settings, b.settings, strict=True):
         if (value_a or value_b) and value_a != UNMENTIONED_SETTINGS.get(name):
             values = " → ".join(str(value).removesuffix(".0") for value in dict.fromkeys((value_a, value_b)))

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Annotated
 
 import typer
 
 from tenfold.bench.harness.options import MILLISECONDS, parse_integers
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
-from tenfold.bench.harness.targets import describe_missed, render_targets
+from tenfold.bench.harness.points import Rows, every_field
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.text import Block
 from tenfold.bench.studies.failover.measurement import Plan, measure
 from tenfold.bench.studies.failover.page import write_page
 from tenfold.bench.studies.failover.results import DEFAULT_TIMEOUT_MS, Results
@@ -85,10 +87,7 @@ async def failover(
     Each kill takes about 15 seconds, and any other fault up to 40. The result includes a page with charts.
     """
     results = await measure(make_plan(faults, kills, seconds, election_timeout, jitter))
-    page_path = out / "failover.html"
-    write_page(page_path, results)
-    missed = describe_missed(results.targets())
-    publish(output, out, "failover", results.to_document(), render_text(results), missed, page_path)
+    build_report(results).publish(output, out)
 
 
 def make_plan(
@@ -113,15 +112,20 @@ def make_plan(
     return Plan(scenarios, rounds or ROUNDS, timeouts_ms, seconds, jitters_ms[0])
 
 
-def render_text(results: Results) -> str:
-    sections = [render_table(*results.fault_table()), LEGEND]
+def build_report(results: Results) -> Report:
+    text: list[Block] = [results.fault_table(), LEGEND]
     if results.jitter:
-        sections.append(render_table(*results.jitter_table()))
+        text.append(results.jitter_table())
     if gaps_ms := results.kill_gaps_ms():
         rows = [[system, *(round(gap_ms) for gap_ms in quantiles(gaps).values())] for system, gaps in gaps_ms.items()]
-        sections.append(render_table(("gap after a kill", "p50 ms", "p99 ms", "max ms"), rows))
-    if results.missing_etcd:
-        sections.append(results.missing_etcd)
-    if targets := results.targets():
-        sections.append(render_targets(targets))
-    return "\n\n".join(sections)
+        text.append(render_table(("gap after a kill", "p50 ms", "p99 ms", "max ms"), rows))
+    fields = results.to_document()
+    by_system = Rows(names=("$name", "$fault"), settings=("election_timeout_ms",))
+    return Report(
+        "failover",
+        fields,
+        [*text, results.missing_etcd],
+        points=every_field(fields, faults=by_system, jitter=by_system),
+        targets=results.targets(),
+        page=partial(write_page, results=results),
+    )

@@ -7,7 +7,8 @@ from pathlib import Path
 
 from tenfold.bench.harness.report import describe_machine
 from tenfold.bench.harness.targets import describe_missed
-from tenfold.bench.studies.failover.results import FaultResult, Results, Table
+from tenfold.bench.harness.text import Table
+from tenfold.bench.studies.failover.results import FaultResult, Results
 from tenfold.bench.studies.failover.systems import ATTEMPT_TIMEOUT_S, ETCD, TENFOLD
 from tenfold.chaos.base.report.markup import Html, details, element, format_duration, section, table
 from tenfold.chaos.base.report.page import (
@@ -48,7 +49,6 @@ def write_page(path: Path, results: Results) -> None:
         _render_timelines(page, main_results),
         section("How this was measured", f"{METHOD} {results.missing_etcd}".strip()),
     ]
-    path.parent.mkdir(parents=True, exist_ok=True)
     page.write(path, _build_heading(results), cards)
 
 
@@ -71,7 +71,8 @@ def _build_heading(results: Results) -> Heading:
 
 
 def _render_table(figures: Table) -> Html:
-    return table(*figures, numbers=[column for column in figures.columns if column not in ("fault", "system")])
+    numbers = [column for column in figures.columns if column not in ("fault", "system")]
+    return table(figures.columns, figures.rows, numbers=numbers)
 
 
 def _render_waits(page: Page, results: Results) -> Html:

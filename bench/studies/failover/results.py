@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field
 from statistics import median
 from typing import NamedTuple
 
 from tenfold.bench.harness.report import Document
 from tenfold.bench.harness.targets import Target
+from tenfold.bench.harness.text import Table
 from tenfold.bench.studies.failover.scenarios import Scenario
 from tenfold.bench.studies.failover.systems import ETCD, TENFOLD
 from tenfold.chaos.base.report.markup import format_duration
@@ -112,11 +112,6 @@ class JitterResult(NamedTuple):
         }
 
 
-class Table(NamedTuple):
-    columns: Sequence[str]
-    rows: list[list[str]]
-
-
 @dataclass(slots=True)
 class Results:
     """`missing_etcd` says why etcd was left out, or is ""."""
@@ -162,7 +157,6 @@ class Results:
             "kills": self.rounds if gaps_ms else 0,
             "gaps_ms": gaps_ms,
             "summary_ms": {system: quantiles(gaps) for system, gaps in gaps_ms.items()},
-            "findings": [target.to_document() for target in self.targets()],
             "faults": [result.to_document() for result in self.faults],
             "jitter": [result.to_document() for result in self.jitter],
         }
@@ -183,7 +177,7 @@ class Results:
             for result in self.faults
         ]
         first = 1 if self.election_timeouts_ms == [DEFAULT_TIMEOUT_MS] else 0
-        return Table(columns[first:], [row[first:] for row in rows])
+        return Table("", columns[first:], [row[first:] for row in rows])
 
     def jitter_table(self) -> Table:
         rows = [
@@ -196,7 +190,9 @@ class Results:
             ]
             for result in self.jitter
         ]
-        return Table(["timeout", "system", "jitter", "needless elections per shard and minute", "longest wait"], rows)
+        return Table(
+            "", ["timeout", "system", "jitter", "needless elections per shard and minute", "longest wait"], rows
+        )
 
 
 def _fault_targets(result: FaultResult, etcd_result: FaultResult | None) -> list[Target]:

@@ -2,21 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
-from tenfold.bench.harness.report import Document
+from tenfold.bench.harness.points import Rows, every_field
+from tenfold.bench.harness.report import Document, Report
+from tenfold.bench.harness.text import Block, Table
 from tenfold.bench.studies.quorums.results import Counterexample, Results, Row
 from tenfold.bench.studies.quorums.scenarios import RATE_PER_S, SCENARIOS, Scenario
 from tenfold.bench.studies.quorums.settings import CLIENTS, JITTER_S, LATENCY_S, SPARE_NODES, SYNC_S, TIMEOUT_S
-from tenfold.bench.studies.replication.tables import Table
 from tenfold.chaos.base.report.markup import Content, Html, badge, element, section, table
 from tenfold.chaos.base.report.page import Heading, Page
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.register_model import KeyFinding, timeline
 from tenfold.chaos.selftest.report.witnesses import draw_witness
-from tenfold.client.cli.output import render_table
 
 LABEL = "Simulated: all times are virtual, and no service of Tenfold uses leaderless quorums."
 LINEARIZABILITY = {
@@ -131,17 +132,23 @@ def _describe_method(results: Results) -> str:
     )
 
 
-def render_text(results: Results) -> str:
-    blocks = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
+def build_report(results: Results) -> Report:
+    fields = to_document(results)
+    points = every_field(fields, rows=Rows(names=("$scenario", "$store")), staleness=Rows(settings=("r", "w")))
+    del points["witness"]  # Its numbers are no measurements.
+    page = partial(write_page, results=results)
+    return Report("quorums", fields, _build_text(results), points=points, page=page, failure=results.describe_failure())
+
+
+def _build_text(results: Results) -> list[Block]:
+    blocks: list[Block] = [LABEL, f"Linearizability: {LINEARIZABILITY_MEANING}"]
     for scenario in SCENARIOS:
-        title, columns, rows = _tabulate_scenario(results, scenario)
-        blocks.append(f"{title}. {scenario.description}\n{render_table(columns, rows)}")
+        blocks.append(_tabulate_scenario(results, scenario)._replace(title=f"{scenario.title}. {scenario.description}"))
     if counterexample := results.counterexample:
         blocks.append(
             "\n".join([f"{COUNTEREXAMPLE_TITLE}. {_introduce(counterexample)}", *_list_operations(counterexample)])
         )
-    title, columns, rows = _tabulate_staleness(results)
-    return "\n\n".join([*blocks, f"{title}\n{render_table(columns, rows)}", _describe_method(results)])
+    return [*blocks, _tabulate_staleness(results), _describe_method(results)]
 
 
 def to_document(results: Results) -> Document:

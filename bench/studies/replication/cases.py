@@ -66,8 +66,6 @@ READS = {"linearizable": Work.GET_LINEARIZABLE, "lease": Work.GET_LEASE, "stale"
 MIXES = {"a": Work.MIX_A, "b": Work.MIX_B, "c": Work.MIX_C}
 READ_SHARES = {Work.MIX_A: 0.5, Work.MIX_B: 0.95, Work.MIX_C: 1.0}
 """The share of linearizable gets in each mix of the Yahoo! Cloud Serving Benchmark. The rest overwrite a stored key."""
-ZIPF_EXPONENT = 0.99
-"""YCSB's default: the key of rank k is chosen in proportion to 1 / k ** 0.99."""
 
 
 class Followers(StrEnum):

@@ -18,12 +18,13 @@ from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
+from tenfold.bench.harness.drivers.distributions import ZIPF_EXPONENT
 from tenfold.bench.harness.ratios import CONFIDENCE, Figure, Ratio
+from tenfold.bench.harness.text import divide_ms, format_ms, format_replicas
 from tenfold.bench.studies.replication.cases import (
     BASE_REPLICAS,
     ERASURE_CODING_NODES_MIN,
     SLOW_FOLLOWER_MS,
-    ZIPF_EXPONENT,
     Case,
     Followers,
     Setup,
@@ -33,7 +34,7 @@ from tenfold.bench.studies.replication.cases import (
 from tenfold.bench.studies.replication.follower_faults import SLOW_BY_MS
 from tenfold.bench.studies.replication.freshness import WRITES_PER_S
 from tenfold.bench.studies.replication.modes import DATABASES, LEVELS, Tally
-from tenfold.bench.studies.replication.plan import MANY_CALLERS, Metric, format_replicas, format_size
+from tenfold.bench.studies.replication.plan import MANY_CALLERS, Metric, format_size
 from tenfold.bench.studies.replication.recovery import PAIR_BYTES, PUTS_PER_S
 from tenfold.bench.studies.replication.results import TOLERANCE_MS, TOLERANCE_SHARE, TOO_NOISY, Results
 from tenfold.bench.studies.replication.testbed import BLOB_BYTES, READ_KEYS
@@ -55,22 +56,6 @@ class Topic(NamedTuple):
     question: str
     explanation: str
     find: Callable[[Results], list[str]]
-
-
-def _decimals(milliseconds: float) -> int:
-    if milliseconds < 1:
-        return 2
-    return 1 if milliseconds < 100 else 0
-
-
-def format_ms(milliseconds: float) -> str:
-    """Format a latency with its unit: two decimals below 1 ms, one below 100 ms, and none from there on."""
-    return f"{milliseconds:,.{_decimals(milliseconds)}f} ms"
-
-
-def divide_ms(milliseconds: float, baseline_ms: float) -> float:
-    """Return the ratio of two times as `format_ms` prints them."""
-    return round(milliseconds, _decimals(milliseconds)) / (round(baseline_ms, _decimals(baseline_ms)) or baseline_ms)
 
 
 def _divide_rates(rate: float, baseline: float) -> float:

@@ -13,12 +13,12 @@ from typing import NamedTuple
 
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import describe_machine
-from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, format_ms, summarize_checks
+from tenfold.bench.harness.text import Block, Table, format_ms, render_blocks
+from tenfold.bench.studies.replication.findings import TOLERANCE, TOPICS, summarize_checks
 from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.plan import Metric, Sweep
 from tenfold.bench.studies.replication.results import Check, Results
 from tenfold.bench.studies.replication.tables import (
-    Table,
     tabulate_counts,
     tabulate_follower_faults,
     tabulate_freshness,
@@ -105,33 +105,29 @@ def render_summary(results: Results, sections: Sequence[Section], detailed_topic
     The answers of `detailed_topics` are included too, each with its tables.
     """
     answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
-    blocks = []
+    blocks: list[Block] = []
     for part in sections:
         is_detailed = part.topic in detailed_topics
         if is_detailed or part.topic in (results.plan.only or HEADLINE_TOPICS):
             blocks.append(f"{part.question}\n{answer.fill(part.findings[0])}")
         if is_detailed:
-            blocks += map(_render_table, part.tables)
+            blocks += part.tables
     if results.checks():
         blocks.append(textwrap.fill(summarize_checks(results), SUMMARY_WIDTH))
     if failures := results.count_failures():
         blocks.append(f"Failed requests: {failures:,}.")
-    return "\n\n".join(blocks)
+    return render_blocks(blocks)
 
 
-def _render_table(figures: Table) -> str:
-    return f"{figures.title}\n{render_table(figures.columns, figures.rows)}"
-
-
-def render_text(results: Results, sections: Sequence[Section]) -> str:
+def build_text(results: Results, sections: Sequence[Section]) -> list[Block]:
     """Return the report as plain text: each section's findings and tables, and then the checks."""
-    blocks = []
+    blocks: list[Block] = []
     for part in sections:
         blocks.append("\n".join([part.question, *(f"  {finding}" for finding in part.findings)]))
-        blocks += map(_render_table, part.tables)
+        blocks += part.tables
     if checks := results.checks():
         blocks.append(render_table(CHECK_COLUMNS, [_format_check(check) for check in checks]))
-    return "\n\n".join([*blocks, summarize_checks(results)])
+    return [*blocks, summarize_checks(results)]
 
 
 def write_page(path: Path, results: Results, sections: Sequence[Section]) -> None:
@@ -141,7 +137,6 @@ def write_page(path: Path, results: Results, sections: Sequence[Section]) -> Non
     cards = [
         _render_section(page, results.for_topic(part.topic), part, sweeps.get(part.topic, ())) for part in sections
     ]
-    path.parent.mkdir(parents=True, exist_ok=True)
     page.write(path, _build_heading(results, sections), [*cards, _render_checks(results), _render_method(results)])
 
 

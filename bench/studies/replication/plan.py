@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import NamedTuple, TypeVar
 
+from tenfold.bench.harness.text import format_replicas
 from tenfold.bench.studies.replication.cases import BASE_REPLICAS, READS, Case, Followers, Setup, Work
 from tenfold.cluster.formats.counts import format_count
 
@@ -183,10 +184,6 @@ class Plan:
         lines = [line for sweeps in self.sweeps().values() for sweep in sweeps for line in sweep.lines.values()]
         cases = [*self.grid(), *(case for line in lines for case in line)]
         return [case for case in dict.fromkeys(cases) if case.is_possible]
-
-
-def format_replicas(replicas: int) -> str:
-    return format_count(replicas, "replica")
 
 
 def format_callers(callers: int) -> str:

@@ -26,12 +26,13 @@ from statistics import median
 
 from tenfold.bench.harness.load import LoadGenerator, Phase, measure_open_loop
 from tenfold.bench.harness.ratios import PAIRS_MIN
+from tenfold.bench.harness.text import format_replicas
 from tenfold.bench.studies.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
 from tenfold.bench.studies.replication.counts import count_per_write
 from tenfold.bench.studies.replication.follower_faults import PUTS, QUICK_PUTS, FaultResult, measure_follower_faults
 from tenfold.bench.studies.replication.freshness import measure_freshness
 from tenfold.bench.studies.replication.modes import measure_modes
-from tenfold.bench.studies.replication.plan import Plan, Series, format_callers, format_replicas
+from tenfold.bench.studies.replication.plan import Plan, Series, format_callers
 from tenfold.bench.studies.replication.recovery import QUICK_SIZES_MIB, SIZES_MIB, measure_recovery
 from tenfold.bench.studies.replication.results import Results, compare_neighbours
 from tenfold.bench.studies.replication.testbed import Testbed, open_testbed

@@ -2,22 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
-
-from tenfold.bench.studies.replication.findings import describe_anomalies, format_ms
+from tenfold.bench.harness.text import Table, format_ms, format_replicas
+from tenfold.bench.studies.replication.findings import describe_anomalies
 from tenfold.bench.studies.replication.freshness import DELAYS_MS
 from tenfold.bench.studies.replication.modes import LeaderFault
-from tenfold.bench.studies.replication.plan import format_callers, format_replicas
+from tenfold.bench.studies.replication.plan import format_callers
 from tenfold.bench.studies.replication.results import Results
-
-
-class Table(NamedTuple):
-    """Figures that are formatted as text. The first column has the rows' labels."""
-
-    title: str
-    columns: Sequence[str]
-    rows: Sequence[Sequence[str]]
 
 
 def tabulate_counts(results: Results) -> Table:

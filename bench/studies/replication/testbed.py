@@ -10,23 +10,23 @@ from __future__ import annotations
 
 import json
 import os
-import random
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection
+from collections.abc import AsyncIterator, Collection
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
-from itertools import accumulate
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from tenfold.bench.harness.cluster import BenchCluster, Pair, RandomData
+from msgspec.structs import replace
+
+from tenfold.bench.harness.cluster import BenchCluster, RandomData
+from tenfold.bench.harness.drivers.distributions import Distribution
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, Workload, default_load
 from tenfold.bench.harness.faults import injected
 from tenfold.bench.harness.load import Operation
-from tenfold.bench.internal.lock import acquire_release_operation
 from tenfold.bench.studies.replication.cases import (
     READ_SHARES,
     READS,
     SLOW_FOLLOWER_MS,
-    ZIPF_EXPONENT,
     Case,
     Followers,
     Setup,
@@ -34,7 +34,6 @@ from tenfold.bench.studies.replication.cases import (
     erasure_code,
 )
 from tenfold.client.cli.commands.sql.replication import ElectionState
-from tenfold.client.kv import Consistency
 from tenfold.client.node_roles import POSTGRES_STATE_KEY
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
@@ -67,6 +66,28 @@ def _one_way_delay_s(rtt_ms: float) -> float:
     return rtt_ms / 2 / 1000
 
 
+def _plan_loads(nodes: int) -> dict[Work, Load]:
+    """Return the load of each kind of request that a shared driver sends. Reads and mixes use the same keys."""
+    keys = replace(default_load("kv"), keys=READ_KEYS)
+    blobs = partial(replace, keys=1, read_share=0.0, value_bytes=BLOB_BYTES)
+    data, parity = erasure_code(nodes)
+    return {
+        Work.LOCK: default_load("lock"),
+        Work.SEND: replace(default_load("queue"), read_share=0.0),
+        Work.PRODUCE: replace(default_load("stream"), keys=1),
+        Work.BLOB_COPIES: blobs(default_load("blob")),
+        Work.BLOB_CODED: blobs(default_load("blob"), coding=f"{data}+{parity}"),
+        **{work: replace(keys, read_share=1.0, consistency=level) for level, work in READS.items()},
+        **{work: replace(keys, read_share=share) for work, share in READ_SHARES.items()},
+    }
+
+
+async def _read_stored_key(keys: Workload) -> int:
+    entry = await keys.read()
+    assert entry is not None, "a loaded key is missing"
+    return 1
+
+
 class Testbed:
     """Builds the requests of cases for a running cluster, and injects the faults of their setups."""
 
@@ -74,20 +95,14 @@ class Testbed:
         self.cluster = cluster
         self._client = cluster.client
         self._data = RandomData(seed=1)
-        self._random = random.Random(1)
-        self._stored_pairs: list[Pair] = []
+        self._loads: dict[Work, Load] = {}
         self._postgres: AsyncConnection | None = None
 
     async def prepare(self, works: Collection[Work]) -> None:
-        """Create the keys, buckets and table that `works` need."""
-        if not {*READS.values(), *READ_SHARES}.isdisjoint(works):
-            self._stored_pairs = self._data.next_pairs(READ_KEYS)
-            await self.cluster.put_all(self._stored_pairs)
-        if Work.BLOB_COPIES in works:
-            await self._client.blob.create("copies")
-        if Work.BLOB_CODED in works:
-            data, parity = erasure_code(len(self.cluster.local.nodes))
-            await self._client.blob.create("coded", coding=f"{data}+{parity}")
+        """Create the keys, queue, topic, buckets and table that `works` need."""
+        self._loads = {work: load for work, load in _plan_loads(len(self.cluster.local.nodes)).items() if work in works}
+        for load in {load.prefix: load for load in self._loads.values()}.values():
+            await WORKLOADS[load.service](self._client, load).prepare()
         if Work.INSERT in works:
             await self._execute_sql("create table if not exists bench (value bytea)")
             message = "Postgres did not start on every node; run without it, as in --service keys,queues"
@@ -103,49 +118,23 @@ class Testbed:
         """Return the operation that sends one request of `case`."""
         if case.batch > 1:
             return self._data.batch_operation(self.cluster.put_all, case.batch)
-        if case.work in READ_SHARES:
-            return self._mix_operation(case)
-        client = self._client
-        value = os.urandom(case.value_bytes)
-        blob = os.urandom(BLOB_BYTES)
-        requests: dict[Work, Callable[[], Awaitable[object]]] = {
-            Work.PUT: lambda: client.kv.put(self._data.next_key(), value),
-            Work.LOCK: acquire_release_operation(client.lock),
-            Work.SEND: partial(client.queue.send, "bench", value),
-            Work.PRODUCE: partial(client.stream.produce, "bench", value),
-            Work.BLOB_COPIES: partial(client.blob.put, "copies", "object", blob),
-            Work.BLOB_CODED: partial(client.blob.put, "coded", "object", blob),
-            Work.INSERT: partial(self._execute_sql, "insert into bench values (%s)", value),
-            **{work: partial(self._get, cast("Consistency", level)) for level, work in READS.items()},
-        }
-        request = requests[case.work]
+        if case.work in (Work.PUT, Work.INSERT):
+            return partial(self._insert, case.work, os.urandom(case.value_bytes))
+        load = self._loads[case.work]
+        if case.is_zipfian:
+            load = replace(load, distribution=Distribution.ZIPF)
+        if load.service != "blob":
+            load = replace(load, value_bytes=case.value_bytes)
+        workload = WORKLOADS[load.service](self._client, load)
+        return partial(_read_stored_key, workload) if case.work in READS.values() else workload.operation
 
-        async def operation() -> int:
-            await request()
-            return 1
-
-        return operation
-
-    def _mix_operation(self, case: Case) -> Operation:
-        """Return the operation of a YCSB mix. A put writes the key's value again, so that `_get` can still check it."""
-        exponent = ZIPF_EXPONENT if case.is_zipfian else 0
-        weights = list(accumulate(1 / rank**exponent for rank in range(1, READ_KEYS + 1)))
-
-        async def operation() -> int:
-            ((key, value),) = self._random.choices(self._stored_pairs, cum_weights=weights)
-            if self._random.random() < READ_SHARES[case.work]:
-                await self._client.kv.get(key)
-            else:
-                await self._client.kv.put(key, value)
-            return 1
-
-        return operation
-
-    async def _get(self, consistency: Consistency) -> None:
-        """Read a random stored key, and check its value."""
-        key, value = self._random.choice(self._stored_pairs)
-        entry = await self._client.kv.get(key, consistency=consistency)
-        assert entry is not None and entry.value == value, "a loaded key is missing or has the wrong value"
+    async def _insert(self, work: Work, value: bytes) -> int:
+        """Write a new key, or a new row of Postgres."""
+        if work is Work.PUT:
+            await self._client.kv.put(self._data.next_key(), value)
+        else:
+            await self._execute_sql("insert into bench values (%s)", value)
+        return 1
 
     async def _execute_sql(self, statement: str, *parameters: bytes) -> None:
         """Run a statement in a transaction of its own, and reconnect if needed. Raises Unavailable."""

@@ -6,7 +6,9 @@ from collections.abc import Sequence
 from math import prod
 from textwrap import fill
 
-from tenfold.bench.harness.report import Column, Document, render_rows
+from tenfold.bench.harness.points import Rows
+from tenfold.bench.harness.report import Document, Report
+from tenfold.bench.harness.text import Block, Column, render_rows
 from tenfold.bench.studies.scale.measurement import CALLERS_PER_NODE, REPLICAS, Measurement
 from tenfold.cluster.limits import DEFAULT
 
@@ -50,15 +52,17 @@ def to_document(real: Sequence[Measurement], simulated: Sequence[Measurement]) -
     }
 
 
-def render_text(real: Sequence[Measurement], simulated: Sequence[Measurement]) -> str:
+def build_report(real: Sequence[Measurement], simulated: Sequence[Measurement]) -> Report:
     document = to_document(real, simulated)
-    parts = []
+    parts: list[Block] = []
     if real:
         parts += [f"Real nodes\n{render_rows((*SIZE, *CPU), document['real'])}"]
         parts += [render_rows((*SIZE, *MESSAGES, *PLACEMENT), document["real"])]
     if simulated:
         parts += [f"Simulated nodes\n{render_rows((*SIZE, *MESSAGES, *PLACEMENT), document['simulated'])}"]
-    return "\n\n".join([*parts, fill(METHOD, TEXT_WIDTH), fill(f"First limit: {document['first_limit']}", TEXT_WIDTH)])
+    parts += [fill(METHOD, TEXT_WIDTH), fill(f"First limit: {document['first_limit']}", TEXT_WIDTH)]
+    by_size = Rows(settings=("nodes", "shards"))
+    return Report("scale", document, parts, points={"real": by_size, "simulated": by_size})
 
 
 def _describe(size: Measurement) -> Document:

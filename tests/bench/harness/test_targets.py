@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, MagicMock
 import pytest
 
 from tenfold.bench.harness.load import Phase, ProcessUsage
+from tenfold.bench.harness.peers import zookeeper
 from tenfold.bench.harness.peers.etcd import build_message_classes
 from tenfold.bench.harness.targets import Target, describe_missed, ratio_at_least
 from tenfold.bench.internal import lock, move
@@ -105,7 +106,7 @@ def test_a_replica_counts_as_moved_if_its_node_did_not_have_the_shard():
     ],
 )
 def test_servers_are_warm_when_they_become_no_cheaper(costs, pairs, warm):
-    assert lock.is_warm([Phase(operations=pairs, nodes_cpu_s=cost * pairs / 1e6) for cost in costs]) is warm
+    assert zookeeper.is_warm([Phase(operations=pairs, nodes_cpu_s=cost * pairs / 1e6) for cost in costs]) is warm
 
 
 @pytest.mark.parametrize(("pairs", "windows", "warns"), [(9000, 4, False), (1, 24, True)])
@@ -117,8 +118,8 @@ async def test_the_warm_up_is_limited_and_warns_if_the_servers_stay_cold(pairs, 
         phases.append(Phase(operations=pairs, nodes_cpu_s=1.0))
         return phases[-1]
 
-    monkeypatch.setattr(lock, "note", notes.append)
-    await lock.warm_up_zookeeper(run_window)
+    monkeypatch.setattr(zookeeper, "note", notes.append)
+    await zookeeper.warm_up_zookeeper(run_window)
     assert len(phases) == windows
     assert any("not warm yet" in text for text in notes) is warns
     assert any("if --seconds is below 10," in text for text in notes) is warns, "more does not lengthen the warm-up"

@@ -6,7 +6,7 @@ import asyncio
 import random
 from contextlib import closing
 
-from tenfold.bench.internal.space.datasets import RedisKeys
+from tenfold.bench.harness.drivers.datasets import RedisKeys
 from tenfold.bench.internal.space.shapes.trial import Trial
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.cluster.limits import KIB

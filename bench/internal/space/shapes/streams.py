@@ -9,7 +9,7 @@ from contextlib import closing
 from datetime import timedelta
 from typing import Any, NamedTuple
 
-from tenfold.bench.internal.space.datasets import DEADLINE_S
+from tenfold.bench.harness.drivers.datasets import DEADLINE_S
 from tenfold.bench.internal.space.shapes.trial import Trial
 from tenfold.cluster.formats.record_batches import ZSTD, pack
 from tenfold.cluster.limits import KIB, MIB

@@ -7,8 +7,7 @@ from functools import partial
 
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.load import Figures, Measurement, default_warmup_s, log_figures
-from tenfold.bench.harness.peers.zookeeper import ZooKeeperClient, describe_missing
-from tenfold.bench.internal.lock import start_zookeeper
+from tenfold.bench.harness.peers.zookeeper import ZooKeeperClient, describe_missing, start_zookeeper
 from tenfold.bench.studies.compare.guards import Comparison, higher_is_better
 
 CALLERS = 48

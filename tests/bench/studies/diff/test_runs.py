@@ -11,7 +11,7 @@ import pytest
 from tenfold import compose
 from tenfold.bench.harness.folders import read_run
 from tenfold.bench.harness.ratios import Figure
-from tenfold.bench.harness.report import publish
+from tenfold.bench.harness.report import Report
 from tenfold.bench.harness.targets import ratio_at_least
 from tenfold.bench.studies.diff.differences import compare_runs
 from tenfold.client.cli.output import Exit, Output, run_app
@@ -39,7 +39,7 @@ def keep(tmp_path):
     """Publish a report with these fields, and return the folder of its run."""
 
     def keep(name, **fields):
-        publish(Output(json_wanted=False), tmp_path, name, fields, "", "")
+        Report(name, fields, []).publish(Output(json_wanted=False), tmp_path)
         return Path(json.loads((tmp_path / f"{name}.json").read_text())["folder"])
 
     return keep
@@ -132,7 +132,7 @@ def test_another_host_is_a_warning_and_names_stay_text(keep, diff, tmp_path):
         (None, "cannot be read"),
         ("name,value", "is not the JSON report"),
         ("[]", "is not the JSON report"),
-        ('{"benchmark": "replication", "machine": {}, "points": [{}]}', "lacks the field 'work'"),
+        ('{"benchmark": "replication", "machine": {}, "points": [{}]}', "lacks the field 'p50_ms'"),
         ('{"benchmark": "lock", "machine": {}}', "is a run of `bench lock`"),
     ],
 )

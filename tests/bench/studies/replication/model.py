@@ -8,7 +8,7 @@ import pytest
 from tenfold import compose
 from tenfold.bench.harness.load import Phase
 from tenfold.bench.harness.ratios import PAIRS_MIN
-from tenfold.bench.studies import replication
+from tenfold.bench.studies.replication import command as replication
 from tenfold.bench.studies.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Work
 from tenfold.bench.studies.replication.counts import Counts
 from tenfold.bench.studies.replication.follower_faults import FollowerFault, summarize_trials

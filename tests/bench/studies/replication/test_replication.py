@@ -16,7 +16,7 @@ from tenfold import compose
 from tenfold.bench.harness.load import Phase
 from tenfold.bench.harness.ratios import PAIRS_MIN, Figure, paired_ratio
 from tenfold.bench.internal import manual
-from tenfold.bench.studies import replication
+from tenfold.bench.studies.replication import command as replication
 from tenfold.bench.studies.replication import runner
 from tenfold.bench.studies.replication import testbed as beds
 from tenfold.bench.studies.replication.cases import SLOW_FOLLOWER_MS, Case, Followers, Setup, Work
@@ -113,7 +113,7 @@ async def test_a_mix_has_its_share_of_reads_and_zipfian_keys_are_skewed():
     await testbed.prepare([Work.MIX_B])
     requests = []
 
-    async def record(key, value=None):
+    async def record(key, value=None, consistency=None):
         requests.append((key, value is None))
 
     cluster.client.kv = SimpleNamespace(get=record, put=record)

@@ -12,9 +12,10 @@ import base64
 import hashlib
 import random
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping
 from urllib.parse import urlsplit
 
+from tenfold.bench.harness.cluster import write_batch
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
@@ -122,15 +123,10 @@ class Keys(Dataset):
         await self.client.kv.get(self.key(number))
 
     async def _write(self, numbers: range) -> None:
-        await self._run_batch([Put(self.key(number), self.content(number)) for number in numbers])
+        await write_batch(self.client, [Put(self.key(number), self.content(number)) for number in numbers])
 
     async def _delete(self, numbers: range) -> None:
-        await self._run_batch([Delete(self.key(number)) for number in numbers])
-
-    async def _run_batch(self, entries: Sequence[Put | Delete]) -> None:
-        for result in await self.client.kv.batch(entries):
-            if result.error is not None:
-                raise result.error
+        await write_batch(self.client, [Delete(self.key(number)) for number in numbers])
 
     async def _read_all(self) -> Mapping[str, bytes | None]:
         stored = {item.key.decode(): item.value async for item in self.client.kv.scan()}

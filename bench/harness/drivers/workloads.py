@@ -10,25 +10,29 @@ import asyncio
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Mapping
+from copy import copy
 from itertools import count
 from random import Random
 from types import MappingProxyType
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, Self
 
 import msgspec
 
-from tenfold.bench.harness.cluster import FILL_BATCH, FILL_CALLERS, VALUE_BYTES
-from tenfold.bench.studies.load.distributions import Distribution, create_chooser
+from tenfold.bench.harness.cluster import FILL_BATCH, FILL_CALLERS, VALUE_BYTES, write_batch
+from tenfold.bench.harness.drivers.distributions import Distribution, create_chooser
+from tenfold.client.cache.settings import MAIN_DATABASE
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
 from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Delete, Put
+from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
 
 SCAN_KEYS_MAX = 100
 """YCSB's workload E scans from 1 to this many keys."""
 PARTITIONS = 12
 FILL_DEADLINE_S = 60.0
+CACHE_FILL_CALLERS = 32
 
 
 class Mix(NamedTuple):
@@ -69,6 +73,13 @@ class Load(msgspec.Struct, frozen=True, tag=True):
     value_bytes: int
     distribution: Distribution
     consistency: Consistency = "linearizable"
+    coding: str = ""
+    """The erasure code of blobs, such as "2+1". Without one, they are stored as full copies."""
+
+    @property
+    def logged_share(self) -> float:
+        """The share of the requests that write to the log. Receiving from a queue does too."""
+        return 1.0 if self.service == "queue" else 1 - self.read_share
 
     def describe(self) -> str:
         """Return the settings in words, such as "95% get and 5% put on 1,000 keys (zipf), with values of 4 KiB"."""
@@ -117,6 +128,24 @@ class Workload(ABC):
         await (self.read() if self._random.random() < self._load.read_share else self.write())
         return 1
 
+    def with_client(self, client: Client) -> Self:
+        """Return this workload for another client. Both share their names and their random choices."""
+        other = copy(self)
+        other._client = client
+        return other
+
+    async def warm_up(self) -> int:
+        """Send each kind of request that the load has, however rare it is. Only a write opens a session."""
+        if self._load.read_share < 1:
+            await self.write()
+        if self._load.read_share > 0:
+            await self.read()
+        return 1
+
+    async def require_harmless(self) -> None:
+        """Raise InvalidArgument if the load could cost a running cluster other data, despite the prefix."""
+        return
+
     @abstractmethod
     async def prepare(self) -> None:
         """Create what the requests need."""
@@ -151,9 +180,7 @@ class Keys(Workload):
         await map_concurrently(fill, range(0, len(self.names), size), FILL_CALLERS)
 
     async def _write_all(self, entries: list[Put] | list[Delete]) -> None:
-        for result in await self._client.kv.batch(entries, deadline_s=FILL_DEADLINE_S):
-            if result.error is not None:
-                raise result.error
+        await write_batch(self._client, entries, FILL_DEADLINE_S)
 
     def read(self) -> Awaitable[object]:
         if self._load.read == "scan":
@@ -287,7 +314,7 @@ class Blobs(Workload):
     stores_every_key = True
 
     async def prepare(self) -> None:
-        await self._client.blob.create(self._load.prefix)
+        await self._client.blob.create(self._load.prefix, coding=self._load.coding)
         await map_concurrently(self._put, self.names, FILL_CALLERS)
 
     def _put(self, name: str) -> Awaitable[object]:
@@ -310,6 +337,46 @@ class Blobs(Workload):
         return True
 
 
+class CachedKeys(Workload):
+    """Strings in the cache's main database, which is durable and therefore replicated."""
+
+    default_mix = Mix(0.5, Distribution.UNIFORM)
+    default_keys = 1000
+    keys_max = 100_000
+    stores_every_key = True
+
+    async def require_harmless(self) -> None:
+        settings = (await self._client.cache.settings())[MAIN_DATABASE]
+        if settings.write != "durable":
+            problem = f"the cache's database {MAIN_DATABASE} is not durable, so the load could evict other keys"
+            raise invalid("--workload", f"{problem}; leave out --dir to measure a temporary cluster")
+
+    async def prepare(self) -> None:
+        await map_concurrently(self._put, self.names, CACHE_FILL_CALLERS)
+
+    def _put(self, name: str) -> Awaitable[object]:
+        return self._client.cache.put(name, self.draw_value())
+
+    def read(self) -> Awaitable[object]:
+        return self._client.cache.get(self._choose_name())
+
+    def write(self) -> Awaitable[object]:
+        return self._put(self._choose_name())
+
+    async def remove(self) -> bool:
+        batches = (self.names[start : start + FILL_BATCH] for start in range(0, len(self.names), FILL_BATCH))
+        counts = [await self._client.cache.run("DEL", *names, deadline_s=FILL_DEADLINE_S) for names in batches]
+        return any(counts)
+
+
 WORKLOADS: Mapping[str, type[Workload]] = MappingProxyType(
-    {"kv": Keys, "lock": Locks, "queue": Queues, "stream": Streams, "blob": Blobs}
+    {"kv": Keys, "lock": Locks, "queue": Queues, "stream": Streams, "blob": Blobs, "cache": CachedKeys}
 )
+
+
+def default_load(service: str) -> Load:
+    """Return the default settings of a service's workload, with a new prefix."""
+    workload = WORKLOADS[service]
+    mix = workload.default_mix
+    keys, value_bytes = workload.default_keys, workload.default_value_bytes
+    return Load(service, draw_prefix(), mix.read, mix.write, mix.read_share, keys, value_bytes, mix.distribution)

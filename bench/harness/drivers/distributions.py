@@ -8,8 +8,8 @@ from enum import StrEnum
 from itertools import accumulate
 from random import Random
 
-from tenfold.bench.studies.replication.cases import ZIPF_EXPONENT
-
+ZIPF_EXPONENT = 0.99
+"""YCSB's default: the key of rank k is chosen in proportion to 1 / k ** 0.99."""
 HOT_KEYS_SHARE = 0.2
 HOT_REQUESTS_SHARE = 0.8
 

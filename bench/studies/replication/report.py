@@ -1,0 +1,106 @@
+"""Assemble the report of the replication benchmark from its results."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import partial
+from pathlib import Path
+
+from tenfold.bench.harness.points import PointIndex, Rows
+from tenfold.bench.harness.report import Document, Report
+from tenfold.bench.harness.text import Column, render_rows
+from tenfold.bench.studies.replication.page import (
+    QUICK_CAUTION,
+    build_sections,
+    build_text,
+    render_summary,
+    write_page,
+)
+from tenfold.bench.studies.replication.plots import plot_by_callers, plot_latency_by_throughput
+from tenfold.bench.studies.replication.results import Results
+
+PAGE = "replication.html"
+PLOTS = {"replication.svg": plot_by_callers, "replication-costs.svg": plot_latency_by_throughput}
+COMBINATIONS_NOTE = "Each result varies one setting. To apply several settings together, use `tenfold bench load`."
+GRID_COLUMNS = (
+    Column("replicas", "factor"),
+    Column("operation", "work"),
+    Column("callers", "callers"),
+    Column("operations/s", "operations_per_s", "d"),
+    Column("p50 ms", "p50_ms", ".2f"),
+    Column("p99 ms", "p99_ms", ".2f"),
+    Column("node CPU us/op", "nodes_cpu_us_per_operation", ".1f"),
+    Column("client CPU us/op", "client_cpu_us_per_operation", ".1f"),
+    Column("failed", "failed"),
+)
+GRID_NOTE = (
+    "The table above adds up the rounds of each case, and those below show the median round. Ratios with a "
+    "confidence interval have longer rounds of their own. One case can therefore have several figures."
+)
+POINTS: PointIndex = {
+    "points": Rows(
+        names=("$work",),
+        settings=(
+            *("factor", "callers", "rate_per_s", "value_bytes", "zipfian"),
+            *("transport", "rtt_ms", "far_rtt_ms", "fsync_ms", "followers"),
+        ),
+        metrics=("p50_ms", "p99_ms", "operations_per_s"),
+    ),
+    "follower_faults": Rows(names=("$fault",)),
+    "recovery": Rows(settings=("data_mib",)),
+    "counts": Rows(settings=("factor", "callers")),
+    "modes": Rows(names=("$mode",)),
+}
+
+
+def build_report(results: Results, detailed_topics: Collection[str], out: Path) -> Report:
+    """Return the report for the directory `out`. Its summary includes the tables of `detailed_topics`."""
+    sections = build_sections(results)
+    cells: list[Document] = [results.to_row(case) for case in results.plan.grid()]
+    text = build_text(results, sections)
+    if cells:
+        grid = render_rows(GRID_COLUMNS, [{**cell, "failed": sum(cell["failures"].values())} for cell in cells])
+        text = [grid, GRID_NOTE, *text]
+    caution = f"{QUICK_CAUTION}\n" if results.plan.is_quick else ""
+    answers = render_summary(results, sections, detailed_topics)
+    summary = f"{answers}\n\n{COMBINATIONS_NOTE}\n{caution}Open {out / PAGE} for the charts."
+    document = {
+        "seconds_per_cell": round(results.plan.rounds * results.plan.seconds, 3),
+        "only": results.plan.only,
+        "cells": cells,
+        "rounds": results.plan.rounds,
+        "disk_fsync_ms": round(results.disk_fsync_ms, 3),
+        "points": [results.to_row(case) for case in results.rounds],
+        "checks": [check.to_document() for check in results.checks()],
+        "factors": _list_ratios(results, "replicas"),
+        "followers": _list_ratios(results, "followers"),
+        "transport": _list_ratios(results, "transport"),
+        "counts": [
+            {"factor": case.setup.replicas, "callers": case.callers, **counts._asdict()}
+            for case, counts in results.counts.items()
+        ],
+        "modes": [result.to_document() for result in results.modes],
+        "freshness": [curve.to_document() for curve in results.freshness],
+        "follower_faults": [result._asdict() for result in results.follower_faults],
+        "recovery": [size.to_document() for size in results.recovery],
+        "sections": [section.to_document() for section in sections],
+    }
+    failure = "; ".join(f"“{result.mode}” broke its guarantee" for result in results.modes if result.is_violation)
+    plots = {name: partial(draw, rows=cells) for name, draw in PLOTS.items()} if cells else {}
+    page = partial(write_page, results=results, sections=sections)
+    return Report("replication", document, text, summary, POINTS, page=page, plots=plots, failure=failure)
+
+
+def _list_ratios(results: Results, topic: str) -> list[Document]:
+    """Return the JSON of a topic's ratios, each with its confidence interval."""
+    return [
+        {
+            "metric": series.metric.name.lower(),
+            "factor": setup.replicas,
+            "baseline_factor": baseline.replicas,
+            **ratio._asdict(),
+        }
+        for series in results.plan.paired_series()
+        if series.topic == topic
+        for (baseline, setup), ratio in results.ratios(topic, series.metric).items()
+    ]
