@@ -19,6 +19,12 @@ class Stack:
             return (*items, operation.value), None
         if operation.name == "take":
             return tuple(item for item in items if item != operation.value), operation.value if items else None
+        if operation.name == "find":
+            return items, operation.value if operation.value in items else None
+        if operation.name == "ping":
+            return items, None
+        if operation.name == "reserve":
+            return (items, "taken") if items else ((operation.value,), None)
         return items[:-1], items[-1] if items else None
 """
 
@@ -151,6 +157,12 @@ def test_the_ok_of_add_has_the_total_unless_all_repeat_their_amount(check, calls
         ([("push", 1, 1), ("push", 2, 2), ("pop", None, 2)], 0),
         ([("push", 1, 1), ("push", 2, 2), ("pop", None, 1)], 1),
         ([("push", 1, None), ("take", 1, 1), ("take", 1, 1)], 1),
+        ([("push", 1, 1), ("pop", None, 1), ("take", 1, 1)], 1),
+        ([("take", 1, 1), ("push", 2, 2)], 1),
+        ([("push", 1, 1), ("take", 1, 1)], 0),
+        ([("find", 1, 1)], 2),
+        ([("ping", 1, 1), ("push", 1, 1), ("pop", None, 1)], 0),
+        ([("reserve", 1, 1), ("pop", None, 1)], 0),
     ],
 )
 def test_a_model_in_a_file_accepts_an_echo_only_where_it_has_no_result(check, calls, code):
@@ -182,7 +194,7 @@ def test_a_wrong_option_is_refused(check, options, message):
 def test_an_exception_in_a_model_names_the_users_line(check):
     Path("stack.py").write_text(STACK.replace(" if items else None", ""))
     code, _, error = check(events(("push", 1, 1), ("pop", None, 1), ("pop", None, None)), "--model", "stack.py")
-    assert code == 2 and "IndexError at stack.py, line 10" in error
+    assert code == 2 and "IndexError at stack.py, line 16" in error
 
 
 @pytest.mark.parametrize(("options", "code"), [(["--model", "register"], 1), ([], 2)])

@@ -16,8 +16,12 @@ from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.history import HistoryError
 from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
 from tenfold.chaos.selftest.models.check import ENCODERS, Limits, ModelCheck, check_model
+from tenfold.chaos.selftest.models.echoes import probe
 from tenfold.chaos.selftest.models.history_file import HistoryFile
 from tenfold.chaos.selftest.models.operation import InvalidOperation, Model, Operation, comparable, show
+
+PROBING_SHARE = 0.1
+"""The part of the time limit for which a model is probed."""
 
 
 def check_file(model: Model, history: HistoryFile, limits: Limits) -> tuple[ModelCheck, list[str]]:
@@ -73,9 +77,19 @@ def _check_with_echoes(model: Model, operations: Sequence[Operation], echoing: s
     while echoing and type(model) not in ENCODERS:
         tolerant = _AcceptingEchoes(model, echoing)
         check = check_model(tolerant, operations, limits, needs_result=False)
-        if not tolerant.names_with_results:
+        with_results = tolerant.names_with_results
+        if not with_results and check.verdict is Verdict.OK:
+            behaviours = probe(model, operations, sorted(echoing), PROBING_SHARE * limits.seconds)
+            with_results = {name for name, behaviour in behaviours.items() if behaviour.has_result}
+            check.undecided += [
+                f"every ok of {show(name)} repeats its argument, but in the model it neither changes nor returns "
+                "anything; as a result that is wrong, and if it is none, record null"
+                for name, behaviour in behaviours.items()
+                if behaviour.is_ambiguous
+            ]
+        if not with_results:
             return check
-        echoing = echoing - tolerant.names_with_results
+        echoing = echoing - with_results
     return check_model(model, operations, limits, needs_result=False)
 
 

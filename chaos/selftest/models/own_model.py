@@ -94,7 +94,7 @@ class OwnModel:
         A violation therefore counts only if `fields_read` is among those fields after the search.
         """
         operations = [operation for operation in history if operation.outcome != "failed"]
-        shown = [op if op.outcome == "ok" else _Watched.of(op, self.fields_read) for op in operations]
+        shown = [op if op.outcome == "ok" else Watched.of(op, self.fields_read) for op in operations]
         effects = [op.outcome == "ok" or _freeze([getattr(op, name) for name in distinguishing]) for op in operations]
         intervals, _ = build_intervals(operations, effects, is_read=lambda index: False)
 
@@ -123,13 +123,13 @@ def is_right(result: Any, right_result: Any) -> bool:
     return comparable(result) == comparable(right_result)
 
 
-class _Watched(Operation):
+class Watched(Operation):
     """A copy of an operation that notes which of its fields are read."""
 
     _fields_read: set[str]
 
     @classmethod
-    def of(cls, operation: Operation, fields_read: set[str]) -> _Watched:
+    def of(cls, operation: Operation, fields_read: set[str]) -> Watched:
         watched = cls(**{name: getattr(operation, name) for name in FIELDS})
         watched._fields_read = fields_read
         return watched
