@@ -119,6 +119,7 @@ class CheckResult:
     undecided: Sequence[str] = ()
     """The questions that the history cannot answer."""
     low_confidence_reasons: Sequence[str] = ()
+    low_confidence_label: str = "low confidence"
     sections: Sections = lambda directory, progress: ()
     """Returns the checker's own sections of the report. By default there are none."""
     page_sections: Callable[[Page], Iterable[Html]] = lambda page: ()

@@ -32,6 +32,8 @@ QUICK_STEPS_PER_OPERATION = 150
 UNLIMITED_STEPS = sys.maxsize
 MEMORY_POLL_S = 0.02
 MIB = 1 << 20
+NO_SUCCESS = "no recorded operation succeeded, so the model had nothing to check"
+NO_RESULT = "no operation has a result that the model checks; record reads, or set operation.result"
 
 
 class Limits(NamedTuple):
@@ -92,9 +94,9 @@ def check_model(
             )
     check.violations.sort(key=lambda violation: violation.operations[-1].completed or 0)
     if not any(operation.outcome == "ok" for operation in operations):
-        check.undecided.append("no recorded operation succeeded, so the model had nothing to check")
+        check.undecided.append(NO_SUCCESS)
     elif needs_result and not check.observations and not check.undecided:
-        check.undecided.append("no operation has a result that the model checks; record reads, or set operation.result")
+        check.undecided.append(NO_RESULT)
     return check
 
 

@@ -137,7 +137,9 @@ def verdict_heading(
     """Return the heading that states a verdict. `subject` says what ran."""
     result = check.result
     notes = [check.explanation] if check.explanation else []
-    notes += [f"Low confidence: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]]
+    notes += [
+        f"{check.low_confidence_label.capitalize()}: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]
+    ]
     notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]
     if result.verdict is Verdict.OK:
         sentence = f"{check.promise[:1].upper()}{check.promise[1:]}."  # `capitalize` would lower-case the rest

@@ -79,7 +79,11 @@ def story_lines(check: CheckResult) -> list[str]:
 
 def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
     """Yield at most `limit` findings of each category, and a count of the rest."""
-    by_prefix = {"low confidence: ": check.low_confidence_reasons, "": check.violations, "undecided: ": check.undecided}
+    by_prefix = {
+        f"{check.low_confidence_label}: ": check.low_confidence_reasons,
+        "": check.violations,
+        "undecided: ": check.undecided,
+    }
     for prefix, findings in by_prefix.items():
         yield from (f"{prefix}{finding}" for finding in findings[:limit])
         if len(findings) > limit:

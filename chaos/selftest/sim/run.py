@@ -59,6 +59,7 @@ from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_wo
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
+from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
@@ -169,6 +170,7 @@ class SeedResult(msgspec.Struct):
     """The line of a workload file at which the first failure occurred, if it has one."""
     history: bytes = b""
     """The history of a workload file."""
+    evidence: Evidence | None = None
     is_of_sequences: bool = False
     script: Script | None = None
     """The sequence that differed from its twin."""
@@ -283,6 +285,7 @@ class Run:
             failure_kind=deciding_kind(failures),
             failure_line=failures[0].line if failures else "",
             history=self.workload.file.getvalue() if is_workload_file(self.options.workload) else b"",
+            evidence=self.workload.parts[0].evidence,
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )

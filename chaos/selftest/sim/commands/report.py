@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.client.cli.output import Exit, note
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.renamed import standard_fault_name
@@ -61,6 +62,8 @@ class RunReport:
     def __init__(self, case_file: str = "", *, quiet: bool = False, requested_faults: Sequence[str] = ()) -> None:
         self._requested_faults = requested_faults
         self.results: list[SeedResult] = []
+        self.evidence: Evidence | None = None
+        """The sum over the seeds of a workload file."""
         self.has_stopped = False
         """Whether the command has ended at a failing seed, so that later faults had no chance to run."""
         self._case_file = case_file
@@ -71,6 +74,9 @@ class RunReport:
     def add(self, case: Case, result: SeedResult, *, is_explained_later: bool = False) -> None:
         """Record one result and print it to stderr, with a remark if the case expected another outcome."""
         self.results.append(msgspec.structs.replace(result, tail=[], history=b""))  # Both are large.
+        if result.evidence is not None:
+            self.evidence = self.evidence or Evidence()
+            self.evidence.add(result.evidence)
         self._print_progress(result)
         if result.verdict != Verdict.OK and not is_explained_later:
             self._print_failure(case, result)
@@ -112,7 +118,15 @@ class RunReport:
             fields["trace_hash"] = self.results[0].trace_hash
         if not_run := self.faults_not_run():
             fields["faults_not_run"] = not_run
+        if self.evidence is not None:
+            fields["warnings"] = self.warnings()
         return fields
+
+    def warnings(self) -> list[str]:
+        """Return what the seeds of a workload file have left untested. After a failure, that means nothing."""
+        if self.evidence is None:
+            return []
+        return self.evidence.ignored_names if self.has_stopped else list(self.evidence.warnings())
 
     def faults_not_run(self) -> list[str]:
         """Return the requested faults that no seed injected.
@@ -145,7 +159,10 @@ class RunReport:
         return "\n".join([*self._table(), "", self.summary()])
 
     def _table(self) -> list[str]:
-        return [f"  {line}" for line in guarantee_lines(self._guarantees())]
+        """Return the guarantees, with the warnings below them."""
+        table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
+        warnings = [f"warning: {warning}" for warning in self.warnings()]
+        return [*table, "", *warnings] if warnings else table
 
     def _guarantees(self) -> list[Assessment]:
         """Return each guarantee with the evidence of the first seed that decides its result."""

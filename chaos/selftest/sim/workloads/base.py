@@ -13,6 +13,7 @@ from collections.abc import Callable, Sequence
 from functools import cache, partial
 from pathlib import Path
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.bugs.patch import Patch
@@ -31,6 +32,9 @@ from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.registry import load_modules
 from tenfold.node.engines.database import leader
 from tenfold.node.engines.two_phase_commit import participant
+
+if TYPE_CHECKING:
+    from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 
 DATABASE_RANGES: LimitRanges = MappingProxyType({"entry_bytes_max": (65_536, 5_242_880)})
 """The ranges of limits for workloads whose service keeps its data in a shard's SQLite database.
@@ -85,6 +89,8 @@ class SimulatedWorkload:
     """Patches that shrink production periods and sizes, so that a short run reaches them."""
     sidecar_factories: Sequence[Callable[[SimCluster, Host], NodeSidecar]] = ()
     """The services that the workload needs in each node's process."""
+    evidence: Evidence | None = None
+    """What a workload file has shown, as of the last check."""
 
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float

@@ -29,7 +29,8 @@ from tenfold.chaos.selftest.sim.workloads.user_services import FileServices
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.chaos.selftest.workloads.user.aiming import GIVE_UP_S, OUTLASTING_S_MAX, Aim, Point, client_name
-from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, failures, line_of, to_operations
+from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, FileCheck, failures, to_operations
+from tenfold.chaos.selftest.workloads.user.evidence import line_of
 from tenfold.chaos.selftest.workloads.user.file import load_workload_file
 from tenfold.chaos.selftest.workloads.user.processes import create_spec
 from tenfold.chaos.selftest.workloads.user.program import Program
@@ -81,6 +82,12 @@ class FileWorkload(SimulatedWorkload):
         history = super().history()
         history.model = None if self._driver is None else self._driver.model
         return history
+
+    def _run_checker(self) -> CheckResult:
+        check = super()._run_checker()
+        assert isinstance(check, FileCheck)
+        self.evidence = check.evidence
+        return check
 
     def _violations_in(self, check: CheckResult) -> list[Failure]:
         history = self.history() if check.violations else None

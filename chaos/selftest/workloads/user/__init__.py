@@ -3,9 +3,10 @@
 file.py       loads the file, and finds the user's line in an exception
 history.py    the `history` argument of its functions
 program.py    one process that runs those functions, real or simulated
+rewriting.py  makes its assertions report; `assertion_watch.py` follows those that fail
 aiming.py     the moment at which a fault hits such a process
 processes.py  the real processes and their faults; `worker.py` is their main module
-checker.py    the verdict, from the history alone
+checker.py    the verdict, from the history alone; `evidence.py` has what an `ok` rests on
 
 The simulated processes are in `sim/workloads/user_file.py`.
 """

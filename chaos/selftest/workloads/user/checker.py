@@ -1,26 +1,35 @@
 """Decides the verdict of a workload file from its history. `program.py` describes the events.
 
 It is a violation if an assertion failed, or if the operations are not linearizable under the file's model. The verdict
-is unknown if the file raised an unexpected exception, if no step returned, or if nothing was checked.
+is unknown if the file raised an unexpected exception, or if its evidence has a gap (see `evidence.py`).
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
+
+from msgspec.structs import asdict
 
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.nemesis.faults.clients import FAULTS_BY_STEP_OF_CLIENT, ClientFault
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
-from tenfold.chaos.selftest.checkers.result import CheckResult, Witness, build_result
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, build_result
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.chaos.selftest.models.check import ModelCheck, check_model
 from tenfold.chaos.selftest.models.operation import Operation
 from tenfold.chaos.selftest.models.page import Fault, Lease, Run, assertion_story, history_sections, story
-from tenfold.chaos.selftest.workloads.user.program import BUILT_IN_MODELS, EVENT_TYPES, STOP_GRACE_S
+from tenfold.chaos.selftest.workloads.user.evidence import (
+    Evidence,
+    collect_evidence,
+    count_held_assertions,
+    events,
+    line_of,
+)
+from tenfold.chaos.selftest.workloads.user.program import BUILT_IN_MODELS, EVENT_TYPES
 
 LINEARIZABLE = Guarantee(
     "linearizable",
@@ -41,6 +50,15 @@ OUTCOMES = {event_type: outcome for outcome, event_type in EVENT_TYPES.items()}
 MODEL_MISSING = "the history does not contain the file's model; name the file with --model"
 
 
+class FileResult(Result):
+    warnings: list[str]
+
+
+@dataclass(frozen=True, kw_only=True)
+class FileCheck(CheckResult):
+    evidence: Evidence
+
+
 def check_history(history: History, path: Path) -> CheckResult:
     """Check a workload file's history, which may be unfinished."""
     return check_and_draw(history, path)[0]
@@ -56,14 +74,15 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
     contradictions = [Witness(found.text, guarantee=LINEARIZABLE.name) for found in model_check.violations]
     violations = [*contradictions, *failed_assertions]
     errors = [_describe(event) for event in failures(history, "error")]
-    assertions = sum(event.assertions for event in history.program)
+    assertions = count_held_assertions(history)
     has_ended_early = bool(errors or any(event.client for event in failures(history, "assertion")))
-    has_ended_early |= bool(failed_assertions) and not _events(history, "load")
+    has_ended_early |= bool(failed_assertions) and not events(history, "load")
+    evidence = collect_evidence(history, model_check)
     undecided = errors or list(model_check.undecided)
     if not errors and not violations:
-        undecided = [*_reasons_for_no_evidence(history, assertions + model_check.observations), *undecided]
+        undecided = [*dict.fromkeys([*evidence.gaps(), *undecided])]
     rows: list[Assessment] = []
-    if any(event.note for event in _events(history, "load")):
+    if any(event.note for event in events(history, "load")):
         compared = f"{format_count(model_check.observations, 'result')} on {format_count(model_check.keys, 'key')}"
         rows.append(
             LINEARIZABLE.assess(model_check.observations, f"the model agrees with {compared}", violations, undecided)
@@ -87,30 +106,29 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
     check.result.acknowledged = sum(operation.outcome == "ok" for operation in operations)
     check.result.keys_checked = model_check.keys
     run = Run(operations, model_check.violations, list(_find_faults(history)), list(_find_leases(history)))
-    doubts = list(_low_confidence_reasons(history, run))
-    check.result.weak = bool(doubts)
+    evidence.client_faults = sum(fault.client is not None for fault in run.faults)
+    evidence.leases, evidence.expired_leases = len(run.leases), sum(lease.expired for lease in run.leases)
+    warnings = [] if violations else evidence.ignored_names if errors else list(evidence.warnings())
+    check.result.weak = bool(warnings)
     check = replace(
         check,
         figures=list(_figures(history, run)),
-        low_confidence_reasons=doubts,
+        result=FileResult(**asdict(check.result), warnings=warnings),
+        low_confidence_reasons=warnings,
+        low_confidence_label="warning",
         ended_early=has_ended_early,
         witnesses=lambda: _with_story(violations, history, run),
         page_sections=lambda page: history_sections(page, run),
     )
-    return check, run
+    return FileCheck(**vars(check), evidence=evidence), run
 
 
 def failures(history: History, f: str) -> list[Event]:
     """Return the first event for each line at which an "assertion" has failed, or an "error" has occurred."""
     by_line: dict[str, Event] = {}
-    for event in _events(history, f):
+    for event in events(history, f):
         by_line.setdefault(line_of(event), event)
     return list(by_line.values())
-
-
-def line_of(failure: Event) -> str:
-    """Return the user's line with which the description of a failure begins."""
-    return (failure.note or "").partition(": ")[0]
 
 
 def to_operations(history: History) -> list[Operation]:
@@ -133,43 +151,20 @@ def to_operations(history: History) -> list[Operation]:
     ]
 
 
-def _events(history: History, f: str) -> list[Event]:
-    return [event for event in history.program if event.f == f]
-
-
 def _describe(failure: Event) -> str:
     return f"{failure.note} (client {failure.client})" if failure.client else failure.note or ""
 
 
 def _check_model(history: History, operations: list[Operation]) -> ModelCheck:
-    name = next((event.note for event in _events(history, "load")), None)
+    name = next((event.note for event in events(history, "load")), None)
     model = history.model or (BUILT_IN_MODELS[name]() if name in BUILT_IN_MODELS else None)
     if model is not None:
         return check_model(model, operations)
     return ModelCheck(undecided=[MODEL_MISSING] if name else [])
 
 
-def _reasons_for_no_evidence(history: History, checks: int) -> Iterator[str]:
-    steps = _events(history, "step")
-    if not any(step.type == "ok" for step in steps):
-        if _events(history, "cancelled"):
-            cause = f"; steps were still running {STOP_GRACE_S:g} s after the faults had ended"
-        else:
-            cause = "".join(f"; most ended at {note}" for note in _most_common_ending(steps))
-        yield f"no step succeeded{cause}"
-    elif not checks:
-        yield "nothing was checked: no model compared a result, and no assertion ran in `step` or `check`"
-
-
-def _most_common_ending(steps: list[Event]) -> list[str]:
-    """Return the first error at the line that has ended the most steps, if any has."""
-    errors = [step for step in steps if step.type == "info"]
-    lines = [line for line, _ in Counter(map(line_of, errors)).most_common(1)]
-    return [step.note or "" for step in errors if line_of(step) in lines][:1]
-
-
 def _figures(history: History, run: Run) -> Iterator[tuple[str, object]]:
-    steps = Counter(step.type for step in _events(history, "step"))
+    steps = Counter(step.type for step in events(history, "step"))
     outcomes = Counter(operation.outcome for operation in run.operations)
     of_clients = sum(fault.client is not None for fault in run.faults)
     yield "steps", f"{steps['ok']} returned, {steps['info']} raised"
@@ -178,18 +173,6 @@ def _figures(history: History, run: Run) -> Iterator[tuple[str, object]]:
     if run.leases:
         yield "locks", f"{len(run.leases)} held, {sum(lease.expired for lease in run.leases)} ran out"
     yield "seed", history.header.seed
-
-
-def _low_confidence_reasons(history: History, run: Run) -> Iterator[str]:
-    steps = _events(history, "step")
-    if not any(fault.client is not None for fault in run.faults):
-        yield "no fault hit a client"
-    elif run.leases and not any(lease.expired for lease in run.leases):
-        yield "no lease ran out"
-    if 2 * (errors := sum(step.type == "info" for step in steps)) > len(steps):
-        yield f"{errors} of {len(steps)} steps ended with an error, most at {_most_common_ending(steps)[0]}"
-    if cancelled := len(_events(history, "cancelled")):
-        yield f"{format_count(cancelled, 'step')} had to be cancelled at the end of the run"
 
 
 def _with_story(violations: list[Witness], history: History, run: Run) -> list[Witness]:
@@ -219,7 +202,7 @@ def _find_leases(history: History) -> Iterator[Lease]:
     """Yield each hold of a lock. It has expired if it was given up later than one TTL after its last renewal."""
     kills = [event for event in history.faults if (event.f, event.type) == (ClientFault.KILL.step_of_client, "invoke")]
     open_holds: dict[tuple[int, int], Event] = {}
-    for event in sorted([*_events(history, "hold"), *kills], key=lambda event: event.index):
+    for event in sorted([*events(history, "hold"), *kills], key=lambda event: event.index):
         if event.f != "hold":
             for key in [key for key in open_holds if key[0] == event.client]:
                 grant = open_holds.pop(key)

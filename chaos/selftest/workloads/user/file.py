@@ -1,13 +1,14 @@
 """Loads a workload file: a Python module with `step`, and optionally `setup`, `check`, `model` and `expected_errors`.
 
 Each load runs the file again, together with the modules beside it that it imports. Simulated clients therefore share as
-little as real processes do. Every `assert` statement is counted when it runs, so that a run can tell whether anything
+little as real processes do. Its assertions are rewritten (see `rewriting.py`), so that a run can tell whether anything
 was checked, and `python -O` does not remove them.
 """
 
 from __future__ import annotations
 
 import ast
+import difflib
 import inspect
 import linecache
 import sys
@@ -18,12 +19,14 @@ from types import FrameType, ModuleType
 
 from tenfold.chaos.selftest.models.check import require_model
 from tenfold.chaos.selftest.workloads.user.assertions import quote_statement
+from tenfold.chaos.selftest.workloads.user.rewriting import HOOKS, Hooks, Rewriter
 from tenfold.chaos.selftest.workloads.user.values import to_one_line
 from tenfold.cluster.errors import TenfoldError, invalid
 
 MODULE_NAME = "__workload__"
 """The file's `__name__`. Its stem could be that of a standard module, such as `queue`."""
-COUNT_ASSERTION = "__count_assertion__"
+OPTIONAL_NAMES = ("setup", "check", "model", "expected_errors")
+SIMILARITY_MIN = 0.75
 MESSAGE_CHARACTERS_MAX = 500
 
 Function = Callable[..., Awaitable[object]]
@@ -36,19 +39,22 @@ class WorkloadFile:
         self.path = path
         self._filename = str(path.resolve())
         self._shown_names = {self._filename: path.name}
-        self.assertions = 0
-        """How many of its `assert` statements have run."""
+        self.assertion_lines: set[int] = set()
+        """Those that can hold, and did not run when the file was loaded."""
+        self._names_read: set[str] = set()
         self.has_assertions = False
         self.raises_assertion_errors = False
-        """Whether it names AssertionError, or calls a function such as `assert_equal`. Those cannot be counted."""
+        """Whether it raises AssertionError, or calls a function such as `assert_equal`. Those cannot be counted."""
         self._names = vars(self._run_module())
+        self.assertion_lines -= self._names[HOOKS].held_lines
         step = self._find_function("step", "client, history")
         if step is None:
             raise self._mistake("define `async def step(client, history)`, which every client calls again and again")
         self.step = step
         self.setup = self._find_function("setup", "client")
         self.check = self._find_function("check", "client, history")
-        self.expected_errors: tuple[type[Exception], ...] = (TenfoldError, *self._find_expected_errors())
+        self.declared_errors = self._find_expected_errors()
+        self.expected_errors: tuple[type[Exception], ...] = (TenfoldError, *self.declared_errors)
         """The exceptions that end only one step."""
         try:
             self.model = None if self._names.get("model") is None else require_model(self._names["model"])
@@ -100,7 +106,7 @@ class WorkloadFile:
     def _run_module(self) -> ModuleType:
         code = compile(self._parse(), self._filename, "exec", dont_inherit=True, optimize=0)
         module = sys.modules[MODULE_NAME] = ModuleType(MODULE_NAME)  # Dataclasses look their module up.
-        vars(module).update({"__file__": self._filename, COUNT_ASSERTION: self._count_assertion})
+        vars(module).update({"__file__": self._filename, HOOKS: Hooks()})
         directory = Path(self._filename).parent
         if str(directory) not in sys.path:
             sys.path.append(str(directory))
@@ -122,14 +128,27 @@ class WorkloadFile:
         except ValueError as error:
             raise self._mistake(f"{error}; save the file as UTF-8") from None
         nodes = [*ast.walk(tree)]
-        names = [str(getattr(node, "id", "") or getattr(node, "attr", "")) for node in nodes]
-        self.has_assertions = any(isinstance(node, ast.Assert) for node in nodes)
+        used = [node.func if isinstance(node, ast.Call) else getattr(node, "exc", None) for node in nodes]
+        names = [str(getattr(node, "id", "") or getattr(node, "attr", "")) for node in used]
         self.raises_assertion_errors = any(name.lower().startswith("assert") for name in names)
-        counted: ast.Module = _CountAssertions().visit(tree)
-        return ast.fix_missing_locations(counted)
+        self._names_read = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
+        rewriter = Rewriter()
+        rewritten: ast.Module = rewriter.visit(tree)
+        self.has_assertions, self.assertion_lines = rewriter.has_assertions, rewriter.assertion_lines
+        return ast.fix_missing_locations(rewritten)
 
-    def _count_assertion(self) -> None:
-        self.assertions += 1
+    def set_hooks(self, hooks: Hooks) -> None:
+        self._names[HOOKS] = hooks
+
+    def describe_ignored_names(self) -> list[str]:
+        """Return a line for each definition that the file never uses, and whose name is close to one of ours."""
+        unused = [name for name in self._names if name not in {*self._names_read, "step", *OPTIONAL_NAMES}]
+        return [
+            f"{self.path.name} defines `{name}`, which is ignored; did you mean `{meant}`?"
+            for meant in OPTIONAL_NAMES
+            for name in unused
+            if difflib.get_close_matches(meant, [name.lower(), *name.lower().split("_")], cutoff=SIMILARITY_MIN)
+        ]
 
     def _find_function(self, name: str, parameters: str) -> Function | None:
         function: Function | None = self._names.get(name)
@@ -158,12 +177,6 @@ class WorkloadFile:
 def load_workload_file(path: Path) -> WorkloadFile:
     """Run a workload file and return this copy of it. Raises InvalidArgument."""
     return WorkloadFile(path)
-
-
-class _CountAssertions(ast.NodeTransformer):
-    def visit_Assert(self, node: ast.Assert) -> list[ast.stmt]:
-        count = ast.Expr(ast.Call(ast.Name(COUNT_ASSERTION, ast.Load()), [], []))
-        return [ast.copy_location(count, node), node]
 
 
 def _forget_modules_in(directory: Path) -> None:

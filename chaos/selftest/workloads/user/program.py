@@ -4,10 +4,16 @@ Besides the user's operations, it records these events of the process `PROGRAM`,
 
 | f | type | meaning |
 | load | ok | `setup` has ended. `note` names the model, and is `OWN_MODEL` unless it is a built-in one |
-| step, check | ok | the function returned. `assertions` counts the assertions that ran in it |
+| step, check | ok | the function returned. `assertions` counts the assertions that held in it |
 | step | info | an expected error ended it |
 | cancelled | info | a step was still running `STOP_GRACE_S` after the faults had ended |
 | assertion | fail | an assertion failed; `note` describes it |
+| assert | invoke | no assertion has run yet at the line `note` when `setup` ends |
+| assert | ok, fail, info | for the first time in its process, one has held, failed, or been caught |
+| raise | info | an undeclared error ended the operation `key`, in the step that began at `occurred_ns` |
+| raise | fail | the same for an error that no fault can cause |
+| cross-shard | fail | an undeclared CROSS_SHARD ended a step |
+| warning | info | the file has a definition that is ignored |
 | error | fail | the file made a mistake, or did what the simulator refuses; `note` describes it |
 | hold | invoke, ok | a lock was granted, or given up. `lock.until_ns` is one TTL after the lease's last renewal |
 """
@@ -29,12 +35,13 @@ from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
 from tenfold.chaos.selftest.models.operation import Operation, Outcome
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
 from tenfold.chaos.selftest.workloads.user.aiming import Point
+from tenfold.chaos.selftest.workloads.user.assertion_watch import AssertionWatch, is_users_assertion
 from tenfold.chaos.selftest.workloads.user.calls import CallLog
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile
 from tenfold.chaos.selftest.workloads.user.history import History
 from tenfold.chaos.selftest.workloads.user.interception import intercept_calls
 from tenfold.client.client import Client
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
 
 STOP_GRACE_S = 20.0
 CLEANUP_S = 5.0
@@ -72,7 +79,10 @@ class Program:
         self._ignores_cancellation = False
         self._idle_processes: list[LogicalProcess] = []
         self._requests_of_step = 0
-        self._assertions_recorded = file.assertions
+        self._assertions_recorded = 0
+        self._assertions = AssertionWatch(file, self._record, workload.recorder.now_ns, self._report)
+        file.set_hooks(self._assertions)
+        self._step_began_ns = workload.recorder.now_ns()
         self._holds: dict[int, Callable[[], LockFacts]] = {}
         self._hold_numbers = itertools.count(1)
         self._history_start_s = client._context.clock.monotonic() - workload.recorder.now_ns() / 1e9
@@ -84,10 +94,14 @@ class Program:
 
     async def run_setup(self, timeout_s: float) -> None:
         file = self.file
+        for warning in file.describe_ignored_names():
+            self._record("info", "warning", note=warning)
         if file.model is None and not file.has_assertions and not file.raises_assertion_errors:
             self.fail("error", f"{file.path.name} checks nothing; define a `model`, or assert in `step` or `check`")
         elif file.setup is None or await self._run_once("setup", file.setup(self.client), timeout_s):
             self._record("ok", "load", note=_name_model(file.model))
+            for line in sorted(file.assertion_lines - self._assertions.held_lines):
+                self._record("invoke", "assert", note=f"{file.path.name}:{line}")
 
     async def run_check(self, operations: Sequence[Operation], timeout_s: float) -> None:
         history = History(0, self._begin_operation, operations)
@@ -98,7 +112,8 @@ class Program:
         """Await `setup` or `check`, and return whether it returned. No error is expected on a healthy cluster."""
         try:
             async with asyncio.timeout(timeout_s) as timeout:
-                await call
+                with self._assertions.watching_call():
+                    await call
         except BaseException as error:
             if _is_being_cancelled(error):
                 raise
@@ -134,8 +149,10 @@ class Program:
         while not self.is_muted and not await self._workload.wait_for_stop(due_at - loop.time()):
             due_at = loop.time() + rng.expovariate(rate_per_s)
             self._requests_of_step = 0
+            self._step_began_ns = self._workload.recorder.now_ns()
             try:
-                await self.file.step(self.client, history)
+                with self._assertions.watching_call():
+                    await self.file.step(self.client, history)
             except BaseException as error:
                 if self.is_muted or _is_being_cancelled(error):
                     self._record_call("info", "step", note=self.file.describe(error))
@@ -143,6 +160,8 @@ class Program:
                 if not self._is_expected(error):
                     self._report(error)
                     return
+                if self._is_undeclared(error) and getattr(error, "code", None) is Code.CROSS_SHARD:
+                    self._record("fail", "cross-shard", note=self.file.describe(error))
                 self._record_call("info", "step", note=self.file.describe(error))
             else:
                 self._record_call("ok", "step")
@@ -154,9 +173,13 @@ class Program:
         error = context.get("exception")
         if error is None or not (self.file.locate(error) or isinstance(error, TenfoldError)):
             return False
-        if not self._is_expected(error):
+        if not self._assertions.report_uncaught(error) and not self._is_expected(error):
             self._report(error)
         return True
+
+    def _is_undeclared(self, error: BaseException) -> bool:
+        """Return whether something went wrong that the file's `expected_errors` do not name."""
+        return isinstance(error, Exception) and not isinstance(error, (AssertionError, *self.file.declared_errors))
 
     def _is_expected(self, error: BaseException) -> bool:
         """Return whether an error ends only one step. A group, as from a TaskGroup, does if all its errors do."""
@@ -169,7 +192,7 @@ class Program:
             unexpected = (member for member in error.exceptions if not self._is_expected(member))
             self._report(next(unexpected, error.exceptions[0]))
         else:
-            self.fail("assertion" if _is_users_assertion(error) else "error", self.file.describe(error))
+            self.fail("assertion" if is_users_assertion(error) else "error", self.file.describe(error))
 
     def fail(self, f: str, description: str) -> None:
         """Record a failed "assertion" or an "error", and end the run. Later ones would only be its consequences."""
@@ -185,8 +208,8 @@ class Program:
             self._workload.recorder.record(PROGRAM, type, f, client=self.number, **fields)
 
     def _record_call(self, type: EventType, f: str, **fields: Json) -> None:
-        assertions = self.file.assertions - self._assertions_recorded
-        self._assertions_recorded = self.file.assertions
+        assertions = self._assertions.held_count - self._assertions_recorded
+        self._assertions_recorded = self._assertions.held_count
         if type == "ok" and self.file.raises_assertion_errors and (f == "check" or self.file.check is None):
             assertions = max(assertions, 1)
         self._record(type, f, assertions=assertions, **fields)
@@ -205,8 +228,16 @@ class Program:
                     EVENT_TYPES[operation.outcome], result=operation.result, error=operation.error or None
                 )
                 self._idle_processes.append(process)
+                error = sys.exception()
+                if operation.outcome == "unknown" and error is not None and self._is_undeclared(error):
+                    self._record_raise(operation, error)
 
         return complete
+
+    def _record_raise(self, operation: Operation, error: BaseException) -> None:
+        is_refused = isinstance(error, TenfoldError) and error.code is Code.CROSS_SHARD
+        fields = {"key": operation.name, "note": self.file.describe(error), "occurred_ns": self._step_began_ns}
+        self._record("fail" if is_refused or isinstance(error, InvalidArgument) else "info", "raise", **fields)
 
     # -- the client's requests and locks -------------------------------------------------------------------------------
 
@@ -255,12 +286,6 @@ def _is_being_cancelled(error: BaseException) -> bool:
         return True
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0
-
-
-def _is_users_assertion(error: BaseException) -> bool:
-    """Return whether an assertion has failed outside Tenfold's client, where it would say nothing about the design."""
-    modules = [frame.f_globals.get("__name__", "") for frame, _ in traceback.walk_tb(error.__traceback__)]
-    return isinstance(error, AssertionError) and not (modules and modules[-1].startswith("tenfold."))
 
 
 async def _ends_within(task: asyncio.Task[None], seconds: float) -> bool:

@@ -9,6 +9,7 @@ import pytest
 from tenfold import InvalidArgument
 from tenfold.chaos.selftest.workloads.registry import find_workload_file
 from tenfold.chaos.selftest.workloads.user.file import load_workload_file
+from tenfold.chaos.selftest.workloads.user.rewriting import Hooks
 from tenfold.experiment import History
 
 STEP = "async def step(client, history):\n    assert history\n"
@@ -42,10 +43,11 @@ def test_a_mistake_is_named(tmp_path, source, message):
 def test_a_file_from_windows_loads_and_counts_its_assertions(tmp_path):
     (tmp_path / "a.py").write_bytes(STEP.replace("\n", "\r\n").encode("utf-8-sig"))
     file = load_workload_file(tmp_path / "a.py")
+    file.set_hooks(hooks := Hooks())
     asyncio.run(file.step(None, 1))
     with pytest.raises(AssertionError) as raised:
         asyncio.run(file.step(None, []))
-    assert file.assertions == 2
+    assert hooks.held_count == 1
     assert file.describe(raised.value) == "a.py:2: assertion failed: `assert history`, where history = []"
 
 

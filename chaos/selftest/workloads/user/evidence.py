@@ -1,0 +1,186 @@
+"""What runs of a workload file show if they find no violation. `program.py` describes the events.
+
+A *gap* makes the verdict unknown, and a *warning* limits what an `ok` means. The evidence of several runs adds up, so
+the same rules judge one run and a sweep of seeds.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from math import inf
+from typing import TypeVar
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
+from tenfold.chaos.selftest.history import Event, EventType, History
+from tenfold.chaos.selftest.models.check import NO_RESULT, NO_SUCCESS, ModelCheck
+from tenfold.cluster.formats.counts import format_count
+
+RAISES_MIN = 3
+"""Something has kept raising if it did so this often."""
+
+K = TypeVar("K")
+
+
+class Errors(msgspec.Struct):
+    """A number of errors, and the description of the first."""
+
+    count: int
+    first: str
+
+    def __add__(self, other: Errors) -> Errors:
+        return Errors(self.count + other.count, self.first)
+
+
+class Evidence(msgspec.Struct):
+    """Numbers add up, also inside a dict, and lists are ordered sets."""
+
+    working_runs: int = 0
+    """The runs in which the clients got some work done."""
+    checks: int = 0
+    """The assertions that held in those runs, and the results that a model compared."""
+    model_gaps: list[str] = []
+    model_results: int = 0
+    returned_steps: dict[int, int] = {}
+    """By client."""
+    errors_by_client: dict[int, Errors] = {}
+    errors_by_line: dict[str, Errors] = {}
+    """Both count the errors that have ended steps."""
+    cancelled_steps: int = 0
+    succeeded_operations: list[str] = []
+    raising_operations: dict[str, Errors] = {}
+    """By name, the undeclared errors that no fault explains."""
+    cross_shard: dict[str, Errors] = {}
+    assertion_lines: list[str] = []
+    reached_lines: list[str] = []
+    failed_assertions: dict[str, Errors] = {}
+    caught_assertions: dict[str, Errors] = {}
+    ignored_names: list[str] = []
+    client_faults: int = 0
+    leases: int = 0
+    expired_leases: int = 0
+
+    def add(self, other: Evidence) -> None:
+        for name in self.__struct_fields__:
+            own, added = getattr(self, name), getattr(other, name)
+            if isinstance(own, dict):
+                own.update({key: own[key] + value if key in own else value for key, value in added.items()})
+            else:
+                setattr(self, name, [*dict.fromkeys(own + added)] if isinstance(own, list) else own + added)
+
+    @property
+    def unreached_assertions(self) -> list[str]:
+        return [line for line in self.assertion_lines if line not in self.reached_lines]
+
+    def gaps(self) -> Iterator[str]:
+        """Yield the reasons why the absence of a violation means nothing."""
+        if not self.working_runs:
+            yield f"no step succeeded{self._explain_lack_of_work()}"
+        elif not self.checks:
+            yield "nothing was checked: no model compared a result, and no assertion held in `step` or `check`"
+        if not self.model_results:
+            yield from self.model_gaps
+        for name, errors in self.raising_operations.items():
+            if name not in self.succeeded_operations and errors.count >= RAISES_MIN:
+                yield (
+                    f"the operation {name!r} never succeeded, and raised {errors.count} times without a fault, "
+                    f"first at {errors.first}; if that is intended, call `operation.fail()` or add to `expected_errors`"
+                )
+        for errors in self.cross_shard.values():
+            yield f"a request works only if its keys happen to share a shard: {errors.first}"
+        for line, errors in self.failed_assertions.items():
+            if line not in self.caught_assertions:
+                yield f"{errors.first}; its client ended before the file had caught or raised this"
+
+    def warnings(self) -> Iterator[str]:
+        """Yield what the runs have left untested, the most serious first."""
+        yield from (f"{errors.first}; the file caught this" for errors in self.caught_assertions.values())
+        yield from self.ignored_names
+        if self.unreached_assertions:
+            yield f"these assertions were never reached: {', '.join(self.unreached_assertions)}"
+        yield from self._warnings_about_steps()
+        if not self.client_faults:
+            yield "no fault hit a client"
+        elif self.leases and not self.expired_leases:
+            yield "no lease ran out"
+
+    def _warnings_about_steps(self) -> Iterator[str]:
+        raised = sum(errors.count for errors in self.errors_by_line.values())
+        returned = sum(self.returned_steps.values())
+        if raised > returned + self.cancelled_steps:
+            yield f"{raised} steps ended with an error and {returned} returned; most ended at {self._usual_error()}"
+        elif returned:
+            for client, errors in sorted(self.errors_by_client.items()):
+                if client not in self.returned_steps and errors.count >= RAISES_MIN:
+                    yield f"no step of client {client} returned, and {errors.count} raised, first at {errors.first}"
+        if self.cancelled_steps:
+            yield f"{format_count(self.cancelled_steps, 'step')} had to be cancelled at the end of a run"
+
+    def _explain_lack_of_work(self) -> str:
+        if self.cancelled_steps:
+            return "; steps were still running at the end of the run"
+        return f"; most ended at {self._usual_error()}" if self.errors_by_line else ""
+
+    def _usual_error(self) -> str:
+        return max(self.errors_by_line.values(), key=lambda errors: errors.count).first
+
+
+def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
+    """Return the evidence of one run, without its faults and leases."""
+    returned = Counter(event.client for event in events(history, "step", "ok"))
+    cancelled = {event.client: event.index for event in events(history, "cancelled")}
+    errors = [event for event in events(history, "step", "info") if event.index < cancelled.get(event.client, inf)]
+    has_worked = bool(returned)
+    return Evidence(
+        working_runs=int(has_worked),
+        checks=count_held_assertions(history) + model_check.observations if has_worked else 0,
+        model_gaps=[reason for reason in model_check.undecided if reason in (NO_SUCCESS, NO_RESULT)],
+        model_results=model_check.observations,
+        returned_steps=dict(returned),
+        errors_by_client=_count_by(lambda event: event.client, errors),
+        errors_by_line=_count_by(line_of, errors),
+        cancelled_steps=len(events(history, "cancelled")),
+        succeeded_operations=sorted({operation.f for operation in history.operations if operation.type == "ok"}),
+        raising_operations=_count_by(lambda event: event.key or "", _find_unexplained_raises(history)),
+        cross_shard=_count_by(line_of, events(history, "cross-shard")),
+        assertion_lines=[line_of(event) for event in events(history, "assert", "invoke")],
+        reached_lines=sorted({line_of(event) for event in events(history, "assert") if event.type != "invoke"}),
+        failed_assertions=_count_by(line_of, events(history, "assert", "fail")),
+        caught_assertions=_count_by(line_of, events(history, "assert", "info")),
+        ignored_names=[event.note or "" for event in events(history, "warning")],
+    )
+
+
+def count_held_assertions(history: History) -> int:
+    """A step reports its count when it ends. Of a killed one, only the first assertion of each line is known."""
+    in_steps = sum(bool(event.client) for event in events(history, "assert", "ok"))
+    return max(in_steps, sum(event.assertions for event in history.program))
+
+
+def events(history: History, f: str, type: EventType | None = None) -> list[Event]:
+    return [event for event in history.program if event.f == f and type in (None, event.type)]
+
+
+def line_of(failure: Event) -> str:
+    """Return the user's line with which the description of a failure begins."""
+    return (failure.note or "").partition(": ")[0]
+
+
+def _count_by(key_of: Callable[[Event], K], errors: Iterable[Event]) -> dict[K, Errors]:
+    counts: dict[K, Errors] = {}
+    for error in errors:
+        counts.setdefault(key_of(error), Errors(0, error.note or "")).count += 1
+    return counts
+
+
+def _find_unexplained_raises(history: History) -> Iterator[Event]:
+    """A fault anywhere during a step may explain its errors, as when a write after a pause is fenced off."""
+    periods = [(period.start_ns, max(period.end_ns, period.recovered_ns)) for period in find_fault_periods(history)]
+    # Of the simulator's own faults, only the start is recorded.
+    periods += [(event.time, history.end_ns) for event in history.faults if event.type == "info" and event.note]
+    for event in events(history, "raise"):
+        began_ns = event.occurred_ns or 0
+        if event.type == "fail" or not any(start <= event.time and began_ns <= end for start, end in periods):
+            yield event

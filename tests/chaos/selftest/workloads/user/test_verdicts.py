@@ -1,0 +1,144 @@
+"""The verdicts and warnings of workload files, for one run and for a sweep. One simulated node serves them."""
+
+import sys
+from pathlib import Path
+from textwrap import dedent, indent
+
+import msgspec
+import pytest
+
+from tenfold.chaos.selftest.history import NEMESIS, Event, parse_history
+from tenfold.chaos.selftest.sim.case import Case
+from tenfold.chaos.selftest.sim.commands.report import RunReport
+from tenfold.chaos.selftest.sim.run import Options, SeedResult
+from tenfold.chaos.selftest.workloads.user.checker import check_history
+from tests.chaos.selftest.workloads.user.designs import write_workload
+
+pytestmark = pytest.mark.long
+
+PRELUDE = """
+import asyncio
+from contextlib import suppress
+from tenfold import TenfoldError, VersionMismatch
+from tenfold.client.kv.results import Put
+async def fail(after=0):
+    await asyncio.sleep(after)
+    assert False, "sold twice"
+async def conflict(client):
+    await client.kv.put("a", "1", if_version=10**9)
+async def step(client, history):
+"""
+CHECK = "async def check(client, history): assert True"
+CLEAN_UP = "try: await fail()\nfinally: await conflict(client)"
+
+
+@pytest.fixture
+def sweep(tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.path", [*sys.path])
+
+    def sweep(*steps, rest=CHECK, duration_s=0.5):
+        """Run a seed with each body of `step`."""
+        report = RunReport()
+        for seed, step in enumerate(steps, 1):
+            path = write_workload(tmp_path, f"{PRELUDE}{indent(dedent(step), '    ')}\n{rest}")
+            sizes = {"nodes": 1, "replicas": 1, "shards": 2, "clients": 2, "shipped_limits": True}
+            case = Case(Options(seed, duration_s, kinds=(), workload=str(path), assesses_guarantees=True, **sizes))
+            result = msgspec.json.decode(msgspec.json.encode(case.run()), type=SeedResult)  # as from a worker
+            report.add(case, result)
+            report.history = parse_history(result.history.split(b"\n"))
+        return report
+
+    return sweep
+
+
+def inside(header, body, footer=""):
+    return f"{header}\n{indent(body, '    ')}\n{footer}"
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        CLEAN_UP,
+        "try: await fail()\nfinally: 1 / 0",
+        "try: await fail()\nfinally: await asyncio.Event().wait()",
+        "try: raise AssertionError('sold twice')\nfinally: await conflict(client)",
+        "try: await fail()\nexcept Exception:\n  await conflict(client)\n  raise",
+        "try: await fail()\nexcept AssertionError:\n  if client: raise",
+        inside("try:", CLEAN_UP, "except TenfoldError: pass"),
+        inside("with suppress(TenfoldError):", CLEAN_UP),
+        inside("async def work():", CLEAN_UP, "asyncio.create_task(work())"),
+        "await asyncio.gather(conflict(client), fail(0.2))",
+        "with suppress(TenfoldError): await asyncio.gather(conflict(client), fail(0.2))",
+    ],
+)
+def test_a_hidden_assertion_is_a_violation(sweep, step):
+    (result,) = sweep(step).results
+    assert result.verdict == "violation" and "sold twice" in result.reasons[0]
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "try: await fail()\nexcept Exception: pass",
+        "try: await fail()\nexcept* AssertionError: pass",
+        "try: await fail()\nexcept AssertionError:\n  if history.client == 1: await conflict(client)",
+        "with suppress(AssertionError): await fail()",
+        "await asyncio.gather(fail(), return_exceptions=True)",
+        inside("try:", CLEAN_UP, "except Exception: pass"),
+        inside(
+            "try:", "try: await fail()\nfinally:\n  with suppress(TenfoldError): await conflict(client)", "except: 1"
+        ),
+    ],
+)
+def test_a_caught_assertion_is_a_warning(sweep, step):
+    report = sweep(step)
+    warning = "design.py:8: assertion failed: sold twice; the file caught this"
+    assert report.worst_verdict() == "ok" and f"warning: {warning}" in report.final_text()
+    assert warning in report.document()["warnings"]
+    assert warning in msgspec.to_builtins(check_history(report.history, Path()).result)["warnings"]
+
+
+def test_a_client_that_is_killed_right_after_a_failed_assertion_leaves_the_run_undecided(sweep):
+    history = sweep("with suppress(AssertionError): await fail()").history
+    history.program = [event for event in history.program if (event.f, event.type) != ("assert", "info")]
+    assert "sold twice; its client ended" in check_history(history, Path()).undecided[0]
+
+
+def test_an_assertion_whose_expression_raises_has_not_held(sweep):
+    report = sweep("with suppress(TenfoldError): assert await conflict(client)", rest="")
+    assert "nothing was checked" in report.results[0].reasons[0]
+
+
+def test_a_misspelt_function_and_its_assertions_are_named(sweep):
+    report = sweep("assert True", rest=f"{CHECK.replace('check', 'checks')}\nasync def setup(client): assert True")
+    assert report.warnings() == [
+        "design.py defines `checks`, which is ignored; did you mean `check`?",
+        "these assertions were never reached: design.py:13",
+        "no fault hit a client",
+    ]
+
+
+def work(body):
+    return inside("if history.client == 1: return\nwith history.record('work') as operation:", body)
+
+
+@pytest.mark.parametrize(
+    ("body", "rest", "reason"),
+    [
+        ("await conflict(client)", "", "the operation 'work' never succeeded"),
+        ("await conflict(client)", "expected_errors = VersionMismatch", ""),
+        ("operation.fail()\nawait conflict(client)", "", ""),
+        ("if history.operations[1:]: await conflict(client)", "", ""),
+        ("await client.kv.transaction([], [Put(str(n), '') for n in range(len(history.operations))])", "", "a shard"),
+    ],
+)
+def test_an_operation_that_cannot_work_is_no_pass(sweep, body, rest, reason):
+    (result,) = sweep(work(body), rest=f"{CHECK}\n{rest}", duration_s=1).results
+    assert result.verdict == ("unknown" if reason else "ok") and reason in "".join(result.reasons)
+
+
+@pytest.mark.parametrize(("body", "verdict"), [("conflict(client)", "ok"), ("client.kv.put('', '')", "unknown")])
+def test_a_fault_excuses_only_the_errors_that_it_can_cause(sweep, body, verdict):
+    history = sweep(work(f"await {body}"), duration_s=1).history
+    history.faults.insert(0, Event(0, 0, NEMESIS, "invoke", "pause", node="n1"))
+    assert check_history(history, Path()).result.verdict == verdict
