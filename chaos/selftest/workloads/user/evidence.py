@@ -132,7 +132,7 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
     returned = Counter(event.client for event in events(history, "step", "ok"))
     cancelled = {event.client: event.index for event in events(history, "cancelled")}
     errors = [event for event in events(history, "step", "info") if event.index < cancelled.get(event.client, inf)]
-    has_worked = bool(returned)
+    has_worked = bool(returned) or not cancelled.keys().isdisjoint(_find_working_clients(history))
     return Evidence(
         working_runs=int(has_worked),
         checks=count_held_assertions(history) + model_check.observations if has_worked else 0,
@@ -151,6 +151,13 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
         caught_assertions=_count_by(line_of, events(history, "assert", "info")),
         ignored_names=[event.note or "" for event in events(history, "warning")],
     )
+
+
+def _find_working_clients(history: History) -> set[int]:
+    """Return the clients that have got something done. That tells an endless step, such as a leader's, from a hang."""
+    with_operation = {operation.client for operation in history.operations if operation.type == "ok"}
+    with_assertion = {event.client for event in events(history, "assert", "ok")}
+    return (with_operation | with_assertion) - {0}
 
 
 def count_held_assertions(history: History) -> int:

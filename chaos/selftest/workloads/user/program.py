@@ -210,7 +210,8 @@ class Program:
     def _record_call(self, type: EventType, f: str, **fields: Json) -> None:
         assertions = self._assertions.held_count - self._assertions_recorded
         self._assertions_recorded = self._assertions.held_count
-        if type == "ok" and self.file.raises_assertion_errors and (f == "check" or self.file.check is None):
+        has_run = type == "ok" or isinstance(sys.exception(), asyncio.CancelledError)
+        if has_run and self.file.raises_assertion_errors and (f == "check" or self.file.check is None):
             assertions = max(assertions, 1)
         self._record(type, f, assertions=assertions, **fields)
 

@@ -142,3 +142,13 @@ def test_a_fault_excuses_only_the_errors_that_it_can_cause(sweep, body, verdict)
     history = sweep(work(f"await {body}"), duration_s=1).history
     history.faults.insert(0, Event(0, 0, NEMESIS, "invoke", "pause", node="n1"))
     assert check_history(history, Path()).result.verdict == verdict
+
+
+@pytest.mark.parametrize("work", ["with history.record('lead'): pass", "assert True"])
+def test_an_endless_step_passes_if_it_works_and_not_if_it_hangs(sweep, work):
+    loop = f"while True:\n  {work}\n  await asyncio.sleep(5)"
+    assert sweep(loop).worst_verdict() == "ok"
+    assert (
+        "no step succeeded" in sweep(f"await client.kv.get('a')\nawait asyncio.Future()\n{loop}").results[0].reasons[0]
+    )
+    assert "no step succeeded" in sweep(f"{work}\nawait conflict(client)").results[0].reasons[0]
