@@ -14,7 +14,7 @@ from collections.abc import Sequence
 import msgspec
 
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
-from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
@@ -78,14 +78,14 @@ class RunReport:
             self.evidence = self.evidence or Evidence()
             self.evidence.add(result.evidence)
         self._print_progress(result)
-        if result.verdict != Verdict.OK and not is_explained_later:
+        if not _has_found_nothing(result) and not is_explained_later:
             self._print_failure(case, result)
         if case.expected is not None:
             _print_deviation(case.expected, result)
 
     def _print_progress(self, result: SeedResult) -> None:
         """Print one line for the seed. In quiet mode, a passing seed prints only the summary, and only if it is due."""
-        if not self._quiet or result.verdict != Verdict.OK:
+        if not self._quiet or not _has_found_nothing(result):
             note(
                 f"seed {result.seed}: {result.verdict}, {result.operations} operations, "
                 f"{format_count(result.faults, 'fault')}, {result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
@@ -120,6 +120,7 @@ class RunReport:
             fields["faults_not_run"] = not_run
         if self.evidence is not None:
             fields["warnings"] = self.warnings()
+            fields["undecided"] = self.doubts()
         return fields
 
     def warnings(self) -> list[str]:
@@ -142,11 +143,16 @@ class RunReport:
     def doubts(self) -> list[str]:
         """Return why the verdict is not ok even if every seed passed."""
         not_run = ", ".join(map(standard_fault_name, self.faults_not_run()))
-        return [f"requested faults never ran: {not_run}; raise --minutes or run more --seeds"] if not_run else []
+        of_faults = [f"requested faults never ran: {not_run}; raise --minutes or run more --seeds"] if not_run else []
+        return [*self._gaps(), *of_faults]
+
+    def _gaps(self) -> list[str]:
+        """Return the evidence that the seeds of a workload file lack even together."""
+        return [] if self.evidence is None or self.has_stopped else list(self.evidence.gaps())
 
     def worst_verdict(self) -> Verdict:
-        """Return the worst verdict of all seeds. A requested fault that never ran counts as "unknown"."""
-        verdicts = {result.verdict for result in self.results}
+        """Return the worst verdict of all seeds. Whether they have shown enough is decided for them as a whole."""
+        verdicts = {Verdict.OK if _has_found_nothing(result) else result.verdict for result in self.results}
         if self.doubts():
             verdicts.add(Verdict.UNKNOWN)
         return worst_verdict(verdicts)
@@ -167,10 +173,13 @@ class RunReport:
     def _guarantees(self) -> list[Assessment]:
         """Return each guarantee with the evidence of the first seed that decides its result."""
         deciding: dict[str, Assessment] = {}
+        is_conclusive = self.evidence is not None and not self._gaps()
         for result in sorted(self.results, key=lambda result: result.seed):
             prefix = f"seed {result.seed}: " if len(self.results) > 1 else ""
             for row in result.guarantees:
                 labelled = msgspec.structs.replace(row, evidence=prefix + row.evidence)
+                if is_conclusive and row.result is GuaranteeResult.UNDECIDED and _has_found_nothing(result):
+                    labelled = msgspec.structs.replace(labelled, result=GuaranteeResult.NOT_EXERCISED)
                 candidates = (deciding.get(row.name, labelled), labelled)
                 deciding[row.name] = min(candidates, key=lambda row: MOST_TELLING_FIRST.index(row.result))
         return list(deciding.values())
@@ -180,7 +189,8 @@ class RunReport:
         results = self.results
         counts = Counter(result.verdict for result in results)
         failing = [name for name in EXIT_CODES if name != "ok" and counts[name]]
-        failures = "".join(f", {counts[name]} {name}" for name in failing)
+        is_ok = self.worst_verdict() is Verdict.OK
+        failures = "".join(f", {counts[name]} {'inconclusive alone' if is_ok else name}" for name in failing)
         operations = sum(result.operations for result in results)
         faults = sum(result.faults for result in results)
         virtual_s = sum(result.virtual_s for result in results)
@@ -195,6 +205,13 @@ class RunReport:
         """Return the simulated seconds per real second of one process."""
         wall_s = sum(result.wall_s for result in self.results)
         return round(sum(result.virtual_s for result in self.results) / wall_s, 1) if wall_s else 0.0
+
+
+def _has_found_nothing(result: SeedResult) -> bool:
+    """Return whether a seed has passed, or lacks only evidence that other seeds may supply."""
+    if result.verdict is Verdict.UNKNOWN and result.evidence is not None:
+        return bool(result.reasons) and set(result.reasons) <= set(result.evidence.gaps())
+    return result.verdict is Verdict.OK
 
 
 def _print_deviation(expected: ExpectedOutcome, result: SeedResult) -> None:

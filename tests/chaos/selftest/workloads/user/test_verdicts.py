@@ -152,3 +152,30 @@ def test_an_endless_step_passes_if_it_works_and_not_if_it_hangs(sweep, work):
         "no step succeeded" in sweep(f"await client.kv.get('a')\nawait asyncio.Future()\n{loop}").results[0].reasons[0]
     )
     assert "no step succeeded" in sweep(f"{work}\nawait conflict(client)").results[0].reasons[0]
+
+
+NO_ASSERTION_RUNS = "if not client: assert True"
+
+
+@pytest.mark.parametrize(
+    ("steps", "rest"),
+    [((NO_ASSERTION_RUNS, "assert True"), ""), ((work("await conflict(client)"), work("pass")), CHECK)],
+)
+def test_other_seeds_supply_the_evidence_that_one_lacks(sweep, steps, rest):
+    report = sweep(*steps, rest=rest, duration_s=1)
+    assert [result.verdict for result in report.results] == ["unknown", "ok"]
+    assert (report.exit_code(), report.document()["guarantees"][0]["result"]) == (0, "held")
+    assert not report.evidence.unreached_assertions
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (NO_ASSERTION_RUNS, NO_ASSERTION_RUNS),
+        (NO_ASSERTION_RUNS, "assert True\nawait conflict(client)"),
+        ("assert True", "assert 1 / 0"),
+        ("assert True", "assert True\n" + work("await conflict(client)")),
+    ],
+)
+def test_a_sweep_is_unknown_if_no_seed_supplies_it(sweep, steps):
+    assert sweep(*steps, rest="", duration_s=1).exit_code() == 2
