@@ -1,4 +1,4 @@
-"""The client that a simulated workload file gets, and the sidecars that serve its blobs and its cache.
+"""The client that a simulated workload file gets, and the sidecars that run its services in the nodes.
 
 A sidecar stays *dormant* until some client first uses its service, so a file pays only for what it uses. Unlike in the
 built-in workloads, the services have their production periods and sizes.
@@ -10,10 +10,10 @@ import asyncio
 import random
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 from types import MappingProxyType, SimpleNamespace
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SHARED_HOST, SimCluster
@@ -24,7 +24,6 @@ from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX
 from tenfold.chaos.selftest.sim.services.blob.simulation import BlobSidecar
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
-from tenfold.client.blob import Blob
 from tenfold.client.blob.bodies import Bodies
 from tenfold.client.client import Client
 from tenfold.client.stream import events, producer, window_worker, windowed
@@ -33,7 +32,11 @@ from tenfold.cluster.formats.key_ring import KEY_BYTES
 from tenfold.cluster.local import master_keys
 from tenfold.cluster.ports import Clock, Spawn
 from tenfold.node.app import Node
+from tenfold.node.engines.background import BackgroundTasks
 from tenfold.node.engines.cache.sharding import leader_table
+from tenfold.node.engines.host import EngineHost
+from tenfold.node.engines.items.background import ItemTasks
+from tenfold.node.engines.queue.background import QueueTasks
 
 VARIABLES = MappingProxyType(
     {
@@ -50,18 +53,31 @@ SINGLE_NODE_MAINTENANCE_S = 1.0
 """Without peers, the cache's maintenance only frees memory. At its usual interval it would dominate an idle run."""
 
 
+class _TasksSidecar(Sidecar):
+    """Runs the background tasks of an engine, which delete what has expired."""
+
+    def __init__(self, service: str, tasks_class: type[BackgroundTasks], cluster: SimCluster, host: Host) -> None:
+        super().__init__(cluster, host)
+        self.service = service
+        self._tasks = tasks_class()
+
+    async def run(self) -> None:
+        self.cluster.background_writers.append(asyncio.current_task())
+        await self._tasks.run(cast("EngineHost", self))
+
+
 class _OnDemand:
     """The sidecars of one service on all nodes."""
 
-    def __init__(self, cluster: SimCluster, sidecar_class: type[Sidecar]) -> None:
+    def __init__(self, cluster: SimCluster, create_sidecar: Callable[[SimCluster, Host], Sidecar]) -> None:
         self._loop = cluster.loop
         self._is_used = False
         self._dormant: dict[str, tuple[Sidecar, Node, Spawn]] = {}
-        self._sidecar_class = sidecar_class
+        self._create_sidecar = create_sidecar
         cluster.sidecar_factories.append(self._create)
 
     def _create(self, cluster: SimCluster, host: Host) -> SimpleNamespace:
-        sidecar = self._sidecar_class(cluster, host)
+        sidecar = self._create_sidecar(cluster, host)
         return SimpleNamespace(handlers=sidecar.handlers, open=partial(self._open, sidecar))
 
     def _open(self, sidecar: Sidecar, node: Node, spawn: Spawn) -> None:
@@ -79,11 +95,15 @@ class _OnDemand:
 
 
 class FileServices:
-    """Adds blobs and the cache to a cluster whose nodes have not started yet."""
+    """Adds the sidecars to a cluster whose nodes have not started yet."""
 
     def __init__(self, cluster: SimCluster) -> None:
         self.cluster = cluster
-        self._blobs = _OnDemand(cluster, BlobSidecar)
+        self._by_attribute = {
+            "blob": _OnDemand(cluster, BlobSidecar),
+            "items": _OnDemand(cluster, partial(_TasksSidecar, "items", ItemTasks)),
+            "queue": _OnDemand(cluster, partial(_TasksSidecar, "queue", QueueTasks)),
+        }
         self._cache = _OnDemand(cluster, CacheSidecar)
 
     def patches(self, seed: int) -> Iterator[Patch]:
@@ -107,7 +127,7 @@ class FileServices:
         network = self.cluster.network
         dial = partial(SimChannel, network)
         client = _SimulatedClient(list(network.names), zone=zone, dial=dial, clock=clock, random=rng)
-        client.blob_sidecars = self._blobs
+        client.sidecars = self._by_attribute
         client._context.remote_variables = lambda: VARIABLES
         client._context.connect = partial(self._connect_to_cache, rng)
         return client
@@ -139,12 +159,18 @@ def _refused_service(name: str) -> Any:
     return property(refuse)
 
 
+def _service_with_sidecars(name: str) -> Any:
+    def create(client: _SimulatedClient) -> object:
+        client.sidecars[name].start()
+        return getattr(super(_SimulatedClient, client), name)
+
+    return cached_property(create)
+
+
 class _SimulatedClient(Client):
-    blob_sidecars: _OnDemand
+    sidecars: dict[str, _OnDemand]
+    blob = _service_with_sidecars("blob")
+    items = _service_with_sidecars("items")
+    queue = _service_with_sidecars("queue")
     edge = _refused_service("edge")
     search = _refused_service("search")
-
-    @cached_property
-    def blob(self) -> Blob:
-        self.blob_sidecars.start()
-        return super().blob
