@@ -1,6 +1,6 @@
 """Records the calls that a workload file makes to its client. `interception.py` finds them.
 
-These events of the process `PROGRAM` serve only to explain a verdict:
+These events of the process `PROGRAM` serve mainly to explain a verdict:
 
 | f | type | meaning |
 | request | invoke | a call starts. `request` has its number within the process, its line, its text and its accesses |

@@ -6,7 +6,7 @@ the same rules judge one run and a sweep of seeds.
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import TypeVar
@@ -157,7 +157,29 @@ def _find_working_clients(history: History) -> set[int]:
     """Return the clients that have got something done. That tells an endless step, such as a leader's, from a hang."""
     with_operation = {operation.client for operation in history.operations if operation.type == "ok"}
     with_assertion = {event.client for event in events(history, "assert", "ok")}
-    return (with_operation | with_assertion) - {0}
+    return (with_operation | with_assertion | _find_looping_writers(history)) - {0}
+
+
+def _find_looping_writers(history: History) -> set[int]:
+    """Return the clients of which one step has written twice from the same line. Polling only reads."""
+    clients = set()
+    open_writes: dict[tuple[int, int], str] = {}
+    written_lines: dict[int, set[str]] = defaultdict(set)
+    for event in history.program:
+        request = event.request
+        is_new_process = request is not None and (event.type, request.number) == ("invoke", 1)
+        if event.f == "step" or is_new_process:
+            written_lines[event.client].clear()
+        if request is None:
+            continue
+        line = open_writes.pop((event.client, request.number), "")
+        if event.type == "invoke" and any(access.writes for access in request.accesses or ()):
+            open_writes[event.client, request.number] = request.line
+        elif event.type == "ok" and line:
+            if line in written_lines[event.client]:
+                clients.add(event.client)
+            written_lines[event.client].add(line)
+    return clients
 
 
 def count_held_assertions(history: History) -> int:

@@ -179,3 +179,9 @@ def test_other_seeds_supply_the_evidence_that_one_lacks(sweep, steps, rest):
 )
 def test_a_sweep_is_unknown_if_no_seed_supplies_it(sweep, steps):
     assert sweep(*steps, rest="", duration_s=1).exit_code() == 2
+
+
+@pytest.mark.parametrize(("call", "verdict"), [("put('a', '2')", "ok"), ("get('a')", "unknown")])
+def test_an_endless_step_that_records_nothing_must_keep_writing(sweep, call, verdict):
+    step = f"await client.kv.put('a', '1')\nwhile True:\n  await client.kv.{call}\n  await asyncio.sleep(5)"
+    assert sweep(step).worst_verdict() == verdict
