@@ -39,7 +39,7 @@ REMOTE_ADVICE = {
     "kill": f"{ON_ITS_HOST}, or cut the node off with `tenfold fault partition`",
     "pause": f"{ON_ITS_HOST}, or cut the node off with `tenfold fault partition`",
     "logs": "`tenfold serve` writes a node's log to its standard error",
-    "recover": "restore a backup with `tenfold restore`",
+    "recover": "run it on a surviving host, with the --dir of its `tenfold serve`",
     "serve": "every node serves the edge at TENFOLD_EDGE_URL; see `tenfold env`",
     "up": "start each host's node with `tenfold serve`",
 }

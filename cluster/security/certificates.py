@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -54,8 +54,8 @@ def load_authority(certificate_path: Path, key_path: Path) -> KeyPair:
     return KeyPair(certificate_pem, key_pem)
 
 
-def create_authority(cluster_id: str) -> KeyPair:
-    """Create the self-signed CA of a new cluster."""
+def create_authority(cluster_id: str, issuer_uris: Sequence[str] = ()) -> KeyPair:
+    """Create the self-signed CA of a new cluster. `issuer_uris` become alternative names, which TLS ignores."""
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -63,7 +63,21 @@ def create_authority(cluster_id: str) -> KeyPair:
     name = _common_name(f"Tenfold CA {cluster_id}")
     builder = _start_certificate(name, name, key, AUTHORITY_LIFETIME, is_authority=True)
     builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
+    if issuer_uris:
+        names = x509.IssuerAlternativeName(map(x509.UniformResourceIdentifier, issuer_uris))
+        builder = builder.add_extension(names, critical=False)
     return _sign(builder, key, key)
+
+
+def read_issuer_uris(pem: bytes) -> list[str]:
+    """Return the `issuer_uris` of a CA's certificate, without verifying it. A malformed one has none."""
+    from cryptography import x509
+
+    try:
+        extension = x509.load_pem_x509_certificate(pem).extensions.get_extension_for_class(x509.IssuerAlternativeName)
+    except Exception:  # The library's errors have no common base class.
+        return []
+    return extension.value.get_values_for_type(x509.UniformResourceIdentifier)
 
 
 def issue_certificate(authority: KeyPair, node: str, hosts: Iterable[str], lifetime_s: float) -> KeyPair:

@@ -34,14 +34,7 @@ async def fetch_authority(address: str, token: Token | None) -> bytes | None:
     accepts it only on loopback. Raises ChannelBroken if no node answers, and UNAUTHENTICATED if the node uses TLS and
     `token` is None or belongs to another cluster.
     """
-    try:
-        host, port = split_address(address)
-        async with asyncio.timeout(TIMEOUT_S):
-            reply = await _request(host, port, CA_PATH if token is None or token.ca_hash else PROOF_PATH)
-    except ConnectionRefusedError:
-        raise ChannelBroken("connection refused", sent=False) from None
-    except (OSError, ValueError) as error:
-        raise ChannelBroken(str(error) or "no answer", sent=False) from None
+    reply = await _fetch(address, CA_PATH if token is None or token.ca_hash else PROOF_PATH)
     if _is_plaintext_grpc(reply):
         return None
     head, _, pem = reply.partition(b"\r\n\r\n")
@@ -61,6 +54,23 @@ async def fetch_authority(address: str, token: Token | None) -> bytes | None:
             f"the cluster at {address} does not know this token; `tenfold token` on one of its hosts prints its own",
         )
     return pem
+
+
+async def fetch_unverified_authority(address: str) -> bytes:
+    """Return whatever `address` hands out as its CA certificate, which must not be trusted. Raises ChannelBroken."""
+    return (await _fetch(address, CA_PATH)).partition(b"\r\n\r\n")[2]
+
+
+async def _fetch(address: str, path: bytes) -> bytes:
+    """Return the raw reply to a GET request. Raises ChannelBroken."""
+    try:
+        host, port = split_address(address)
+        async with asyncio.timeout(TIMEOUT_S):
+            return await _request(host, port, path)
+    except ConnectionRefusedError:
+        raise ChannelBroken("connection refused", sent=False) from None
+    except (OSError, ValueError) as error:
+        raise ChannelBroken(str(error) or "no answer", sent=False) from None
 
 
 def _is_plaintext_grpc(reply: bytes) -> bool:

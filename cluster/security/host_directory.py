@@ -3,6 +3,8 @@
 DIR/lock                     flock: held while the node runs
 DIR/enrollment               a random id of this host's request to join, until the cluster has answered
 DIR/master-keys              the keys for encrypted objects (cluster/local/master_keys.py)
+DIR/.tenfold-recovered       the new node of `tenfold recover`, until it has taken the old one's place
+DIR/before-recovery          the old node of each recovery, in the folders 1, 2, ...
 DIR/<node>/                  the node's directory, as in a local cluster (cluster/local/layout.py)
 DIR/<node>/trust/ca.pem      the certificate of the cluster's CA, for clients
 DIR/<node>/trust/ca.key      its key, with which the node renews its own certificate
@@ -12,6 +14,8 @@ DIR/<node>/trust/founding    on the first host: the cluster's settings and the h
 
 from __future__ import annotations
 
+import fcntl
+import os
 from pathlib import Path
 from shlex import quote
 from zlib import crc32
@@ -108,12 +112,26 @@ class HostDirectory:
         self.root = Path(directory).expanduser().resolve()
         self.lock_path = self.root / "lock"
         self.enrollment_path = self.root / "enrollment"
+        self.pending_path = self.root / ".tenfold-recovered"
+
+    def try_lock(self) -> int | None:
+        """Lock the directory until the returned descriptor is closed, or return None if it is locked."""
+        descriptor = os.open(self.lock_path, os.O_CREAT | os.O_RDWR, 0o600)
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            os.close(descriptor)
+            return None
+        return descriptor
 
     def find_node_directory(self) -> Path | None:
         """Return the node's directory, or None if this host has neither founded nor joined a cluster.
 
-        Raises InvalidArgument if there are several.
+        Raises InvalidArgument if there are several, or if a recovery has yet to put its node in place.
         """
+        if os.path.exists(self.pending_path):
+            recover_command = f"tenfold recover --yes --dir {quote(str(self.root))}"
+            raise invalid("dir", f"a recovery was interrupted; `{recover_command}` completes it")
         candidates = sorted(path.parents[1] for path in self.root.glob(f"*/{TRUST_DIRECTORY}/secrets"))
         if len(candidates) > 1:
             raise invalid("dir", f"{self.root} contains several nodes; give each node a directory of its own")

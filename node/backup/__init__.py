@@ -5,6 +5,8 @@
 - `create`, `freeze`, `chunk_files`: copy a running cluster into such a file.
 - `restore`, `seed`: build the folders of a new cluster from such a file.
 - `recover`, `survivors`: write such a file from the folders of the surviving nodes, and restore it in place.
+- `host_survey`, `host_recovery`: the same on one surviving host of `tenfold serve`.
+- `lost_objects`, `survey_view`: what a recovery loses.
 - `postgres`: the SQL databases' part in all three.
 
 This code runs in the command's process, not in a node's. It is in this package because it reads and writes the files of

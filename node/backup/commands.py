@@ -1,6 +1,6 @@
 """The commands `tenfold backup`, `tenfold restore` and `tenfold recover`.
 
-This module parses the options and prints the results. The work is done in create.py, restore.py and recover.py. A
+This module parses the options and prints the results. The work is done in the other modules of this package. A
 *survey* is the report of which copies of each shard are left on the surviving nodes.
 
 Modules that are slow to import are imported inside the functions that need them, so that every command starts fast.
@@ -13,32 +13,26 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from shlex import quote
+from typing import TYPE_CHECKING, Annotated, NoReturn
 
 import typer
 
 from tenfold.client.cli.cluster.options import parse_zones
-from tenfold.client.cli.command import DEFAULT_DIRECTORY, command, definite_failures
-from tenfold.client.cli.output import Exit, Output, fail, note, render_table
+from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command, definite_failures
+from tenfold.client.cli.lookup import require_local
+from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.client.cli.progress import Progress
 from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.remote.target import target_in_environment
+from tenfold.cluster.security.host_directory import HostDirectory
 
 if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.node.backup.file_format import ReportProgress
-    from tenfold.node.backup.recover import Survey
-    from tenfold.node.backup.survivors import ShardSurvey
 
-SURVEY_COLUMNS = ("shard", "surviving copies", "recovered from", "last log index", "what may be lost")
-LOSSES = {
-    "nothing": "nothing",
-    "recent": "the writes that had not reached the surviving copies",
-    "unknown": "unknown while the damaged node runs; `tenfold down` stops it",
-    "everything": "all of its data",
-}
-"""The text for each value of a shard's `loss` in the JSON output."""
 
 app = typer.Typer()
 
@@ -54,7 +48,7 @@ def _progress(title: str) -> Iterator[ReportProgress]:
     try:
         with Progress(title) as progress:
             yield progress.update
-    except StorageFailed as error:
+    except (StorageFailed, OSError) as error:
         fail(Exit.FAILED, f"the {title} failed: {error}")
 
 
@@ -156,77 +150,92 @@ async def _start_new_cluster(directory: Path) -> JsonObject:
 
 @command(app, interrupted="interrupted; stopping the recovery")
 async def recover(
-    cluster: LocalCluster,
     output: Output,
-    yes: Annotated[bool, typer.Option("--yes", help="Accept the possible loss and rebuild the cluster.")] = False,
+    yes: Annotated[
+        bool,
+        typer.Option("--yes", help="Accept the possible loss, declare silent hosts dead, and rebuild the cluster."),
+    ] = False,
+    directory: Dir = DEFAULT_DIRECTORY,
 ) -> None:
     """Rebuild a cluster that has lost a majority of its nodes for good.
 
-    Without --yes, this only shows what the surviving nodes hold and what may be lost. With it, all nodes are stopped
-    and replaced by a new cluster of the same size, which has the newest surviving copy of each shard. Versions and
-    fencing tokens continue far above the old ones.
+    Without --yes, this only shows what survives and what may be lost. With it, the nodes of a local cluster are stopped
+    and replaced by as many new ones, which have the newest surviving copy of each shard. Versions and fencing tokens
+    continue far above the old ones.
+
+    In the directory of a stopped `tenfold serve`, that host becomes a new cluster, which empty hosts can join. The
+    command first asks the other hosts, and refuses if a majority answers.
     """
+    from tenfold.cluster.local.local_cluster import LocalCluster
+
+    if directory is DEFAULT_DIRECTORY and target_in_environment():
+        require_local(directory, "tenfold recover")
+    host = HostDirectory(directory)
+    with definite_failures():
+        if host.pending_path.exists() or host.exists():
+            await _recover_host(host, output, is_confirmed=yes)
+            return
+        cluster = LocalCluster.at(directory)
+        try:
+            await _recover_local(cluster, output, is_confirmed=yes)
+        finally:
+            await cluster.close()
+
+
+def _end_with_preview(output: Output, document: JsonObject, text: str) -> NoReturn:
+    output.result({"recovered": False, **document}, text)
+    sys.stdout.flush()  # The survey must appear before the error message on stderr.
+    fail(Exit.FAILED, "nothing was changed; repeat the command with --yes to accept the possible loss")
+
+
+async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed: bool) -> None:
     from tenfold.node.backup.recover import recover_cluster, survey_cluster
+    from tenfold.node.backup.survey_view import survey_document, survey_text
 
     with _progress("recovery") as report:
         preview = await survey_cluster(cluster)
         preview.require_recoverable()
-        if not yes:
-            output.result({"recovered": False, **_survey_document(preview)}, _survey_text(preview))
-            sys.stdout.flush()  # The survey must appear before the error message on stderr.
-            fail(Exit.FAILED, "nothing was changed; run `tenfold recover --yes` to accept the possible loss")
+        if not is_confirmed:
+            _end_with_preview(output, survey_document(preview), survey_text(preview))
         # The recovery surveys the nodes again after stopping them, because running ones may still change.
         survey, previous_directory = await recover_cluster(cluster, report)
     document = await _start_new_cluster(cluster.layout.root)
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
     lines = [
-        _survey_text(survey),
+        survey_text(survey),
         f"Recovered. {nodes_are} up in {document['dir']}, as a new cluster.",
         "Restart programs that use Tenfold's own client.",
         f"The old node folders are in {previous_directory}. Delete them when you have checked your data.",
     ]
-    document |= {"recovered": True, "previous_dir": str(previous_directory), **_survey_document(survey)}
+    document |= {"recovered": True, "previous_dir": str(previous_directory), **survey_document(survey)}
     output.result(document, "\n".join(lines))
 
 
-def _survey_document(survey: Survey) -> JsonObject:
-    """Return a survey for `--json`: what is left of each data shard, and the nodes that have Postgres data."""
-    return {"shards": [_shard_document(shard) for shard in survey.data_shards], "postgres": survey.postgres_nodes}
+async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bool) -> None:
+    from tenfold.node.backup.host_recovery import recover_host
+    from tenfold.node.backup.host_survey import read_node_config
+    from tenfold.node.backup.survey_view import host_survey_document, host_survey_text, survey_text
 
-
-def _shard_document(shard: ShardSurvey) -> JsonObject:
-    """Describe what is left of a shard. `source` is the node with the newest copy, and `loss` is a key of LOSSES."""
-    newest = shard.newest
-    if newest is None:
-        return {"shard": shard.shard, "copies": [], "source": None, "last_index": None, "loss": "everything"}
-    is_unread = not newest.intact and not newest.last_index  # It is quarantined on a running node.
-    loss = "nothing" if shard.has_majority else "recent"
-    return {
-        "shard": shard.shard,
-        "copies": [replica.node for replica in shard.replicas],
-        "source": newest.node,
-        "last_index": None if is_unread else newest.last_index,
-        "loss": "unknown" if is_unread else loss,
+    with _progress("recovery") as report:
+        survey, previous_directory = await recover_host(host, report, is_confirmed=is_confirmed)
+    if previous_directory is None:
+        _end_with_preview(output, host_survey_document(survey), host_survey_text(survey))
+    config = read_node_config(host.node_directory)
+    document = {
+        "recovered": True,
+        "dir": str(host.root),
+        "cluster_id": config.cluster_id,
+        "replication_factor": config.replication_factor,
+        "nodes": {config.node: config.address},
+        "previous_dir": str(previous_directory),
     }
-
-
-def _survey_text(survey: Survey) -> str:
-    """Return a table of the data shards, followed by what is left of the data outside them."""
-    rows = [
-        [
-            shard["shard"],
-            " ".join(shard["copies"]) or "none",
-            shard["source"] or "-",
-            "-" if shard["last_index"] is None else shard["last_index"],
-            LOSSES[shard["loss"]],
-        ]
-        for shard in _survey_document(survey)["shards"]
+    lines = [
+        host_survey_text(survey) if survey.answering else survey_text(survey.own),
+        f"Recovered. {config.node} is the only member of a new cluster, and the old hosts are declared dead. Next:",
+        "1. Start this host with its usual `tenfold serve` command.",
+        f"2. Get the new token with `tenfold token --dir {quote(str(host.root))}`.",
+        f"3. Start empty hosts with that token and `--join {config.address}`.",
+        "4. Restart the clients with that token, or with the new output of `tenfold env`.",
+        f"The old node folder is in {previous_directory}. Delete it when you have checked your data.",
     ]
-    lines = [render_table(SURVEY_COLUMNS, rows)]
-    if survey.postgres_nodes:
-        nodes = ", ".join(survey.postgres_nodes)
-        lines.append(f"Postgres survives on {nodes}. Commits that had reached only the lost nodes are lost.")
-    else:
-        lines.append("No surviving node has Postgres data, so SQL starts empty.")
-    lines.append("A large object is lost if all its copies, or too many of its fragments, were on the lost nodes.")
-    return "\n".join(lines)
+    output.result(document | host_survey_document(survey), "\n".join(lines))

@@ -27,7 +27,15 @@ from tenfold.cluster.topology import Topology
 from tenfold.node.backup import postgres
 from tenfold.node.backup.chunk_files import copy_chunk_files, list_chunk_files
 from tenfold.node.backup.create import describe_cluster
-from tenfold.node.backup.file_format import BackupWriter, ReportProgress, ShardHeading, read_backup, write_backup
+from tenfold.node.backup.file_format import (
+    BackupWriter,
+    Manifest,
+    ReportProgress,
+    ShardHeading,
+    read_backup,
+    write_backup,
+)
+from tenfold.node.backup.lost_objects import LostObject
 from tenfold.node.backup.restore import ClusterBuilder, NewSize, move_cluster, plan_cluster, staging_area
 from tenfold.node.backup.survivors import (
     ShardSurvey,
@@ -49,6 +57,8 @@ class Survey:
     shards: list[ShardSurvey]
     postgres_nodes: list[str]
     """The nodes that have a Postgres data directory."""
+    lost_objects: list[LostObject] | None = None
+    """The objects of surviving shards whose data is gone, or None if that was not checked."""
 
     @property
     def data_shards(self) -> list[ShardSurvey]:
@@ -119,7 +129,7 @@ async def recover_cluster(cluster: LocalCluster, report: ReportProgress) -> tupl
         survey.require_recoverable()
         async with staging_area(layout) as staging:
             backup_path = staging.root / "survivors.backup"
-            await _back_up_survivors(layout, survey, backup_path, report)
+            await back_up_survivors(layout, describe_cluster(layout), cluster.nodes, survey, backup_path, report)
             with read_backup(backup_path) as reader:
                 successor = plan_cluster(replace(reader.manifest, topology=topology), NewSize())  # the same size
                 for entry, predecessor in zip(successor.nodes, cluster.settings.nodes, strict=True):
@@ -137,9 +147,7 @@ def replace_cluster(layout: Layout, staging: Layout) -> Path:
     The master keys and the CA stay. So do the folders of earlier recoveries, which may hold the only copy of data.
     Both clusters must be stopped. The folders are moved one at a time, so the replacement is not atomic.
     """
-    candidates = (layout.root / BEFORE_RECOVERY / str(number) for number in itertools.count(1))
-    previous = Layout(next(path for path in candidates if not path.exists()))
-    make_directory(previous.root, 0o700)
+    previous = Layout(create_previous_directory(layout.root))
     master_keys = MasterKeys(layout.root / MASTER_KEYS)
     master_keys.adopt(master_keys.read_strays())  # Only the old nodes' links lead to them.
     move_cluster(layout, previous, with_keys=False)
@@ -147,19 +155,31 @@ def replace_cluster(layout: Layout, staging: Layout) -> Path:
     return previous.root
 
 
-async def _back_up_survivors(layout: Layout, survey: Survey, path: Path, report: ReportProgress) -> None:
-    """Write a backup from the folders of stopped nodes. A shard of which nothing is left is empty in it."""
-    settings = layout.read()
-    cluster_id = bytes.fromhex(settings.cluster_id)
-    with write_backup(path, describe_cluster(layout)) as writer:
-        for position, node in enumerate(settings.names):
-            report(position, len(settings.names), f"reading {node}")
+def create_previous_directory(root: Path) -> Path:
+    """Create the next numbered folder in `before-recovery`."""
+    candidates = (root / BEFORE_RECOVERY / str(number) for number in itertools.count(1))
+    directory = next(path for path in candidates if not path.exists())
+    make_directory(directory, 0o700)
+    return directory
+
+
+async def back_up_survivors(
+    layout: Layout, manifest: Manifest, nodes: Sequence[str], survey: Survey, path: Path, report: ReportProgress
+) -> None:
+    """Write a backup from the folders of stopped nodes.
+
+    A shard of which nothing is left is empty in it. An object that lacks a readable chunk file fails when it is read.
+    """
+    cluster_id = bytes.fromhex(manifest.cluster_id)
+    with write_backup(path, manifest) as writer:
+        for position, node in enumerate(nodes):
+            report(position, len(nodes), f"reading {node}")
             _copy_newest_shards(layout, cluster_id, node, survey, writer)
         lost_shards = [surveyed.shard for surveyed in survey.data_shards if surveyed.newest is None]
         for shard in lost_shards:
             with writer.section(ShardHeading(shard, applied_index=0, applied_term=0, time_ms=0)):
                 pass  # A section without data restores an empty shard.
-        await _copy_surviving_chunk_files(layout, settings.names, writer)
+        await copy_chunk_files(await list_chunk_files(open_chunk_files(layout, nodes)), writer, on_copied=lambda: None)
         for node in survey.postgres_nodes:
             postgres.copy_from_folder(layout.node_directory(node), writer)
 
@@ -174,9 +194,8 @@ def _copy_newest_shards(layout: Layout, cluster_id: bytes, node: str, survey: Su
             stopped.copy_shard(shard, writer)
 
 
-async def _copy_surviving_chunk_files(layout: Layout, nodes: Sequence[str], writer: BackupWriter) -> None:
-    """Copy every chunk file that is still readable. An object that lacks one fails when it is read."""
+def open_chunk_files(layout: Layout, nodes: Sequence[str]) -> list[ChunkService]:
+    """Return the chunk files in each node's folder."""
     threads = Threads(1, "chunks")
     folders = [RealFolder(layout.node_directory(node) / CHUNKS_DIRECTORY) for node in nodes]
-    sources = [ChunkService(ChunkFiles(folder), layout.root / MASTER_KEYS, threads.run) for folder in folders]
-    await copy_chunk_files(await list_chunk_files(sources), writer, on_copied=lambda: None)
+    return [ChunkService(ChunkFiles(folder), layout.root / MASTER_KEYS, threads.run) for folder in folders]

@@ -173,29 +173,27 @@ def _default_replicas(manifest: Manifest, node_count: int) -> int:
     return min(replication_factor, node_count)
 
 
-class ClusterBuilder:
-    """Writes the folders of `cluster` from a backup. It reads the file once to verify it, and once for each node."""
+class NodeBuilder:
+    """Writes the data of the members of a first shard map. It reads a backup once to verify it, and once per node."""
 
-    def __init__(self, reader: BackupReader, cluster: ClusterFile, report: ReportProgress) -> None:
+    def __init__(self, reader: BackupReader, shard_map: meta_pb2.ShardMap, report: ReportProgress) -> None:
         self._reader = reader
-        self._cluster = cluster
+        self._shard_map = shard_map
+        self._nodes = [member.node for member in shard_map.members]
         self._report = report
-        members = [(entry.node, entry.address, entry.zone) for entry in cluster.nodes]
-        cluster_id = bytes.fromhex(cluster.cluster_id)
-        self._shard_map = first_map(cluster_id, members, cluster.shards, cluster.replication_factor)
         self._postgres_copies = 0
 
     def verify(self) -> None:
         """Check the file and count its copies of Postgres. Raises ConditionFailed if it is damaged or lacks a shard."""
         headings = self._reader.verify(self._progress_of_pass(0, "verifying the file"))
         shards = sorted(heading.shard for heading in headings if isinstance(heading, ShardHeading))
-        if shards != list(range(1, self._cluster.shards + 1)):
+        if shards != list(range(1, data_shards(self._shard_map) + 1)):
             raise TenfoldError(Code.CONDITION_FAILED, "the backup does not contain each shard once")
         self._postgres_copies = sum(isinstance(heading, PostgresHeading) for heading in headings)
 
     async def build(self, layout: Layout) -> None:
-        """Write all files of the cluster into the empty directory of `layout`. Call `verify` first."""
-        nodes = self._cluster.names
+        """Write the nodes' data into the directory of `layout`. Call `verify` first."""
+        nodes = self._nodes
         voters = postgres.choose_voters(nodes, self._postgres_copies) if self._postgres_copies else []
         seeds = ShardSeeds(self._shard_map, voters, time.time())
         for position, node in enumerate(nodes):
@@ -206,10 +204,6 @@ class ClusterBuilder:
             # ports of the edge (the HTTP gateway) would then stay closed until an HTTP request arrives.
             for protocol in PROTOCOLS.keys() & self._reader.manifest.used_protocols:
                 layout.mark_protocol_used(node, protocol)
-        if self._reader.manifest.tls:
-            ClientTls(layout.root).enable(self._cluster.cluster_id, self._reader.manifest.authority)
-        layout.write(self._cluster)
-        sync_file_system(layout.root)
         self._report(1, 1, f"{len(nodes)} of {len(nodes)} nodes written")  # 1 of 1 shows the work as complete.
 
     async def _fill_node(self, layout: Layout, position: int, seeder: NodeSeeder) -> None:
@@ -218,7 +212,7 @@ class ClusterBuilder:
         `position` is the node's index in the cluster's list of nodes, from 0. The master keys, which all nodes share,
         are written to the cluster's directory.
         """
-        nodes = self._cluster.names
+        nodes = self._nodes
         node = nodes[position]
         directory = layout.node_directory(node)
         chunk_files = ChunkFiles(RealFolder(directory / CHUNKS_DIRECTORY))
@@ -249,8 +243,25 @@ class ClusterBuilder:
         The pass `number` 0 verifies the file, and pass N writes the Nth node.
         """
         size = self._reader.size_bytes
-        total = size * (1 + len(self._cluster.nodes))
+        total = size * (1 + len(self._nodes))
         return lambda: self._report(number * size + self._reader.offset, total, step)
+
+
+class ClusterBuilder(NodeBuilder):
+    """Writes a whole local cluster: the nodes' data, and the settings of `cluster`."""
+
+    def __init__(self, reader: BackupReader, cluster: ClusterFile, report: ReportProgress) -> None:
+        members = [(entry.node, entry.address, entry.zone) for entry in cluster.nodes]
+        cluster_id = bytes.fromhex(cluster.cluster_id)
+        super().__init__(reader, first_map(cluster_id, members, cluster.shards, cluster.replication_factor), report)
+        self._cluster = cluster
+
+    async def build(self, layout: Layout) -> None:
+        await super().build(layout)
+        if self._reader.manifest.tls:
+            ClientTls(layout.root).enable(self._cluster.cluster_id, self._reader.manifest.authority)
+        layout.write(self._cluster)
+        sync_file_system(layout.root)
 
 
 def _with_progress(data: Iterator[bytes], on_progress: Callable[[], None]) -> Iterator[bytes]:

@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local.lost_shards import LOG_MISSING
+from tenfold.cluster.ports import ReadView
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.messages import NOBODY, Entry
 from tenfold.cluster.types import EntryKind
@@ -188,13 +189,12 @@ class StoppedNode:
             intact=False,
         )
 
-    def copy_shard(self, shard: int, writer: BackupWriter) -> None:
-        """Add a shard to a backup, with all entries of its log applied in memory.
+    def _replay(self, shard: int, batch: StateBatch) -> ShardState:
+        """Return a shard's state with all entries of its log applied to `batch`.
 
         That includes entries that this replica does not know to be committed, because the lost leader may have
         acknowledged them.
         """
-        batch = StateBatch()
         state = self._open_state(shard, batch)
         machines = {name: service.machine() for name, service in discover_services(DEFAULT).items()}
         applier = Applier(shard, machines, DEFAULT)
@@ -202,6 +202,16 @@ class StoppedNode:
         for entry in self._unapplied_entries(state) or []:
             applier.apply(entry, want_results=False)
             state.set_applied(entry.index, entry.term, applier.time_ms)
+        return state
+
+    def database(self, shard: int) -> ReadView:
+        """Return the pages of the shard's SQLite database, as a recovery would save them."""
+        return self._replay(shard, StateBatch()).view("txn")
+
+    def copy_shard(self, shard: int, writer: BackupWriter) -> None:
+        """Add a shard to a backup, with its whole log applied."""
+        batch = StateBatch()
+        state = self._replay(shard, batch)
         prefix = data_prefix(shard, state.generation)
         pairs = with_overlay(self._engine, batch, prefix, prefix_end(prefix))
         with writer.section(ShardHeading(shard, state.applied_index, state.applied_term, state.time_ms)):

@@ -9,7 +9,6 @@ Every step can be interrupted and repeated, so the same command line serves the 
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import os
 import signal
 import sys
@@ -26,6 +25,7 @@ from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.security.addresses import is_loopback, split_address
 from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, TrustFiles
+from tenfold.cluster.security.succession import predecessor_hashes
 from tenfold.node.config import NodeConfig, check_founding_settings, read_config
 from tenfold.node.serve.duplicates import check_not_running_elsewhere
 from tenfold.node.serve.first_host import create_cluster, gather_founders
@@ -33,9 +33,12 @@ from tenfold.node.serve.founding import read_founding
 from tenfold.node.serve.joining import Enrollment, missing_token
 from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions
 from tenfold.node.serve.progress import report
+from tenfold.node.serve.removal import find_successor
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 PROBE_TIMEOUT_S = 5.0
+SUCCESSOR_TIMEOUT_S = 1.0
+"""How long a silent host may delay the start. The running node keeps asking."""
 
 
 def serve(host: HostDirectory, options: ServeOptions) -> NoReturn:
@@ -71,11 +74,9 @@ def _check_options_suit_directory(host: HostDirectory, options: ServeOptions) ->
 
 def _lock(host: HostDirectory) -> None:
     """Lock the directory for as long as this process and its node run. Raises ALREADY_EXISTS if it is locked."""
-    descriptor = os.open(host.lock_path, os.O_CREAT | os.O_RDWR, 0o600)
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise TenfoldError(Code.ALREADY_EXISTS, f"a node is already running in {host.root}") from None
+    descriptor = host.try_lock()
+    if descriptor is None:
+        raise TenfoldError(Code.ALREADY_EXISTS, f"a node is already running in {host.root}, or a recovery is")
     os.set_inheritable(descriptor, True)  # The descriptor, and so the lock, must survive the exec of the node.
 
 
@@ -116,6 +117,7 @@ async def _load_or_build_config(directory: Path, options: ServeOptions) -> NodeC
         _check_still_reachable(config.address, options)
         if (directory / "incarnation").exists():
             await check_not_running_elsewhere(directory, config)
+            await _check_not_replaced(directory, config, options)
         return config
     founding = read_founding(TrustFiles(directory))
     # Only the first host can rebuild node.json, and only before its first start, which writes `incarnation`.
@@ -140,8 +142,18 @@ def _check_same_node(directory: Path, options: ServeOptions) -> None:
     if options.name and options.name != directory.name:
         raise invalid("name", f"{directory.parent} belongs to the node {directory.name}, which cannot be renamed")
     ca_hash = options.token.ca_hash if options.token is not None else ""
-    if ca_hash and ca_hash != TrustFiles(directory).token().ca_hash:
+    files = TrustFiles(directory)
+    # A recovered host restarts with its old command line.
+    if ca_hash and ca_hash not in (files.token().ca_hash, *predecessor_hashes(files.ca_path.read_bytes())):
         raise invalid("token", f"belongs to another cluster than the node in {directory.parent}")
+
+
+async def _check_not_replaced(directory: Path, config: NodeConfig, options: ServeOptions) -> None:
+    """Raise ConditionFailed if a recovery has replaced the node's cluster, before old hosts can form a majority."""
+    addresses = {*options.join, *config.join, *config.seeds.values()} - {options.advertise}
+    authority = TrustFiles(directory).read_authority()
+    if problem := await find_successor(config.node, authority, addresses, SUCCESSOR_TIMEOUT_S):
+        raise TenfoldError(Code.CONDITION_FAILED, problem)
 
 
 def _check_still_reachable(advertised_before: str, options: ServeOptions) -> None:

@@ -1,46 +1,60 @@
-"""Finds out whether a node that restarts has been removed from its cluster.
+"""Finds out whether a node has been removed from its cluster, or whether a recovery has replaced that cluster.
 
-The shard map, the cluster's replicated metadata, lists the removed nodes. A node that was removed while it was down
-has an outdated copy, and the members no longer contact it, so it must ask them for theirs.
+The members no longer contact such a node, so it asks those that it does not hear from. Two answers count:
+
+- A shard map, which holds only committed changes, without the node. Mutual TLS shows that it comes from a member.
+- A CA certificate with the proof of a recovery (see cluster/security/succession.py).
+
+Silence, a refusal and an unrelated cluster prove nothing.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
 
-from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.ports import ChannelBroken, Dial
-from tenfold.proto.gen import meta_pb2, node_pb2
+from tenfold.cluster.security.certificates import KeyPair
+from tenfold.cluster.security.discovery import fetch_unverified_authority
+from tenfold.cluster.security.succession import is_replaced_by
+from tenfold.proto.gen.meta_pb2 import ShardMap
 
-TIMEOUT_S = 10.0
-
-
-async def fetch_is_removed(node: str, own_map: meta_pb2.ShardMap, dial: Dial) -> bool:
-    """Return whether the node's own map, or that of a member which answers, lists the node as removed.
-
-    The members are asked one at a time. `dial` opens a channel to an address.
-    """
-    if node in own_map.removed:
-        return True
-    for member in own_map.members:
-        if member.node == node:
-            continue
-        shard_map = await _fetch_map(member.address, dial)
-        if node in shard_map.removed:
-            return True
-    return False
+TIMEOUT_S = 5.0
+ADVICE = "its data is untouched; to add this host again, move its directory away and use --join"
 
 
-async def _fetch_map(address: str, dial: Dial) -> meta_pb2.ShardMap:
-    """Return the shard map of the node at `address`, or an empty map if the call fails or times out."""
-    channel = dial(address)
+def shows_removal(node: str, own_map: ShardMap, reported: ShardMap) -> bool:
+    """Return whether `reported` proves that `node`, whose newest map is `own_map`, was removed."""
+    if reported.cluster_id != own_map.cluster_id:
+        return False
+    was_member = any(member.node == node for member in own_map.members)
+    is_member = any(member.node == node for member in reported.members)
+    # `removed` keeps only the latest names.
+    return node in reported.removed or (was_member and not is_member and reported.epoch > own_map.epoch)
+
+
+async def find_removal(node: str, own_map: ShardMap, addresses: Iterable[str], dial: Dial) -> str:
+    """Return a message if the node's own map, or that at one of `addresses`, shows its removal, and otherwise ""."""
+    client = NodeClient(dial)
     try:
-        with suppress(ChannelBroken, TenfoldError, TimeoutError):
-            async with asyncio.timeout(TIMEOUT_S):
-                async for shard_map in channel.replies("Node", "WatchMap", node_pb2.MapRequest()):
-                    assert isinstance(shard_map, meta_pb2.ShardMap)
-                    return shard_map  # Only the first map of the stream is needed.
-        return meta_pb2.ShardMap()
+        maps = [own_map] if node in own_map.removed else await client.shard_maps(sorted(addresses), TIMEOUT_S)
     finally:
-        await channel.close()
+        await client.close()
+    is_removed = any(shows_removal(node, own_map, reported) for reported in maps)
+    return f"{node} was removed from the cluster; {ADVICE}" if is_removed else ""
+
+
+async def find_successor(node: str, authority: KeyPair, addresses: Iterable[str], timeout_s: float = TIMEOUT_S) -> str:
+    """Return a message if a cluster at one of `addresses` has replaced that of `authority`, and otherwise ""."""
+
+    async def ask(address: str) -> str:
+        with suppress(ChannelBroken, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                certificate = await fetch_unverified_authority(address)
+            if is_replaced_by(authority, certificate):
+                return f"{node} is refused: `tenfold recover` has replaced its cluster with that at {address}; {ADVICE}"
+        return ""
+
+    return next(filter(None, await asyncio.gather(*map(ask, sorted(addresses)))), "")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -16,7 +17,7 @@ from tenfold.cluster.local.launcher import Launcher
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.ports import ChannelBroken, Dial
 from tenfold.cluster.security.certificates import PEER_NAME, issue_certificate
 from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
 from tenfold.cluster.wire.channel import GrpcChannel
@@ -29,7 +30,7 @@ SPREAD_TIMEOUT_S = 10.0
 """How long each node has to report that it uses the new values."""
 POLL_S = 0.05
 CERTIFICATE_LIFETIME_S = 3600.0
-"""The lifetime of the temporary certificate with which a rotation authenticates."""
+"""The lifetime of the temporary certificate with which a command authenticates."""
 
 
 class Rotation(NamedTuple):
@@ -40,6 +41,14 @@ class Rotation(NamedTuple):
     unconfirmed: list[str]
 
 
+def certified_dial(node_directory: Path) -> Dial:
+    """Return a dial whose channels authenticate as the node in this directory, whatever the current token is."""
+    authority = TrustFiles(node_directory).read_authority()
+    key_pair = issue_certificate(authority, node_directory.name, [], CERTIFICATE_LIFETIME_S)
+    credentials = Credentials(Tls(authority.certificate, PEER_NAME, key_pair), unix_socket=False)
+    return lambda address: GrpcChannel(address, credentials=credentials)
+
+
 async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> Rotation:
     """Replace the join token, the secret or both, in the cluster to which the node in this directory belongs.
 
@@ -47,10 +56,7 @@ async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> 
 
     The calls use a certificate instead of the token, so that a retry is still admitted after the token has changed.
     """
-    authority = TrustFiles(host.node_directory).read_authority()
-    key_pair = issue_certificate(authority, host.node_directory.name, [], CERTIFICATE_LIFETIME_S)
-    credentials = Credentials(Tls(authority.certificate, PEER_NAME, key_pair), unix_socket=False)
-    nodes = NodeClient(lambda address: GrpcChannel(address, credentials=credentials))
+    nodes = NodeClient(certified_dial(host.node_directory))
     try:
         shard_map = await nodes.shard_map(host.address(), CALL_TIMEOUT_S)
         if shard_map is None:

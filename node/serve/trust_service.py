@@ -19,6 +19,7 @@ import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.durable_files import replace_file
+from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Spawn
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.security.host_directory import NODE_FILE, Secrets
@@ -30,12 +31,13 @@ from tenfold.node.config import NodeConfig, read_config
 from tenfold.node.directories import cluster_directory
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
 from tenfold.node.serve.founding import check_request, choose_name, enrollment_reply, read_founding
-from tenfold.node.serve.removal import fetch_is_removed
+from tenfold.node.serve.removal import find_removal, find_successor
 from tenfold.node.transport.context import Context
 from tenfold.proto.gen import meta_pb2
 from tenfold.proto.gen.trust_pb2 import EnrollReply, EnrollRequest, ReadSecretsRequest, RotateRequest, SecretsReply
 
 SECRET_BYTES = 16
+MEMBERSHIP_CHECK_S = 2.0
 
 log = structlog.get_logger("security")
 
@@ -57,7 +59,7 @@ class TrustService:
         """Start answering for `node`, and use `spawn` to renew the certificate and follow rotations in the background.
 
         Following rotations applies only to a host of `tenfold serve`. Such a host also records in node.json that it has
-        run, and after a restart it checks whether it was removed from the cluster.
+        run, and stops once it no longer belongs to the cluster.
         """
         self._node = node
         if self._security.certificate is not None:
@@ -65,8 +67,7 @@ class TrustService:
         if isinstance(self._security, HostSecurity):
             self._record_first_run(node.config)
             spawn(self._follow_rotations(node, self._security), "follow rotations")
-            if node.incarnation > 1:  # The incarnation counts the node's starts.
-                spawn(_fail_if_removed(node, self._security), "check the membership")
+            spawn(_stop_when_dismissed(node, self._security), "check the membership")
 
     def _record_first_run(self, config: NodeConfig) -> None:
         """Set `born` in node.json, so that the node counts as having lost its disk if its log is ever missing."""
@@ -173,12 +174,34 @@ class TrustService:
             await node.map.changed()
 
 
-async def _fail_if_removed(node: Node, security: HostSecurity) -> None:
-    """Stop this node if it was removed from the cluster. It would otherwise keep running without serving anything."""
-    name = node.config.node
-    if await fetch_is_removed(name, node.map.current, security.peer_dial):
-        advice = "to add this host again, delete its directory and use --join"
-        node.fail(invalid("dir", f"{name} was removed from the cluster; {advice}"))
+async def _stop_when_dismissed(node: Node, security: HostSecurity) -> None:
+    """Stop this node once it has been removed, or its cluster replaced. A node that starts in that state fails."""
+    is_restart = node.incarnation > 1
+    if is_restart and (reason := await _find_dismissal(node, security)):
+        node.fail(invalid("dir", reason))
+        return
+    while not node.stopping:
+        await wait_until_due(MEMBERSHIP_CHECK_S)
+        if reason := await _find_dismissal(node, security):
+            log.critical("node stops", error=reason)
+            node.begin_stop()
+
+
+async def _find_dismissal(node: Node, security: HostSecurity) -> str:
+    """Return why this node must stop, or "". A node that hears from all members makes no call."""
+    config = node.config
+    members = node.map.addresses()
+    heard = {config.node, *node.peers.up()}
+    addresses = {address for member, address in members.items() if member not in heard}
+    if addresses or not members:  # The members may have moved.
+        addresses |= {*config.join, *config.seeds.values()} - set(members.values())
+    elif config.node in members:
+        return ""
+    removal, successor = await asyncio.gather(
+        find_removal(config.node, node.map.current, addresses, node.ports.dial),
+        find_successor(config.node, security.certificate.authority, addresses),
+    )
+    return removal or successor
 
 
 def _name_for(request: EnrollRequest, node: Node, shard_map: meta_pb2.ShardMap) -> str:

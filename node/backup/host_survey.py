@@ -1,0 +1,170 @@
+"""Finds out what a recovery on one host of `tenfold serve` would save, and whether it is allowed.
+
+The *survivor* is the host on which the command runs. Only its data is recovered. The other members, its *peers*, are
+asked for their status, because a cluster whose majority is alive must not be replaced.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import closing
+from dataclasses import dataclass
+from operator import attrgetter
+from pathlib import Path
+
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.local.layout import MASTER_KEYS, Layout
+from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.ring.shard_map import data_shards
+from tenfold.cluster.security.host_directory import NODE_FILE
+from tenfold.node.backup import postgres
+from tenfold.node.backup.lost_objects import find_intact_files, find_lost_objects
+from tenfold.node.backup.recover import Survey, open_chunk_files
+from tenfold.node.backup.survivors import ShardSurvey, open_stopped_node, replicas_of_running_node, survey_shards
+from tenfold.node.config import NodeConfig, check_founding_settings, read_config
+from tenfold.node.placement import cluster_map
+from tenfold.node.serve.rotation import certified_dial
+from tenfold.node.storage.disk import RealDisk
+from tenfold.node.storage.identity import Identity, MirroredFile
+from tenfold.proto.gen.meta_pb2 import ShardMap
+from tenfold.proto.gen.node_pb2 import StatusReply
+
+ANSWER_TIMEOUT_S = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class HostSurvey:
+    """What the survivor holds, the newest shard map that anybody knows, and the status of each peer that answers."""
+
+    config: NodeConfig
+    shard_map: ShardMap
+    own: Survey
+    answering: Mapping[str, StatusReply]
+
+    @property
+    def silent(self) -> dict[str, str]:
+        """The address of each peer that does not answer."""
+        alive = {self.config.node, *self.answering}
+        return {member.node: member.address for member in self.shard_map.members if member.node not in alive}
+
+    def with_peers(self) -> list[ShardSurvey]:
+        """Return the copies of each shard on the survivor and on the peers that answer."""
+        replicas = [replica for shard in self.own.shards for replica in shard.replicas]
+        replicas += [replica for status in self.answering.values() for replica in replicas_of_running_node(status)]
+        return survey_shards(data_shards(self.shard_map), replicas)
+
+    def shards_further_on_peers(self) -> list[int]:
+        """Return the data shards of which a peer that answers has the only copy, or a longer log."""
+
+        def last_index(shard: ShardSurvey) -> int:
+            return max((replica.last_index for replica in shard.replicas), default=-1)
+
+        pairs = zip(self.own.data_shards, self.with_peers()[1:], strict=True)
+        return [own.shard for own, everywhere in pairs if last_index(everywhere) > last_index(own)]
+
+    def require_recoverable(self) -> None:
+        """Raise ConditionFailed if a majority is alive, or if a recovery would yield nothing."""
+        alive = [member.node for member in self.shard_map.members if member.node not in self.silent]
+        has_majority = bool(self.answering) and len(alive) > len(self.silent)
+        stuck = ", ".join(str(shard.shard) for shard in self.with_peers() if not shard.has_majority)
+        if not stuck:
+            problem = (
+                f"no recovery is needed: every shard has a majority on {', '.join(alive)}; "
+                "start the nodes that are down with `tenfold serve`, and replace a lost host with `--join`"
+            )
+        elif has_majority:
+            problem = (
+                f"a majority of the hosts answers ({', '.join(alive)}), although some shards lack one ({stuck}); "
+                "start the other hosts, or stop all of them to keep only this host's data"
+            )
+        elif not any(shard.replicas for shard in self.own.data_shards):
+            problem = "this host has no data; recover on another, or use `tenfold restore` if you have a backup"
+        else:
+            return
+        raise TenfoldError(Code.CONDITION_FAILED, problem)
+
+
+async def survey_host(directory: Path, *, is_running: bool) -> HostSurvey:
+    """Ask the peers of the node in `directory`, and find out what it holds. A running node is asked too."""
+    config = read_node_config(directory)
+    client = NodeClient(certified_dial(directory))  # The token may have been rotated without this host.
+    try:
+        stored_map = config.first_map() if is_running else read_stored_map(directory, config)
+        shard_map, statuses = await ask_members(client, config, stored_map)
+    finally:
+        await client.close()
+    own_status = statuses.pop(config.node, None)
+    if is_running and own_status is None:
+        raise TenfoldError(Code.UNAVAILABLE, f"{directory.parent} is in use, but its node does not answer; stop it")
+    if own_status is not None and not is_running:
+        problem = f"{config.node} is running at {own_status.address}, from a copy of {directory.parent}"
+        raise TenfoldError(Code.ALREADY_EXISTS, f"{problem}; recover there")
+    if not shard_map.epoch:
+        raise invalid("dir", f"{config.node} has no shard map, as before it has joined; recover on another host")
+    if own_status is None:
+        own = await survey_folder(directory, config, data_shards(shard_map))
+    else:
+        shards = survey_shards(data_shards(shard_map), replicas_of_running_node(own_status))
+        own = Survey(shards, _postgres_nodes(directory))
+    return HostSurvey(config, shard_map, own, statuses)
+
+
+def read_node_config(directory: Path) -> NodeConfig:
+    """Return the verified node.json. Raises InvalidArgument."""
+    path = directory / NODE_FILE
+    if not path.exists():
+        raise invalid("dir", f"{path} is missing, as in a cluster that has never started")
+    config = read_config(path.read_bytes(), path)
+    check_founding_settings(config, path)
+    return config
+
+
+def read_stored_map(directory: Path, config: NodeConfig) -> ShardMap:
+    """Return the newest shard map of a stopped node. Raises StorageFailed if both of its copies are damaged."""
+    with closing(RealDisk(directory)) as disk:
+        body = MirroredFile(disk, cluster_map.PATH).peek(Identity(config.cluster, config.node))
+    return config.first_map() if body is None else ShardMap.FromString(body)
+
+
+async def ask_members(
+    client: NodeClient, config: NodeConfig, shard_map: ShardMap
+) -> tuple[ShardMap, dict[str, StatusReply]]:
+    """Return the newest shard map, and the status of each node that answers.
+
+    The survivor may have missed changes, so the members of any newer map are asked too. A reply counts for the node
+    that it names, whichever address it comes from.
+    """
+    statuses: dict[str, StatusReply] = {}
+    tried: set[str] = set()
+    addresses = {config.address, *config.join, *config.seeds.values()}
+    addresses.update(member.address for member in shard_map.members)
+    while untried := sorted(addresses - tried):
+        tried.update(untried)
+        maps, replies = await asyncio.gather(
+            client.shard_maps(untried, ANSWER_TIMEOUT_S),
+            asyncio.gather(*(client.status(address, ANSWER_TIMEOUT_S) for address in untried)),
+        )
+        statuses.update({reply.node: reply for reply in replies if reply is not None})
+        addresses.update(member.address for reported in maps for member in reported.members)
+        shard_map = max([shard_map, *maps], key=attrgetter("epoch"))
+    return shard_map, statuses
+
+
+async def survey_folder(directory: Path, config: NodeConfig, shard_count: int) -> Survey:
+    """Read the folder of a stopped node, including all of its chunk files."""
+    (chunk_files,) = open_chunk_files(Layout(directory.parent), [config.node])
+    files = await find_intact_files(chunk_files)
+    master_keys = MasterKeys(directory.parent / MASTER_KEYS).read_with_strays()
+    lost_objects = []
+    with open_stopped_node(directory, config.cluster, config.node) as stopped:
+        shards = survey_shards(shard_count, stopped.replicas())
+        for shard in shards[1:]:
+            if shard.replicas:
+                lost_objects += find_lost_objects(stopped.database(shard.shard), files, master_keys)
+    return Survey(shards, _postgres_nodes(directory), sorted(lost_objects))
+
+
+def _postgres_nodes(directory: Path) -> list[str]:
+    return [directory.name] if postgres.has_data(directory) else []

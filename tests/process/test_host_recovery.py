@@ -1,0 +1,115 @@
+"""`tenfold recover` on a surviving host, with real processes on loopback."""
+
+import json
+import random
+import shutil
+
+import psycopg
+import pytest
+import redis
+
+from tests.process.command import LIMIT_S, run_failing, run_json, run_text, tenfold
+from tests.process.served_hosts import CHOSEN_TOKEN, DEADLINE_S, client_of, three_hosts
+
+pytestmark = pytest.mark.long
+
+LARGE = random.Random(1).randbytes(300_000)
+BUCKETS = {"plain": {}, "encrypted": {"encrypted": True}, "coded": {"coding": "2+1"}}
+
+
+def sql(host, statement):
+    with psycopg.connect(run_json(host.directory, "env")["DATABASE_URL"], autocommit=True) as connection:
+        cursor = connection.execute(statement)
+        return cursor.fetchall() if cursor.description else None
+
+
+def cache(host, *words):
+    with redis.from_url(run_json(host.directory, "env")["REDIS_URL"], socket_timeout=DEADLINE_S) as connection:
+        return connection.execute_command(*words)
+
+
+def chunk_files(host):
+    return [path for path in host.directory.glob("n*/chunks/**/*-*.0*") if not path.suffix[1:].isalpha()]
+
+
+def wait_for_standbys(host):
+    host.wait_for(lambda: len(sql(host, "select pid from pg_stat_replication")) == 2, "Postgres lacks a standby")
+
+
+def fill(host):
+    """Store something in each service, and return the fencing token of a lock that stays held."""
+    with client_of(host, CHOSEN_TOKEN) as client:
+        for bucket, options in BUCKETS.items():
+            client.blob.create(bucket, **options)
+            client.blob.put(bucket, "large", LARGE)
+        client.blob.put("coded", "small", b"inline")
+        client.kv.put("key", "value")
+        client.queue.send("jobs", "job")
+        client.stream.produce("views", "view")
+        token = client.lock.acquire("held", ttl=600).token
+    cache(host, "SET", "session", "open")
+    return token
+
+
+def check(host, old_fencing_token):
+    with client_of(host, run_text(host.directory, "token")) as client:
+        assert client.kv.get("key").value == b"value"
+        assert client.blob.get("plain", "large") == client.blob.get("encrypted", "large") == LARGE
+        assert client.blob.get("coded", "small") == b"inline"
+        assert client.queue.receive("jobs").body == b"job"
+        client.queue.send("jobs", "job")
+        assert next(iter(client.stream.consume("views", group=host.directory.name))).value == b"view"
+        assert [holder.token for holder in client.lock.check("held").holders] == [old_fencing_token]
+        with client.lock.hold("other") as held:
+            assert held.token > old_fencing_token
+    assert cache(host, "GET", "session") == b"open"
+    assert sql(host, "update notes set text = text returning text") == [("kept",)]
+
+
+def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    with three_hosts(tmp_path) as (first, survivor, third):
+        first.start("--init", "--expect", 3, "--shards", 1, "--protocols", "redis,sql", token=CHOSEN_TOKEN)
+        first.wait_for_log("1 of 3 hosts")
+        old_token = run_text(first.directory, "token")
+        for host, name in ((survivor, "n2"), (third, "n3")):
+            host.start("--join", first.address, "--name", name, token=old_token)
+        for host in (first, survivor, third):
+            host.wait_until_ready()
+        fencing_token = fill(first)
+        survivor.wait_for(lambda: len(chunk_files(survivor)) == 3, "a chunk file is missing")
+        wait_for_standbys(first)
+        third.stop()  # The next writes, and so all earlier ones, must reach the survivor.
+        cache(survivor, "SET", "last", "write")
+        sql(survivor, "create table notes as select 'kept' as text")
+        survivor.stop()
+        assert "every shard has a majority on n1, n2" in run_failing(survivor.directory, "recover", "--yes")
+        first.stop()
+
+        preview = run_text(survivor.directory, "recover", expect=1)
+        assert "--yes declares the silent hosts dead" in preview and "'coded/large'" in preview
+        result = run_json(survivor.directory, "recover", "--yes")
+        assert (result["silent"], result["postgres"]) == (["n1", "n3"], ["n2"])
+        assert [(lost["bucket"], lost["key"]) for lost in result["lost_objects"]] == [("coded", "large")]
+
+        first.start()  # One old host is back before the new cluster starts, and the other afterwards.
+        first.wait_for(first.status, "the old host did not start")
+        assert "stop `tenfold serve` first" in run_failing(first.directory, "recover", "--yes")
+        survivor.start("--join", first.address, token=old_token)
+        check(survivor, fencing_token)
+        third.start("--join", survivor.address, token=CHOSEN_TOKEN)
+        for host in (first, third):
+            host.process.wait(LIMIT_S)
+            assert "has replaced its cluster" in host.log_path.read_text()
+            kept = json.loads(tenfold("recover", "--json", "--dir", host.directory).stdout)
+            assert kept["shards"][0]["last_index"] and chunk_files(host)
+            shutil.rmtree(host.directory)
+            host.start("--join", survivor.address, token=run_text(survivor.directory, "token"))
+
+        for host in (first, third):
+            host.wait_until_ready()
+            host.wait_for(lambda host=host: host.votes_in_all_shards() and len(chunk_files(host)) >= 2, "no copies")
+        wait_for_standbys(survivor)
+        print(run_text(survivor.directory, "sql", "status", "--json"), tenfold("status", "--dir", survivor.directory))
+        survivor.stop()
+        check(first, fencing_token)
