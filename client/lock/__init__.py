@@ -24,7 +24,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from copy import copy
 
 from tenfold.client.core.arguments import as_int, to_milliseconds
@@ -32,7 +32,16 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.core.fencing import TOKEN_MAX, check_lock_name, parse_fences
 from tenfold.client.core.retry import backoff_s, should_retry
 from tenfold.client.kv import Kv
-from tenfold.client.lock.arguments import DEFAULT_LOCK_OPTIONS, LockOptions, Mode, Wait, to_lease_ttl_ms, to_period_ms
+from tenfold.client.lock.arguments import (
+    DEFAULT_LOCK_OPTIONS,
+    LockOptions,
+    Mode,
+    Wait,
+    check_names,
+    to_lease_ttl_ms,
+    to_period_ms,
+    to_wait_ms,
+)
 from tenfold.client.lock.calls import LockCalls
 from tenfold.client.lock.held import Held, Hold, OnLost
 from tenfold.client.lock.inspection import Holder, LockInfo, LockWatch, list_locks, to_lock_info
@@ -40,7 +49,7 @@ from tenfold.client.lock.lease import Lease
 from tenfold.client.lock.owner import Owner, Owners
 from tenfold.client.lock.release import RELEASE_TASK_PREFIX
 from tenfold.client.lock.session import LockSession
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, LeaseLost, TenfoldError, invalid
 from tenfold.cluster.validation import require_in_range
 from tenfold.proto.gen.lock_pb2 import LockCommand, LockForceRelease, LockRenew
 
@@ -153,7 +162,8 @@ class Lock:
         than "exclusive" overrides `how.mode`.
 
         The locks of a group are acquired one by one, in the same order on every client. Others may see some of them
-        held before the whole group is.
+        held before the whole group is. A waiter that is cut off for longer than `ttl` loses its place and any part of
+        its group, and queues again.
 
         Raises LockHeld if the lock is unavailable and `wait` is "never". Its details contain `holder`, `remaining_ms`,
         `waiters` and `delay_remaining_ms`. Raises DeadlinePassed if the wait times out, and Deadlock if waiting would
@@ -163,8 +173,28 @@ class Lock:
         `asyncio.wait_for` runs the call in a new task, which defeats both. Use `wait` or `asyncio.timeout` instead, or
         set `LockOptions.actor`.
         """
-        lease = Lease(self._calls, to_lease_ttl_ms(ttl, ttl_ms, self._context.limits), single_use=True)
-        return await LockSession(lease, self._kv, self._current_owner).acquire(names, wait_ms, mode, wait=wait, how=how)
+        context = self._context
+        ttl_ms = to_lease_ttl_ms(ttl, ttl_ms, context.limits)
+        if isinstance(names, Iterator):  # It may be needed again.
+            names = check_names(names, context.limits)
+        wait_ms = left_ms = to_wait_ms(wait, wait_ms, context.limits)
+        started_at = context.clock.monotonic()
+        while True:
+            session = self._single_use_session(ttl_ms)
+            try:
+                return await session.acquire(names, left_ms, mode, how=how)
+            except LeaseLost as error:
+                has_expired = session.lost or error.details.get("expired")
+                if wait_ms == 0 or not has_expired:
+                    raise
+            if wait_ms is not None:
+                left_ms = wait_ms - int(1000 * (context.clock.monotonic() - started_at))
+                if left_ms <= 0:
+                    raise TenfoldError(Code.DEADLINE_PASSED, f"timed out waiting for {names!r}; it was not acquired")
+
+    def _single_use_session(self, ttl_ms: int) -> LockSession:
+        """Return a session for one `acquire`. Its lease ends with those locks."""
+        return LockSession(Lease(self._calls, ttl_ms, single_use=True), self._kv, self._current_owner)
 
     def session(
         self, ttl_ms: int | None = None, *, ttl: float | None = None, on_lost: Callable[[str], None] | None = None

@@ -70,7 +70,7 @@ async def acquire_all(
         lease.check_alive()
         for attempt in attempts:
             if attempt.error is not None:
-                raise TenfoldError(Code.LEASE_LOST, attempt.error.message)
+                raise TenfoldError(Code.LEASE_LOST, attempt.error.message, **attempt.error.details)
     except BaseException:
         if lease.ended:  # The shards may still list this actor's attempts, so its task needs a new identity.
             actor.may_have_stale_claims = True

@@ -311,3 +311,34 @@ def test_clients_of_a_process_that_forked_draw_other_leases_and_owners():
 
     drawn = {*error_in_forked_child(draw).split(), *error_in_forked_child(draw).split()}
     assert len(drawn) == 4, drawn
+
+
+@with_cluster(shards=1)
+@pytest.mark.parametrize("hears_events", [True, False])
+@pytest.mark.parametrize(("names", "wait"), [(["job"], "forever"), (["first", "job"], 60), (["job"], 12)])
+async def test_a_waiter_whose_lease_expires_queues_again(cluster, client, holder, names, wait, hears_events):
+    held = await holder.lock.acquire("job", ttl=120)
+    if not hears_events:  # It then learns of the expiry from a renewal.
+        original = cluster.watch
+
+        async def silent_watch(node, request):
+            await asyncio.Event().wait()
+            yield
+
+        cluster.watch = silent_watch
+    started_at = now()
+    waiting = asyncio.ensure_future(client.lock.acquire(iter(names), ttl=3, wait=wait))
+    await cluster.wait_for_waiters("job")
+    cluster.inject_fault(Fault.NOT_SENT)
+    await advance_time(5)
+    assert not cluster.state("job").waiters
+    if not hears_events:
+        cluster.watch = original
+    cluster.heal()
+    await cluster.wait_for_waiters("job")
+    if wait == 12:
+        assert await outcome_code(waiting) is Code.DEADLINE_PASSED
+        assert now() - started_at == pytest.approx(wait, abs=2.5), "the wait does not begin again"
+    else:
+        await held.release()
+        assert (await waiting).tokens == {name: cluster.tokens(name)[0] for name in names}

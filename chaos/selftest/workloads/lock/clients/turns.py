@@ -347,9 +347,9 @@ class Turn:
         if self._decide(TurnProbability.CANCEL_ACQUIRE):
             timeout_s = self._rng.expovariate(1 / CANCEL_AFTER_MEAN_S)
         async with asyncio.timeout(timeout_s):
-            if session is not None:
-                return await session.acquire(names, wait_ms, how=how)
-            return await self._lock.acquire(names, self._ttl_ms, wait_ms, how=how)
+            # The history has one lease for each acquire, and `Lock.acquire` would replace one that expires.
+            session = session or self._lock._single_use_session(self._ttl_ms)
+            return await session.acquire(names, wait_ms, how=how)
 
     def _trusted_until_ns(self, held: Held) -> int:
         """Return until when the holder relies on its lock without another renewal, or 0 if it no longer does."""
