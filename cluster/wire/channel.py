@@ -44,7 +44,7 @@ CONNECT_TLS_MS = 3000
 """The same with TLS, which takes four round trips to a host that may be far away."""
 RESOLVE_AGAIN_MS = 500
 """How soon a host name is looked up again after a failure. A restarted container has a new IP address."""
-STREAM_REFUSALS = (Code.OVERLOADED, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
+STREAM_REFUSALS = (Code.OVERLOADED, Code.MAP_BEHIND, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
 """The errors with which a node refuses a stream before it has read from it."""
 FRAME_BYTES = 64  # the most that a CallFrame without an error adds to its body
 CLIENT_KEEPALIVE_MS = 800

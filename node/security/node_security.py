@@ -32,6 +32,7 @@ from tenfold.cluster.wire.channel import GrpcChannel, client_limits
 from tenfold.cluster.wire.credentials import BEARER, Credentials
 from tenfold.cluster.wire.services import Method
 from tenfold.node.security.policy import Level, level_of
+from tenfold.node.security.rotated_secrets import is_from_later_rotation
 from tenfold.node.transport.callers import Caller
 
 if TYPE_CHECKING:
@@ -253,11 +254,17 @@ class HostSecurity(NodeSecurity):
         return self._proof
 
     def _match_root_secret(self, secret: str) -> Identity | None:
-        """Return OWNER for the secret of the join token, SECRET for the cluster's secret, and otherwise None."""
+        """Return OWNER for the secret of the join token, SECRET for the cluster's secret, and otherwise None.
+
+        Raises MAP_BEHIND, which callers retry on another node, for a secret whose rotation this node has missed.
+        """
         if _secrets_match(secret, self.secrets.token_secret):
             return OWNER
         if self.settings.secret and _secrets_match(secret, self.settings.secret):
             return SECRET
+        if is_from_later_rotation(secret, self.certificate.authority, self.secrets.version):
+            problem = f"the node at {self._address} has missed the rotation of this token, and may be cut off"
+            raise TenfoldError(Code.MAP_BEHIND, f"{problem}; use another node")
         return None
 
 

@@ -30,6 +30,7 @@ from tenfold.node.config import FORMAT as NODE_FORMAT
 from tenfold.node.config import NodeConfig, read_config
 from tenfold.node.directories import cluster_directory
 from tenfold.node.security.node_security import HostSecurity, NodeSecurity
+from tenfold.node.security.rotated_secrets import new_rotated_secret
 from tenfold.node.serve.founding import check_request, choose_name, enrollment_reply, read_founding
 from tenfold.node.serve.removal import find_removal, find_successor
 from tenfold.node.transport.context import Context
@@ -157,12 +158,13 @@ class TrustService:
         if request.secret and not old.secret:
             raise invalid("rotate_secret", "this cluster was created with --no-auth, so it has no secret")
         if request.version == old.version:
+            authority, version = security.certificate.authority, old.version + 1
             rotated = Secrets(
-                version=old.version + 1,
-                token_secret=new_secret() if request.token else old.token_secret,
-                secret=new_secret() if request.secret else old.secret,
+                version=version,
+                token_secret=new_rotated_secret(authority, version) if request.token else old.token_secret,
+                secret=new_rotated_secret(authority, version) if request.secret else old.secret,
             )
-            await node.meta.propose(meta_pb2.MetaCommand(set_secrets=seal(rotated, security.certificate.authority)))
+            await node.meta.propose(meta_pb2.MetaCommand(set_secrets=seal(rotated, authority)))
             # Prefer the map of this node's metadata replica, which has applied the rotation, to the node's cached copy.
             _adopt_rotation(node.meta.map or node.map.current, security)
         return _describe_secrets(security)

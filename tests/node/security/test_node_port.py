@@ -23,6 +23,7 @@ from tenfold.cluster.wire.channel import GrpcChannel, GrpcStream, dial
 from tenfold.cluster.wire.credentials import Credentials, Tls
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.node.security import certificate
+from tenfold.node.security.rotated_secrets import new_rotated_secret
 from tenfold.proto.gen import node_pb2, peer_pb2, trust_pb2
 from tests.refused import refused
 
@@ -301,3 +302,17 @@ async def test_with_standard_ports_no_token_admits_another_user(open_port, closi
         with pytest.raises(TenfoldError, match="serves only its own user"):
             await request(closing(dial_as(port.address)))
     assert len(port.callers) == 2
+
+
+async def test_a_node_that_missed_a_rotation_sends_only_the_new_token_elsewhere(open_port, closing):
+    port = await open_port()
+    authority = port.security.certificate.authority
+    old, current, newer = (new_rotated_secret(authority, version) for version in (2, 3, 5))
+    port.security.adopt(Secrets(3, current, "the-secret"))
+    foreign = new_rotated_secret(create_authority("other"), 4)
+    for secret in (newer, old, foreign, "x" + newer[1:]):
+        channel = closing(TokenDial(replace(port.security.files.token(), secret=secret))(port.address))
+        for request in (status, call):
+            with refused(Code.MAP_BEHIND if secret == newer else Code.UNAUTHENTICATED, "token"):
+                await request(channel)
+    assert not port.callers
