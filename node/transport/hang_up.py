@@ -24,6 +24,12 @@ def listening_ports() -> set[int]:
     return {place for _, sock, place in _sockets() if isinstance(place, int) and _is_listener(sock)}
 
 
+def accepted_connections() -> Iterator[socket.socket]:
+    """Yield a duplicate, valid until the next one, of each TCP connection that this process has accepted."""
+    ports = listening_ports()
+    return (sock for _, sock, place in _sockets() if place in ports and not _is_listener(sock))
+
+
 def hang_up(places: Collection[Place], spared: Collection[int] = ()) -> int:
     """End the connections at `places`, except those with a descriptor in `spared`. Return how many there were."""
     count = 0

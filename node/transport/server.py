@@ -33,7 +33,7 @@ from tenfold.cluster.limits import DEFAULT, Limits, max_connections_for
 from tenfold.cluster.ports import ChannelBroken, Handlers
 from tenfold.cluster.security.addresses import join_address, split_address
 from tenfold.cluster.security.identity import Identity
-from tenfold.cluster.security.listening import bind_and_listen, resolve_family
+from tenfold.cluster.security.listening import PROBE_AFTER_S, PROBE_TIMEOUT_S, bind_and_listen, resolve_family
 from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, methods_of
 from tenfold.node.transport.callers import Caller, Gatekeeper, describe_grpc_caller
@@ -61,9 +61,10 @@ def options(limits: Limits) -> list[tuple[str, int]]:
         ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", limits.frame_bytes_max),
         # Pings detect dead connections. Neither end is limited in how many it may send without data.
-        ("grpc.keepalive_time_ms", limits.keepalive_ms),
-        ("grpc.keepalive_timeout_ms", 2 * limits.keepalive_ms),
-        ("grpc.http2.ping_timeout_ms", 2 * limits.keepalive_ms),
+        ("grpc.keepalive_time_ms", 1000 * PROBE_AFTER_S),
+        ("grpc.keepalive_timeout_ms", 1000 * PROBE_TIMEOUT_S),
+        ("grpc.http2.ping_timeout_ms", 1000 * PROBE_TIMEOUT_S),
+        ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.http2.min_ping_interval_without_data_ms", limits.keepalive_ms // 2),
         ("grpc.http2.max_ping_strikes", 0),

@@ -48,11 +48,15 @@ wal_receiver_timeout = 5s
 wal_sender_timeout = 5s
 max_standby_streaming_delay = 2s
 hot_standby_feedback = on
+client_connection_check_interval = 10s
 """
 """The template of the main configuration file.
 
 The ports only name Unix sockets (see sockets.py). Port 1 is the server's. Port 2 belongs to the relay, through which
 the node forwards the primary's WAL to this server.
+
+Postgres ignores its `tcp_keepalives_*` settings on Unix sockets, so the node detects vanished clients. Without
+`client_connection_check_interval`, a backend would keep their locks until its statement ends.
 
 The node reads the log, which must be verbose and in English for that (server_log.py). It also restarts a crashed server
 itself, because a primary that recovered on its own would go on with whatever is left of its WAL.

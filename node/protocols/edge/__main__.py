@@ -24,11 +24,13 @@ from tenfold.cluster.formats.http_origin import LOOPBACK
 from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.protocols import ProtocolSettings
+from tenfold.cluster.security.addresses import is_loopback
 from tenfold.node.engines.edge.buckets import S3Endpoint
 from tenfold.node.protocols.edge.endpoint import follow_configuration
 from tenfold.node.protocols.edge.server import EdgeServer, signing_key_of
 from tenfold.node.protocols.endpoints.listeners import OwnSocket
 from tenfold.node.protocols.endpoints.siblings import cluster_key
+from tenfold.node.transport.vanished_clients import drop_vanished_clients_forever
 
 
 async def serve(directory: str, sock: socket.socket, log_path: str) -> None:
@@ -37,6 +39,7 @@ async def serve(directory: str, sock: socket.socket, log_path: str) -> None:
     `directory` is the cluster's directory. `log_path` is the file of the access log, or "" for none.
     """
     settings = Layout(directory).read().protocols
+    is_exposed = not is_loopback(sock.getsockname()[0])
     loop = asyncio.get_running_loop()
     stop_requested = asyncio.Event()
     for signal_number in (signal.SIGTERM, signal.SIGINT):
@@ -46,6 +49,8 @@ async def serve(directory: str, sock: socket.socket, log_path: str) -> None:
     async with EmbeddedClient.from_directory(directory) as client:
         edge = _create_edge(client, settings, directory, sock, log_path)
         edge.spawn(follow_configuration(edge))  # this also starts accepting clients, once the routes are loaded
+        if is_exposed:
+            edge.spawn(drop_vanished_clients_forever())
         gc.collect()
         gc.freeze()  # later collections skip the objects that live as long as the process
         await stop_requested.wait()

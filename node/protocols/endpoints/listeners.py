@@ -17,6 +17,7 @@ from functools import cached_property, partial
 from typing import Protocol
 
 from tenfold.cluster.security.closed_clients import delay_closes
+from tenfold.cluster.security.listening import probe_idle_clients
 from tenfold.node.protocols.endpoints.connection_limit import ProtocolFactory, RefusingProtocol, with_connection_limit
 from tenfold.node.protocols.endpoints.own_user import OwnUserOnly
 from tenfold.node.protocols.endpoints.tls import EndpointTls
@@ -134,6 +135,7 @@ class SharedPort:
             listener.close()
             return
         listener.setblocking(False)
+        probe_idle_clients(listener)
         if self.delays_closes:
             delay_closes(listener)
         self.sockets[inode] = listener

@@ -25,6 +25,7 @@ from tenfold.client.cli.output import Output, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.local.node_command import environment
+from tenfold.cluster.security.listening import probe_idle_clients
 
 if TYPE_CHECKING:
     from tenfold.cluster.local.local_cluster import LocalCluster
@@ -106,7 +107,7 @@ def open_listener(host: str, port: int) -> socket.socket:
     """
     address_family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        return socket.create_server((host, port), family=address_family, backlog=LISTEN_BACKLOG)
+        return probe_idle_clients(socket.create_server((host, port), family=address_family, backlog=LISTEN_BACKLOG))
     except OSError as error:
         field = "port" if error.errno in (errno.EADDRINUSE, errno.EACCES) else "host"
         reason, _, _ = str(error.strerror).partition(" (")  # Python appends the address in parentheses.
