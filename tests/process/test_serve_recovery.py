@@ -18,7 +18,10 @@ BUCKETS = {"plain": {}, "encrypted": {"encrypted": True}, "coded": {"coding": "2
 
 
 def sql(host, statement):
-    with psycopg.connect(run_json(host.directory, "env")["DATABASE_URL"], autocommit=True) as connection:
+    variables = run_json(host.directory, "env")
+    with psycopg.connect(
+        variables["DATABASE_URL"], sslrootcert=variables["TENFOLD_CA_FILE"], autocommit=True
+    ) as connection:
         cursor = connection.execute(statement)
         return cursor.fetchall() if cursor.description else None
 
@@ -33,7 +36,11 @@ def chunk_files(host):
 
 
 def wait_for_standbys(host):
-    host.wait_for(lambda: len(sql(host, "select pid from pg_stat_replication")) == 2, "Postgres lacks a standby")
+    def all_vote():
+        return sum(server["votes"] for server in run_json(host.directory, "sql", "status")["servers"]) == 3
+
+    sql(host, "select 1")  # This starts Postgres.
+    host.wait_for(all_vote, "Postgres lacks a standby")
 
 
 def fill(host):
@@ -110,6 +117,5 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
             host.wait_until_ready()
             host.wait_for(lambda host=host: host.votes_in_all_shards() and len(chunk_files(host)) >= 2, "no copies")
         wait_for_standbys(survivor)
-        print(run_text(survivor.directory, "sql", "status", "--json"), tenfold("status", "--dir", survivor.directory))
         survivor.stop()
         check(first, fencing_token)

@@ -1,0 +1,158 @@
+"""When a host may be recovered, and that an interrupted recovery can be repeated. The peers are stand-ins."""
+
+import itertools
+import shutil
+from functools import partial
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from tenfold import Code
+from tenfold.cluster.local.layout import Layout
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.security.certificates import create_authority
+from tenfold.cluster.security.host_directory import HostDirectory, Secrets, TrustFiles
+from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
+from tenfold.node.backup.host_recovery import recover_host
+from tenfold.node.backup.host_survey import read_node_config
+from tenfold.node.backup.restore import NodeBuilder
+from tenfold.node.backup.survey_view import host_survey_document, host_survey_text
+from tenfold.node.backup.survivors import open_stopped_node
+from tenfold.node.config import MemberConfig, NodeConfig, TlsConfig
+from tenfold.node.security.sealing import seal
+from tenfold.node.storage.snapshot import PAIR
+from tenfold.proto.gen.node_pb2 import StatusReply
+from tests.refused import refused
+
+pytestmark = pytest.mark.long
+
+MEMBERS = [MemberConfig(f"n{number}", f"host{number}.invalid:1") for number in range(1, 6)]
+CONFIG = NodeConfig(1, "00" * 16, "n1", MEMBERS[0].address, 1, 5, MEMBERS, tls=TlsConfig())
+MANIFEST = Manifest(1, CONFIG.cluster_id, 1, 5, [""], None, 0, None)
+KEY, VALUE = b"test/key", b"a value that survives"
+
+
+def ignore_progress(*_):
+    pass
+
+
+recover = partial(recover_host, report=ignore_progress, is_confirmed=True)
+
+
+@pytest.fixture(autouse=True)
+def answer(monkeypatch):
+    """Makes a node answer at the address of a host. All other addresses are silent."""
+    statuses, maps = {}, {}
+
+    def answer(node, host, shard_map=None, replicas=()):
+        statuses[f"host{host}.invalid:1"] = StatusReply(node=node, replicas=replicas)
+        maps[f"host{host}.invalid:1"] = shard_map or CONFIG.first_map()
+
+    async def reply(replies, address, _timeout_s):
+        return replies.get(address)
+
+    monkeypatch.setattr(NodeClient, "status", staticmethod(partial(reply, statuses)))
+    monkeypatch.setattr(NodeClient, "shard_map", staticmethod(partial(reply, maps)))
+    return answer
+
+
+@pytest.fixture
+async def host(tmp_path):
+    """The first of five hosts."""
+    with write_backup(tmp_path / "backup", MANIFEST) as writer, writer.section(ShardHeading(1, 7, 2, 900)):
+        writer.write(PAIR.pack(len(KEY), len(VALUE)) + KEY + VALUE)
+    shard_map = CONFIG.first_map()
+    del shard_map.members[1:]  # Only its own folder is built.
+    with read_backup(tmp_path / "backup") as reader:
+        await NodeBuilder(reader, shard_map, ignore_progress).build(Layout(tmp_path / "host"))
+    (tmp_path / "host/n1/node.json").write_bytes(msgspec.json.encode(CONFIG))
+    TrustFiles(tmp_path / "host/n1").create(create_authority(CONFIG.cluster_id), Secrets(1, "token", "secret"))
+    return HostDirectory(tmp_path / "host")
+
+
+def has_value(directory):
+    path = directory.parent / "check.backup"
+    with (
+        open_stopped_node(directory, read_node_config(directory).cluster, "n1") as node,
+        write_backup(path, MANIFEST) as writer,
+    ):
+        node.copy_shard(1, writer)
+    with read_backup(path) as reader:
+        return VALUE in b"".join(next(reader.sections()).data)
+
+
+async def test_a_majority_counts_even_at_addresses_that_the_survivor_has_missed(host, answer):
+    newer = CONFIG.first_map()
+    newer.epoch += 1
+    newer.members[4].address = "host9.invalid:1"
+    answer("n3", host=2, shard_map=newer)
+    answer("n5", host=9)
+    with refused(Code.CONDITION_FAILED, "a majority of the hosts answers"):
+        await recover(host)
+    assert read_node_config(host.node_directory) == CONFIG
+
+
+async def test_the_preview_names_a_peer_with_more_data_and_counts_it_once(host, answer):
+    for number in (2, 3):
+        answer("n2", host=number, replicas=[{"shard": 1, "last_index": 2**60, "voters": [1, 2, 3, 4, 5]}])
+    survey, _ = await recover(host, is_confirmed=False)
+    document = host_survey_document(survey)
+    assert (document["answering"], document["silent"]) == (["n2"], ["n3", "n4", "n5"])
+    assert (document["shards"][0]["source"], document["shards"][0]["loss"]) == ("n1", "recent")
+    assert "this host lacks, in these shards: 1." in host_survey_text(survey)
+    assert read_node_config(host.node_directory) == CONFIG
+
+
+async def test_a_rotation_that_the_survivor_has_missed_stays_in_force(host, answer):
+    newer = CONFIG.first_map()
+    newer.epoch += 1
+    newer.secrets.CopyFrom(seal(Secrets(2, "rotated", "secret"), TrustFiles(host.node_directory).read_authority()))
+    answer("n2", host=2, shard_map=newer)
+    await recover(host)
+    assert host.token().secret == "rotated"
+
+
+class Killed(BaseException):
+    pass
+
+
+async def run_until_killed(host, steps):
+    """Recover, but end without cleaning up after so many renames and removals. Return whether that happened."""
+    counter = itertools.count()
+
+    def mortal(function):
+        def call(*arguments, **options):
+            if next(counter) >= steps:
+                raise Killed
+            return function(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        for owner, name in ((Path, "rename"), (Path, "replace"), (Path, "rmdir"), (shutil, "rmtree")):
+            patch.setattr(owner, name, mortal(getattr(owner, name)))
+        try:
+            await recover(host)
+        except Killed:
+            return True
+    return False
+
+
+async def test_a_recovery_that_is_killed_at_any_step_can_be_repeated(host, tmp_path):
+    for steps in itertools.count():
+        copy = HostDirectory(shutil.copytree(host.root, tmp_path / str(steps)))
+        was_killed = await run_until_killed(copy, steps)
+        if copy.pending_path.exists():
+            with refused(Code.INVALID_ARGUMENT, "a recovery was interrupted"):
+                copy.exists()  # `serve --init` would otherwise create an empty cluster.
+        else:
+            assert copy.exists()
+        _, previous = await recover(copy)
+        assert read_node_config(previous / "n1") == CONFIG
+        config = read_node_config(copy.node_directory)
+        assert (config.members, config.replication_factor) == (MEMBERS[:1], 5) and config.cluster != CONFIG.cluster
+        assert has_value(copy.node_directory) and has_value(previous / "n1")
+        if not was_killed:
+            break
+    assert steps > 5
