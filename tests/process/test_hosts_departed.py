@@ -123,7 +123,7 @@ async def test_the_guide_leads_from_three_hosts_through_the_loss_of_two_and_back
     for host in (2, 3, 1):
         lab.kill(host)
 
-    recover, restart, join, verify = reader.blocks("Recovering from the loss of a majority")
+    recover, verify = reader.blocks("Recovering from the loss of a majority")
     preview, confirm, print_token = recover.splitlines()
     assert "--yes declares the silent hosts dead" in reader.run(1, preview, expect=1)
     reader.run(1, confirm)
@@ -131,12 +131,12 @@ async def test_the_guide_leads_from_three_hosts_through_the_loss_of_two_and_back
         reader.serve(host, others)
     await lab.client(2, 3, deadline_s=START_TIMEOUT_S)
     lab.token = reader.token = reader.run(1, print_token)
-    reader.serve(1, restart)
+    reader.serve(1, serve)
     await until(lambda: not lab.runs(2) and not lab.runs(3))
     for host in (2, 3):
         assert "has replaced its cluster" in lab.log(host)
         shutil.move(lab.directory(host), lab.root / f"old{host}")
-        reader.serve(host, join)
+        reader.serve(host, others)
     client = await lab.ready(1, 2, 3)
     assert reader.run(0, verify).endswith("hello")
     lab.kill(1, wipe=True)

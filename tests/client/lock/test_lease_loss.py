@@ -337,8 +337,9 @@ async def test_a_waiter_whose_lease_expires_queues_again(cluster, client, holder
     cluster.heal()
     await cluster.wait_for_waiters("job")
     if wait == 12:
-        assert await outcome_code(waiting) is Code.DEADLINE_PASSED
-        assert now() - started_at == pytest.approx(wait, abs=2.5), "the wait does not begin again"
+        # The client's own timer ends the wait if the outage has delayed the second request.
+        assert await outcome_code(waiting) is (Code.DEADLINE_EXCEEDED if hears_events else Code.DEADLINE_PASSED)
+        assert now() - started_at == pytest.approx(wait, abs=1.1), "the wait does not begin again"
     else:
         await held.release()
         assert (await waiting).tokens == {name: cluster.tokens(name)[0] for name in names}
