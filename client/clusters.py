@@ -23,7 +23,7 @@ def create_client(
     if not isinstance(cluster, RemoteCluster):
         assert cluster.directory is not None, "a local cluster has a directory"
         return Client.from_directory(cluster.directory, deadline_s=deadline_s, principal=principal, zone=zone)
-    client = Client(cluster.seeds, token=cluster.target.token, deadline_s=deadline_s, principal=principal, zone=zone)
+    client = Client(cluster.seeds, token=cluster.pinned_token, deadline_s=deadline_s, principal=principal, zone=zone)
     # `Client` has no public argument for this. `from_directory` sets the local counterpart in the same way.
     client._context = replace(client._context, remote_variables=cluster.env)
     return client

@@ -18,6 +18,7 @@ from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Dial
 from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.ring.leaders import acceptable_leaders
@@ -127,6 +128,12 @@ class ClusterHandle(PlacementOperations, ABC):
     @abstractmethod
     def addresses(self) -> dict[str, str]:
         """The host:port of each node by name, including nodes that are down."""
+
+    @property
+    def node_addresses(self) -> dict[str, NodeAddress]:
+        """The same for `dial`: a call to one of these is refused by any other node."""
+        cluster_id = bytes.fromhex(self.settings.cluster_id)
+        return {node: NodeAddress(address, cluster_id, node) for node, address in self.addresses.items()}
 
     @property
     def nodes(self) -> list[str]:

@@ -244,6 +244,14 @@ class ChannelBroken(Exception):
         self.sent = sent
 
 
+class WrongNode(ChannelBroken):
+    """Another node than the expected one has answered, and has refused the request unread. See node_address.py."""
+
+    def __init__(self, message: str, *, is_other_cluster: bool = False) -> None:
+        super().__init__(message, sent=False)
+        self.is_other_cluster = is_other_cluster
+
+
 class Channel(Protocol):
     """A long-lived connection to one address that reconnects automatically.
 
@@ -264,7 +272,7 @@ class Channel(Protocol):
 
 
 Dial = Callable[[str], Channel]
-"""Opens a channel to an address (host:port) without waiting for it."""
+"""Opens a channel to an address (host:port) without waiting for it. Use a `NodeAddress` for a particular node."""
 
 Handlers = Iterable[tuple[str, object]]
 """Pairs of a service name and an object with one async method per RPC, named in snake_case."""

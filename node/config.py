@@ -16,6 +16,7 @@ import msgspec
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.local.founding_record import FoundingSettings, read_record
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.cluster.security.addresses import is_loopback, split_address
@@ -96,6 +97,12 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
     """The ports to try first for protocols that `ports` does not list. If one is taken, the node uses any free port."""
     stored_topology: Topology | msgspec.UnsetType = msgspec.field(default=msgspec.UNSET, name="topology")
     """Unset for the defaults, so that hosts of earlier releases can read the file."""
+    contacts: list[str] | msgspec.UnsetType = msgspec.UNSET
+    """The addresses of `--join` at this start, through which members that have moved are found."""
+
+    @property
+    def node_address(self) -> NodeAddress:
+        return NodeAddress(self.address, self.cluster, self.node)
 
     @property
     def topology(self) -> Topology:

@@ -113,7 +113,7 @@ class Ambush:
                     await asyncio.sleep(POLL_S)
             finally:
                 frozen = _withdraw(traps)
-            running = {node: address for node, address in cluster.addresses.items() if node not in frozen}
+            running = {node: address for node, address in cluster.node_addresses.items() if node not in frozen}
             if not frozen or (leader := await self._find_leader_of(frozen, running)) is None:
                 return None
             partition = _PartitionOfRunning(self.nemesis.target, leader, running, cluster)

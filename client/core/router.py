@@ -28,7 +28,9 @@ from tenfold.client.core.shard_map import MapFollower, Placement
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import TABLE, Code, Refresh, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
-from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Random
+from tenfold.cluster.node_address import NodeAddress, format_recipient
+from tenfold.cluster.ports import Channel, ChannelBroken, Dial, Random, WrongNode
+from tenfold.cluster.remote.cluster_choice import choose_cluster
 from tenfold.cluster.ring import ring
 from tenfold.cluster.ring.zones import require_zone
 from tenfold.cluster.topology import ELECTION_TIMEOUT_MS
@@ -74,10 +76,12 @@ class Router:
         self._tasks = tasks
         self._clock = clock
         self._random = random
-        self._channels: dict[str, Channel] = {}  # by address
-        self._bulk_channels: dict[str, Channel] = {}  # by address
+        self._channels: dict[str, Channel] = {}  # by node
+        self._bulk_channels: dict[str, Channel] = {}  # by node
+        self._seed_channels: dict[NodeAddress, Channel] = {}  # to whichever node of the cluster is at the address
         self._avoid_until: dict[str, float] = {}  # by node
-        self._map = MapFollower(addresses, self._channel_to, self._on_new_map, tasks, clock, random, limits)
+        choose = partial(self._choose_cluster, dial, addresses)
+        self._map = MapFollower(addresses, choose, self._channel_to, self._on_new_map, tasks, clock, random, limits)
         self.relays = Relays(lambda: self.placement.addresses, self._direct_channel, self._stop_avoiding, tasks)
         self.placement = cast("Placement", _NotConnected())
         self.leaders = cast("list[str]", _NotConnected())
@@ -100,9 +104,10 @@ class Router:
     async def close(self) -> None:
         """Close all connections."""
         self.relays.close()
-        channels = [*self._channels.values(), *self._bulk_channels.values()]
+        channels = [*self._channels.values(), *self._bulk_channels.values(), *self._seed_channels.values()]
         self._channels = {}
         self._bulk_channels = {}
+        self._seed_channels = {}
         for channel in channels:
             await channel.close()
 
@@ -137,6 +142,7 @@ class Router:
             self.first_attempt_s = 2 * new.topology.election_timeout_s
         if old is None:
             self.leaders = [nodes[0] for nodes in new.candidates]
+            self._adopt_seed_channels()
             return
         if new.resets != old.resets:
             self._tasks.run_reset_hooks()
@@ -150,8 +156,9 @@ class Router:
             if was_removed or was_initial_guess:
                 self.leaders[shard] = new.candidates[shard][0]
         self._avoid_until = {node: until for node, until in self._avoid_until.items() if node in new.addresses}
-        for address in sorted(set(old.addresses.values()) - set(new.addresses.values())):
-            self._disconnect(address)
+        for node, address in old.addresses.items():
+            if new.addresses.get(node) != address:
+                self._disconnect(node)
         if moved_shards and self.on_moved is not None:
             self.on_moved(moved_shards)
 
@@ -161,41 +168,59 @@ class Router:
         """Return the connection to `node`, through its relay if it has one. Raises ChannelBroken if it has left."""
         if node in self.relays.in_use:
             return RelayedChannel(node, self._direct_channel(node), self._direct_channel(self.relays.in_use[node]))
-        # The hot path, which finds an open connection without calling a helper. No connection has the address "".
-        channel = self._channels.get(self.placement.addresses.get(node, ""))
-        return channel or self._direct_channel(node)
+        return self._channels.get(node) or self._direct_channel(node)  # The hot path calls no helper.
 
     def _direct_channel(self, node: str) -> Channel:
-        return self._channel_to(self._address(node))
+        if node not in self._channels:
+            self._channels[node] = self._dial(self._address(node))
+        return self._channels[node]
 
     def bulk_channel(self, node: str) -> Channel:
         """Return a second connection to `node`, for large transfers that would delay other requests."""
-        address = self._address(node)
-        if address not in self._bulk_channels:
-            self._bulk_channels[address] = self._dial(address)
-        return self._bulk_channels[address]
+        if node not in self._bulk_channels:
+            self._bulk_channels[node] = self._dial(self._address(node))
+        return self._bulk_channels[node]
 
-    def _address(self, node: str) -> str:
+    def _address(self, node: str) -> NodeAddress:
         """Return the host:port of a node. Raises ChannelBroken if the node has left the cluster."""
         address = self.placement.addresses.get(node)
         if address is None:
             raise ChannelBroken(f"{node} has left the cluster", sent=False)
-        return address
+        return NodeAddress(address, self.cluster_id, node)
 
-    def _channel_to(self, address: str) -> Channel:
-        """Return the connection to an address, and create it on first use."""
-        if address not in self._channels:
-            self._channels[address] = self._dial(address)
-        return self._channels[address]
+    def _channel_to(self, address: str, node: str) -> Channel:
+        """Return the connection to `node`, or without one, to whichever node of the cluster is at `address`."""
+        if node:
+            return self._direct_channel(node)
+        seed = NodeAddress(address, self.cluster_id)
+        if seed not in self._seed_channels:
+            self._seed_channels[seed] = self._dial(seed)
+        return self._seed_channels[seed]
+
+    def _adopt_seed_channels(self) -> None:
+        """Give the connections to the seeds their recipients from the first map. That saves connecting again."""
+        for seed in list(self._seed_channels):
+            nodes = [node for node, address in self.placement.addresses.items() if address == seed]
+            node = nodes[0] if len(nodes) == 1 else ""
+            seed.recipient = format_recipient(self.cluster_id, node)
+            if node:
+                self._channels[node] = self._seed_channels.pop(seed)
+
+    async def _choose_cluster(self, dial: Dial, seeds: list[str]) -> None:
+        """Decide between the clusters at the seeds, and close the connections that trust another one."""
+        if await choose_cluster(dial, seeds):
+            while self._seed_channels:
+                _, channel = self._seed_channels.popitem()
+                await channel.close()
 
     def _dial_at_distance(self, dial: Dial, address: str) -> Channel:
         return DistantChannel(dial(address), lambda: self._round_trips.get(address, 0.0))
 
-    def _disconnect(self, address: str) -> None:
-        """Close the connections to an address in the background."""
+    def _disconnect(self, node: str) -> None:
+        """Close the connections to a node in the background."""
         for channels in (self._channels, self._bulk_channels):
-            if (channel := channels.pop(address, None)) is not None:
-                self._tasks(channel.close(), f"close {address}")
+            if (channel := channels.pop(node, None)) is not None:
+                self._tasks(channel.close(), f"close {node}")
 
     # -- Choosing a node -----------------------------------------------------------------------------------------------
 
@@ -261,8 +286,14 @@ class Router:
     def note_call_failure(self, node: str, failure: Exception) -> tuple[TenfoldError, bool]:
         """Return the error for a failed call, and whether its requests may have been applied.
 
-        If the connection broke or the call timed out, `node` is avoided for a while, and a relay to it is sought.
+        If the connection broke or the call timed out, `node` is avoided for a while, and a relay to it is sought. So
+        it is if another node has answered, unless another cluster has taken the place of the whole cluster.
         """
+        if isinstance(failure, WrongNode):
+            if not failure.is_other_cluster:
+                self._map.look_up(node)
+            elif self._map.is_cluster_replaced:
+                return TenfoldError(Code.WRONG_CLUSTER), False
         error, maybe_applied = classify_failure(failure)
         if error.code in (Code.UNAVAILABLE, Code.UNREACHABLE):
             # A call that began before the relay was found may still time out.

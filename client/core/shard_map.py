@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
 from tenfold.client.core.retry import backoff_s, classify_failure, describe_error
@@ -24,7 +24,7 @@ from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.membership.state import state_of
-from tenfold.cluster.ports import Channel, ChannelBroken, Random
+from tenfold.cluster.ports import Channel, ChannelBroken, Random, WrongNode
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import is_changing
 from tenfold.cluster.ring.zones import zones_of
@@ -87,13 +87,15 @@ class MapFollower:
     """Watch and fetch the shard map, and call `on_new_map` with the old and the new placement.
 
     `seeds` are the addresses to use before the first map arrives, and whenever no member of the map answers.
-    `channel_to` returns the connection to an address. The old placement is None for the first map.
+    `choose_cluster` runs before each pass over them, until the first map. `channel_to` returns the connection to an
+    address and the node there, which is "" for any. The old placement is None for the first map.
     """
 
     def __init__(
         self,
         seeds: list[str],
-        channel_to: Callable[[str], Channel],
+        choose_cluster: Callable[[], Awaitable[None]],
+        channel_to: Callable[[str, str], Channel],
         on_new_map: Callable[[Placement | None, Placement], None],
         tasks: Tasks,
         clock: ClientClock,
@@ -102,6 +104,9 @@ class MapFollower:
     ) -> None:
         self.placement: Placement | None = None
         self._seeds = seeds
+        self._choose_cluster = choose_cluster
+        self._attempts_until_choice = 0
+        self._wrong_nodes: dict[str, WrongNode] = {}  # by address: the refusal that ended the last watch there
         self._channel_to = channel_to
         self._on_new_map = on_new_map
         self._tasks = tasks
@@ -121,6 +126,13 @@ class MapFollower:
         """The epoch of the current map, or 0 before the first."""
         return self.placement.epoch if self.placement is not None else 0
 
+    @property
+    def is_cluster_replaced(self) -> bool:
+        """Whether another cluster has answered at the address of every member."""
+        assert self.placement is not None, "nodes are known only from a map"
+        refusals = map(self._wrong_nodes.get, self.placement.addresses.values())
+        return all(refusal is not None and refusal.is_other_cluster for refusal in refusals)
+
     async def start(self, timeout_s: float) -> None:
         """Start the watch and wait for the first map.
 
@@ -134,7 +146,7 @@ class MapFollower:
             )
         # Dial the seed that `_next_address` will choose first. A forked process that cannot create channels then fails
         # here, at once.
-        self._channel_to(self._seeds[(self._address_index + 1) % len(self._seeds)])
+        self._channel_to(self._seeds[(self._address_index + 1) % len(self._seeds)], "")
         self._watch = self._tasks(self._watch_forever(), "shard map")
         try:
             async with asyncio.timeout(timeout_s):
@@ -150,6 +162,9 @@ class MapFollower:
 
     def _startup_error(self, timeout_s: float) -> TenfoldError:
         """Explain why no map arrived in time."""
+        for error in self._startup_errors.values():
+            if error.code is Code.WRONG_CLUSTER:  # The seeds lead to several clusters.
+                return error
         reasons = "; ".join(dict.fromkeys(_describe_failure(error) for error in self._startup_errors.values()))
         has_untried_seeds = self._startup_errors.keys() < set(self._seeds)  # a proper subset
         if has_untried_seeds:
@@ -170,8 +185,11 @@ class MapFollower:
             started_at = self._clock.monotonic()
             address = self._next_address(failures)
             try:
+                await self._choose_cluster_if_due()
                 await self._watch_node(address)
             except CALL_FAILURES as failure:
+                if isinstance(failure, WrongNode):
+                    self._wrong_nodes[address] = failure
                 if self.placement is None:  # After start-up, a failure only moves the watch to the next node.
                     error, _ = classify_failure(failure)
                     self._startup_errors[address] = error
@@ -183,6 +201,14 @@ class MapFollower:
                 failures = 0
             failures += 1
             await asyncio.sleep(backoff_s(failures, self._limits, self._random))
+
+    async def _choose_cluster_if_due(self) -> None:
+        """Choose again after every seed has failed, because hosts may have started or joined since."""
+        if self.placement is None:
+            if not self._attempts_until_choice:
+                await self._choose_cluster()
+                self._attempts_until_choice = len(self._seeds)
+            self._attempts_until_choice -= 1
 
     def _next_address(self, failures: int) -> str:
         """Return the next member's address in round-robin order.
@@ -198,7 +224,12 @@ class MapFollower:
     async def _watch_node(self, address: str) -> None:
         """Install each map that one node sends. Always ends with an exception."""
         request = node_pb2.MapRequest(above_epoch=self.epoch)
-        async with aclosing(self._channel_to(address).replies("Node", "WatchMap", request)) as maps:
+        members = self.placement.addresses if self.placement is not None else {}
+        node = next((node for node in members if members[node] == address), "")
+        if self._wrong_nodes.pop(address, None):  # Any member will do, and one that has moved knows new addresses.
+            node = ""
+            request.above_epoch -= 1
+        async with aclosing(self._channel_to(address, node).replies("Node", "WatchMap", request)) as maps:
             async with asyncio.timeout(self._first_map_timeout_s(address)) as timeout:
                 async for shard_map in maps:
                     timeout.reschedule(None)  # The timeout applies only to the first map.
@@ -229,28 +260,33 @@ class MapFollower:
         self._on_new_map(old, self.placement)
         self._startup_ended.set()
 
-    def fetch_rate_limited(self, node: str) -> None:
+    def fetch_rate_limited(self, node: str, *, any_member: bool = False) -> None:
         """Fetch the map of `node` in the background, unless this method started a fetch within FETCH_INTERVAL_S."""
         if self._clock.monotonic() - self._last_limited_fetch_at >= FETCH_INTERVAL_S:
             self._last_limited_fetch_at = self._clock.monotonic()
-            self.fetch(node)
+            self.fetch(node, any_member=any_member)
 
-    def fetch(self, node: str) -> None:
+    def look_up(self, node: str) -> None:
+        """Ask the member that has taken over the address of `node` for its map, at the same limited rate."""
+        self.fetch_rate_limited(node, any_member=True)
+
+    def fetch(self, node: str, *, any_member: bool = False) -> None:
         """Fetch the map of `node` in the background, unless that is already under way or the node is no member."""
         assert self.placement is not None, "nodes are known only from a map"
         address = self.placement.addresses.get(node)
         if address is not None and node not in self._fetching_from:
             self._fetching_from.add(node)
-            self._tasks(self._fetch(node, address), f"shard map of {node}")
+            self._tasks(self._fetch(node, address, any_member), f"shard map of {node}")
 
-    async def _fetch(self, node: str, address: str) -> None:
+    async def _fetch(self, node: str, address: str, any_member: bool) -> None:
         """Fetch one map. Failures are ignored, because a request that still needs the map triggers another fetch."""
         old_epoch = self.epoch
         request = node_pb2.MapRequest(above_epoch=old_epoch - 1)  # A node with the same epoch also answers at once.
         try:
+            channel = self._channel_to(address, "" if any_member else node)
             async with (
                 asyncio.timeout(FETCH_TIMEOUT_S),
-                aclosing(self._channel_to(address).replies("Node", "WatchMap", request)) as maps,
+                aclosing(channel.replies("Node", "WatchMap", request)) as maps,
             ):
                 shard_map = await anext(maps)
             if shard_map.epoch > self.epoch:  # A map of the same epoch may contain outdated addresses.

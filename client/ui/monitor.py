@@ -26,6 +26,7 @@ from tenfold.client.ui.state import (
     summarize_operations,
 )
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.remote.remote_cluster import RemoteCluster
 from tenfold.cluster.telemetry.events import LOCK_EXPIRED, LOCK_REVOKED, MOVE_STARTED, Event
 from tenfold.cluster.telemetry.sampler import Sampler
@@ -69,7 +70,9 @@ class Monitor:
     def _create_sampler(self) -> Sampler:
         """Return a sampler that looks up the nodes' current addresses for each sample."""
         return Sampler(
-            lambda: self._connection.cluster.addresses, timeout_s=NODE_TIMEOUT_S, dial=self._connection.cluster.dial
+            lambda: self._connection.cluster.node_addresses,
+            timeout_s=NODE_TIMEOUT_S,
+            dial=self._connection.cluster.dial,
         )
 
     async def run(self) -> None:
@@ -139,7 +142,8 @@ class Monitor:
         nodes = describe_nodes(connection, sample.nodes)
         running = (node for node in nodes if node.status in (NodeStatus.UP, NodeStatus.UNRESPONSIVE))
         previously_running = connection.running
-        connection.running = {node.name: node.sample.address for node in running}
+        cluster_id = bytes.fromhex(settings.cluster_id)
+        connection.running = {node.name: NodeAddress(node.sample.address, cluster_id, node.name) for node in running}
         if isinstance(connection.cluster, RemoteCluster) and connection.running != previously_running:
             with suppress(TenfoldError):  # The node whose endpoints the pages use may be the one that has failed.
                 await connection.cluster.refresh()

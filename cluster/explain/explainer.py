@@ -16,6 +16,7 @@ from tenfold.cluster.explain.shard import require_shard_map
 from tenfold.cluster.explain.steps import Step, Timeline, join_names
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 from tenfold.cluster.ring.ring import routing_key, shard_of
@@ -76,7 +77,7 @@ class _Result:
 
 async def take_sample(cluster: ClusterHandle) -> Sample:
     """Poll all nodes once. The sample has all the events that they remember."""
-    async with Sampler(cluster.addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
+    async with Sampler(cluster.node_addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
         return await sampler.sample()
 
 
@@ -180,17 +181,18 @@ async def _run(cluster: ClusterHandle, key: bytes, request: node_pb2.SubRequest,
 @asynccontextmanager
 async def _open_shard(cluster: ClusterHandle, key: bytes) -> AsyncIterator[_Shard]:
     """Ask all nodes about the key's shard, and connect to its replicas."""
-    async with Sampler(cluster.addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
+    async with Sampler(cluster.node_addresses, timeout_s=POLL_TIMEOUT_S, dial=cluster.dial) as sampler:
         sample = await sampler.sample()
     require_shard_map(sample)
     shard = sample.shards[shard_of(key, len(sample.shards) - 1)]
     nodes = [node for node in sample.nodes if any(replica.node == node.node for replica in shard.replicas)]
     async with AsyncExitStack() as stack:
-        channels = {node.node: cluster.dial(node.address) for node in nodes}
+        cluster_id = sampler.shard_map.cluster_id
+        channels = {node.node: cluster.dial(NodeAddress(node.address, cluster_id, node.node)) for node in nodes}
         for channel in channels.values():
             stack.push_async_callback(channel.close)
         gaps = {node.node: GAPS_BY_STATE[node.state] for node in nodes if node.state in GAPS_BY_STATE}
-        yield _Shard(shard, sampler.shard_map.shards[shard.shard].version, sampler.shard_map.cluster_id, channels, gaps)
+        yield _Shard(shard, sampler.shard_map.shards[shard.shard].version, cluster_id, channels, gaps)
 
 
 def _choose_node(shard: _Shard, request: node_pb2.SubRequest, named_node: str) -> str:

@@ -11,6 +11,7 @@ import msgspec
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.explain.elections import Election, explain_elections
 from tenfold.cluster.explain.recording import GAPS_BY_STATE, Gap, gap_of
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.ring.ring import hash_range
 from tenfold.cluster.telemetry.samples import Sample
@@ -100,7 +101,7 @@ class Inspector:
         if gap := GAPS_BY_STATE.get(self._nodes[node].state):
             return gap
         if node not in self._channels:
-            self._channels[node] = self._dial(self._nodes[node].address)
+            self._channels[node] = self._dial(NodeAddress(self._nodes[node].address, node=node))
             self._stack.push_async_callback(self._channels[node].close)
         try:
             channel = self._channels[node]

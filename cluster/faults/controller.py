@@ -24,6 +24,7 @@ from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.faults.parameters import Nodes, split_nodes
 from tenfold.cluster.faults.rule import Rule
 from tenfold.cluster.faults.signatures import FaultMethods
+from tenfold.cluster.node_address import ChannelKey, channel_key
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.wire.channel import dial as dial_grpc
 from tenfold.proto.gen import fault_pb2
@@ -52,7 +53,7 @@ class Faults(FaultMethods[Injection[RuleHandle]]):
     def __init__(self, addresses: Mapping[str, str] | Callable[[], Mapping[str, str]], dial: Dial = dial_grpc) -> None:
         self._addresses = addresses if callable(addresses) else lambda: addresses
         self._dial = dial
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[ChannelKey, Channel] = {}
 
     async def __aenter__(self) -> Self:
         return self
@@ -173,9 +174,10 @@ class Faults(FaultMethods[Injection[RuleHandle]]):
     async def _call(self, address: str, method: str, request: Message) -> Message | TenfoldError | None:
         """Return a node's reply or its error, or None if it does not respond."""
         for _ in range(RECONNECT_ATTEMPTS):
-            if address not in self._channels:
-                self._channels[address] = self._dial(address)
-            channel = self._channels[address]
+            key = channel_key(address)
+            if key not in self._channels:
+                self._channels[key] = self._dial(address)
+            channel = self._channels[key]
             try:
                 reply: Message = await channel.call("Fault", method, request, timeout_s=TIMEOUT_S)
             except TenfoldError as error:
@@ -183,8 +185,8 @@ class Faults(FaultMethods[Injection[RuleHandle]]):
             except TimeoutError:
                 return None
             except ChannelBroken:  # The node may have restarted, and an old channel waits before it reconnects.
-                if self._channels.get(address) is channel:
-                    del self._channels[address]
+                if self._channels.get(key) is channel:
+                    del self._channels[key]
                     await channel.close()
             else:
                 return reply

@@ -14,6 +14,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.node_address import in_cluster_of
 from tenfold.cluster.ports import ChannelBroken
 
 TIMEOUT_S = 30.0
@@ -62,7 +63,8 @@ class AdminClient:
                 if not error.retriable and error.code not in DEADLINE_CODES:
                     raise
                 last_error = error.message
-                self._leader = str(error.details.get("leader", "")) if error.code is Code.NOT_LEADER else ""
+                hint = str(error.details.get("leader", "")) if error.code is Code.NOT_LEADER else ""
+                self._leader = in_cluster_of(address, hint)
             except (ChannelBroken, TimeoutError) as failure:
                 last_error = str(failure) or "no answer"
                 self._leader = ""

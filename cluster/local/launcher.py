@@ -38,6 +38,7 @@ from tenfold.cluster.local.free_ports import PortClaims, assign_node_ports, clai
 from tenfold.cluster.local.hanging_disk import describe_hang
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.protocols import ProtocolSettings, update_settings
 from tenfold.cluster.ring.zones import expand_zones
 from tenfold.cluster.types import Transport
@@ -135,10 +136,16 @@ class Launcher:
         run = self.layout.read_run(node)
         return run.address if run else self.cluster_file.entry(node).address
 
+    def node_addresses(self, nodes: Iterable[str]) -> dict[str, str]:
+        """Return the addresses for calls to the nodes, which any other node refuses."""
+        cluster_id = bytes.fromhex(self.cluster_file.cluster_id)
+        return {node: NodeAddress(self.address(node), cluster_id, node) for node in nodes}
+
     def running_addresses(self) -> list[str]:
         """Return the addresses of the nodes that are listening."""
         conditions = self.conditions(self.cluster_file.names)
-        return [self.address(node) for node, (condition, _) in conditions.items() if condition is Condition.RUNNING]
+        running = [node for node, (condition, _) in conditions.items() if condition is Condition.RUNNING]
+        return list(self.node_addresses(running).values())
 
     def down_nodes(self) -> list[str]:
         """Return the nodes that have no process."""

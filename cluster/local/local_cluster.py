@@ -408,7 +408,7 @@ class LocalCluster(MemberOperations, ClusterHandle):
         """Return the status of every node. Running nodes are queried, and get `timeout_s` seconds to answer."""
         conditions = self.launcher.conditions(self.nodes)
         running = [node for node, (condition, _) in conditions.items() if condition is Condition.RUNNING]
-        replies = await self._node_client.statuses({node: self.launcher.address(node) for node in running}, timeout_s)
+        replies = await self._node_client.statuses(self.launcher.node_addresses(running), timeout_s)
         statuses = []
         for entry in self.settings.nodes:
             condition, process = conditions[entry.node]

@@ -19,7 +19,7 @@ def _nodes_in(launcher: Launcher, condition: Condition) -> list[str]:
 
 
 def _running_addresses(launcher: Launcher) -> dict[str, str]:
-    return {node: launcher.address(node) for node in _nodes_in(launcher, Condition.RUNNING)}
+    return launcher.node_addresses(_nodes_in(launcher, Condition.RUNNING))
 
 
 class LocalFaults(ProcessFaults):

@@ -9,6 +9,7 @@ from typing import Any
 from google.protobuf.message import Message
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.node_address import ChannelKey, channel_key
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.wire.channel import dial as dial_grpc
 from tenfold.proto.gen import meta_pb2, node_pb2
@@ -17,16 +18,17 @@ TIMEOUT_S = 1.0
 
 
 class NodeClient:
-    """Calls the `Node` service, with one channel per address. Close it before its event loop ends."""
+    """Calls the `Node` service, with one channel per destination. Close it before its event loop ends."""
 
     def __init__(self, dial: Dial = dial_grpc) -> None:
         self._dial = dial
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[ChannelKey, Channel] = {}
 
     def _channel(self, address: str) -> Channel:
-        if address not in self._channels:
-            self._channels[address] = self._dial(address)
-        return self._channels[address]
+        key = channel_key(address)
+        if key not in self._channels:
+            self._channels[key] = self._dial(address)
+        return self._channels[key]
 
     async def call(
         self, address: str, method: str, request: Message, timeout_s: float, *, service: str = "Node"

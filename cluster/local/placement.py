@@ -27,6 +27,7 @@ from tenfold.cluster.local.moves import (
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.remaining_files import RemainingFiles
 from tenfold.cluster.membership.state import MemberState, state_of
+from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.ring.shard_map import is_changing, shards_on, staying_replicas
 from tenfold.cluster.validation import require_in_range
 from tenfold.proto.gen import meta_pb2, node_pb2
@@ -227,7 +228,7 @@ class PlacementOperations:
     async def _count_missing_files(self, shard_map: meta_pb2.ShardMap) -> int:
         """Count the blob files that holders of data have yet to fetch. One that is silent or behind counts as one."""
         holders = {replica.node for shard in shard_map.shards[1:] for replica in shard.replicas}
-        addresses = [member.address for member in shard_map.members if member.node in holders]
+        addresses = [address for node, address in member_addresses(shard_map).items() if node in holders]
         replies = await asyncio.gather(*map(self._node_client.status, addresses))
         return sum(reply.missing_files if reply and reply.epoch >= shard_map.epoch else 1 for reply in replies)
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from tenfold.cluster.formats.chunks import is_unreadable_without
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.node_address import member_addresses
 from tenfold.proto.gen.meta_pb2 import ShardMap
 from tenfold.proto.gen.node_pb2 import StatusReply
 
@@ -37,7 +38,7 @@ class RemainingFiles:
 
     async def ask_node(self, shard_map: ShardMap) -> StatusReply | None:
         """Return the node's status and remember its count, or return None if it does not answer."""
-        address = next((member.address for member in shard_map.members if member.node == self._node), "")
+        address = member_addresses(shard_map).get(self._node)
         status = await self._node_client.status(address) if address else None
         if status is None or status.node != self._node:
             return None
@@ -48,7 +49,7 @@ class RemainingFiles:
     async def count(self, shard_map: ShardMap) -> Remainder:
         """Return what is left. A protocol whose data other nodes still need, such as Postgres, counts as one file."""
         node = self._node
-        addresses = {member.node: member.address for member in shard_map.members}
+        addresses = member_addresses(shard_map)
         if addresses.pop(node, None) is None:  # It has been removed meanwhile.
             return Remainder(0, "")
         if (status := await self.ask_node(shard_map)) is not None:

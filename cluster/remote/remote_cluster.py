@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from google.protobuf.message import Message
 from msgspec import UNSET
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -20,15 +22,17 @@ from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.handle import ClusterHandle, NodeStatus, ProcessFaults
 from tenfold.cluster.local.launcher import LISTEN_TIMEOUT_S, STOP_GRACE_S, Condition, poll_until
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.node_address import NodeAddress
+from tenfold.cluster.ports import ChannelBroken, WrongNode
 from tenfold.cluster.protocols import Login, ProtocolSettings
 from tenfold.cluster.remote.ca_file import store_ca_certificate
+from tenfold.cluster.remote.cluster_choice import choose_cluster
 from tenfold.cluster.remote.node_control import Action, control_command, run_control
 from tenfold.cluster.remote.target import RemoteTarget
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.ring.zones import zones_of
 from tenfold.cluster.security.addresses import join_address, split_address
-from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token
+from tenfold.cluster.security.token import ADDRESS_VARIABLE, TOKEN_VARIABLE, Token, hash_certificate
 from tenfold.cluster.wire.secure import TokenDial, dial_without_token
 from tenfold.proto.gen import meta_pb2, node_pb2
 from tenfold.proto.gen.cluster_pb2 import DescribeReply, DescribeRequest
@@ -95,6 +99,7 @@ class RemoteCluster(ClusterHandle):
         """Ask the target's nodes about their cluster. Raises Unreachable, or the error of a node that refuses."""
         cluster = cls(target)
         try:
+            await choose_cluster(cluster.dial, target.addresses)
             await cluster._describe_first(target.addresses, timeout_s)
         except BaseException:
             await cluster.close()
@@ -102,11 +107,24 @@ class RemoteCluster(ClusterHandle):
         return cluster
 
     async def _describe(self, address: str, timeout_s: float) -> DescribeReply:
-        """Return a node's description. Raises ChannelBroken, TimeoutError or TenfoldError."""
+        """Return the description of the member at `address`. Raises ChannelBroken, TimeoutError or TenfoldError."""
         reply: DescribeReply = await self._node_client.call(
-            address, "Describe", DescribeRequest(), timeout_s, service="Cluster"
+            NodeAddress(address, self._map.cluster_id), "Describe", DescribeRequest(), timeout_s, service="Cluster"
         )
         return reply
+
+    async def _call_node(
+        self, node: str, method: str, request: Message, timeout_s: float, service: str = "Node"
+    ) -> Any:
+        """Call a member. If another one has its address, learn that one's map and try once more."""
+        address = self.node_addresses.get(node)
+        if address is None:
+            raise ChannelBroken(f"{node} has left the cluster", sent=False)
+        with suppress(WrongNode):
+            return await self._node_client.call(address, method, request, timeout_s, service=service)
+        self._learn_map((await self._try_describe(address, timeout_s)).map)
+        address = self.node_addresses.get(node, address)
+        return await self._node_client.call(address, method, request, timeout_s, service=service)
 
     async def _describe_first(self, addresses: Sequence[str], timeout_s: float) -> None:
         """Adopt the description of the first node that answers and has a majority, or else of any that answers.
@@ -213,6 +231,13 @@ class RemoteCluster(ClusterHandle):
         return zones_of(self._map)
 
     @property
+    def pinned_token(self) -> str:
+        """The token with the hash of this cluster's CA, so that a new client cannot choose another cluster."""
+        if self._ca_pem is None:
+            return self.target.token
+        return str(replace(Token.parse(self.target.token), ca_hash=hash_certificate(self._ca_pem)))
+
+    @property
     def seeds(self) -> list[str]:
         """The addresses for a new client: the one that has answered, and then those of all members."""
         return list(dict.fromkeys([self._contacted_address, *self.addresses.values()]))
@@ -220,7 +245,7 @@ class RemoteCluster(ClusterHandle):
     def _responsive_addresses(self) -> list[str]:
         """Return the addresses of the nodes that are not known to be unresponsive, or all seeds if there are none."""
         responsive = [address for node, address in self.addresses.items() if node not in self._unresponsive]
-        return responsive or self.seeds
+        return [NodeAddress(address, self._map.cluster_id) for address in responsive or self.seeds]
 
     def _check_node_name(self, node: str) -> None:
         if node not in self.addresses:
@@ -290,9 +315,10 @@ class RemoteCluster(ClusterHandle):
 
     async def check_node(self, node: str, timeout_s: float = STATUS_TIMEOUT_S) -> NodeHealth:
         """Ask one node for its endpoints and its health. The reply also updates `nodes` and `addresses`."""
-        address = self.addresses.get(node)
         try:
-            description = await self._describe(address, timeout_s) if address else DescribeReply()
+            description: DescribeReply = await self._call_node(
+                node, "Describe", DescribeRequest(), timeout_s, "Cluster"
+            )
         except (ChannelBroken, TimeoutError, TenfoldError) as error:
             refuses_token = isinstance(error, TenfoldError) and error.code == Code.UNAUTHENTICATED
             return NodeHealth({}, has_majority=False, refuses_token=refuses_token)
@@ -322,9 +348,15 @@ class RemoteCluster(ClusterHandle):
         node, zone, address = member.node, member.zone, member.address
         if self.undo_actions.get(node) is Action.RESUME and node not in self._unconfirmed_halts:
             return NodeStatus(node, zone, address, Condition.PAUSED, pid=None, reply=None)
-        reply = await self._node_client.status(address, timeout_s)
-        if reply is None or reply.node != node:
-            return NodeStatus(node, zone, address, Condition.DOWN, pid=None, reply=None, trouble=NO_RESPONSE)
+        reply, trouble = None, NO_RESPONSE
+        try:
+            reply = await self._call_node(node, "Status", node_pb2.StatusRequest(), timeout_s)
+        except (ChannelBroken, TimeoutError, TenfoldError) as failure:
+            if isinstance(failure, WrongNode):
+                trouble = str(failure)
+        address = self.addresses.get(node, address)
+        if reply is None or reply.node != node:  # A node of 0.8.0 also answers calls for another.
+            return NodeStatus(node, zone, address, Condition.DOWN, pid=None, reply=None, trouble=trouble)
         process = (node, reply.incarnation)
         if not self._metrics_urls.get(process) or reply.epoch > self._map.epoch:
             description = await self._try_describe(address, timeout_s)
@@ -342,7 +374,8 @@ class RemoteCluster(ClusterHandle):
         No node is killed, so the result is always empty. Raises Unavailable for a node that does not respond.
         """
         for node in self.check_node_names(nodes):
-            if not await self._stop_at(self.addresses[node]):
+            await self.check_node(node)  # This looks its address up again if another node has it.
+            if not await self._stop_at(self.node_addresses[node]):
                 raise TenfoldError(Code.UNAVAILABLE, f"{node} does not respond")
         return []
 
@@ -364,7 +397,7 @@ class RemoteCluster(ClusterHandle):
         if node in self._map.removed:
             return
         self._check_node_name(node)
-        address = self.addresses[node]
+        address = self.node_addresses[node]
         await self._remove_member(node)
         with suppress(TenfoldError):
             if self.undo_actions.pop(node, None) is Action.RESUME:  # A paused node cannot stop.
@@ -411,7 +444,7 @@ class RemoteCluster(ClusterHandle):
             if self.undo_actions.get(node) is Action.START:  # A paused node still has to be resumed.
                 del self.undo_actions[node]
             problem = f"{node} does not respond {LISTEN_TIMEOUT_S:g} s after its start"
-            await poll_until(partial(self._responds, self.addresses[node]), LISTEN_TIMEOUT_S, problem, POLL_S)
+            await poll_until(partial(self._responds, self.node_addresses[node]), LISTEN_TIMEOUT_S, problem, POLL_S)
         return []
 
 
@@ -441,7 +474,7 @@ class _RemoteFaults(ProcessFaults):
     def _reachable_addresses(self) -> dict[str, str]:
         """Return all nodes but the halted ones, each of which would delay a call by its timeout."""
         halted = self._cluster.undo_actions.keys()
-        return {node: address for node, address in self._cluster.addresses.items() if node not in halted}
+        return {node: address for node, address in self._cluster.node_addresses.items() if node not in halted}
 
     def kill(self, *nodes: str) -> Injection[Handle]:
         async def kill() -> Handle:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import hashlib
 import re
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.protocols import USER
@@ -64,6 +65,7 @@ def hash_certificate(pem: bytes) -> str:
     return hashlib.sha256(pem).hexdigest()
 
 
+@lru_cache(maxsize=4)  # A client gets the same certificate from each of its addresses.
 def prove_certificate(pem: bytes, secret: str) -> str:
     """Return a value that only a holder of `secret` can compute for this CA. It replaces a short token's hash.
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Self
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.telemetry import events
@@ -122,8 +123,8 @@ class Sampler:
     async def _update_nodes(self) -> None:
         """Connect to new members and changed addresses, and forget the nodes that were removed."""
         addresses = dict(self._addresses() if callable(self._addresses) else self._addresses)
-        for member in self.shard_map.members:
-            addresses.setdefault(member.node, member.address)
+        for name, listed in member_addresses(self.shard_map).items():
+            addresses.setdefault(name, listed)
         for name in self.shard_map.removed:
             addresses.pop(name, None)
         for name in self._nodes.keys() - addresses.keys():
@@ -186,7 +187,7 @@ class Sampler:
         status = node.reply.status if node.reply and is_up else node_pb2.StatusReply()
         return NodeSample(
             node=node.name,
-            address=node.address,
+            address=str(node.address),  # JSON has no NodeAddress.
             state=node.state or NodeState.DOWN,
             membership=meta_pb2.Member.State.Name(member.state).lower() if member else "",
             zone=member.zone if member else "",

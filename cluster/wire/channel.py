@@ -22,7 +22,8 @@ from weakref import WeakSet
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
-from tenfold.cluster.ports import ChannelBroken, Stream
+from tenfold.cluster.node_address import RECIPIENT_KEY, recipient_of
+from tenfold.cluster.ports import ChannelBroken, Stream, WrongNode
 from tenfold.cluster.security.certificates import KeyPair
 from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.credentials import LOCAL_USER, Credentials
@@ -130,11 +131,17 @@ class GrpcStream:
 
     Both raise ChannelBroken or TenfoldError. If `open_local` succeeds by the time the connection is up, the stream
     breaks before its first message so that the caller reconnects. Otherwise a client that dialled a starting node would
-    stay on the slower transport.
+    stay on the slower transport. `on_ended` gets the error for the status with which the stream has ended.
     """
 
-    def __init__(self, call: Any, open_local: Callable[[], Stream | None] = lambda: None) -> None:
+    def __init__(
+        self,
+        call: Any,
+        open_local: Callable[[], Stream | None] = lambda: None,
+        on_ended: Callable[[Exception], object] = lambda _: None,
+    ) -> None:
         self._call = call
+        self._on_ended = on_ended
         self._open_local = open_local
         self._is_connected = False
         self._final_status: asyncio.Task[grpc.aio.AioRpcError] | None = None
@@ -150,6 +157,7 @@ class GrpcStream:
         initial = await call.initial_metadata()
         trailing = await call.trailing_metadata()
         status: grpc.aio.AioRpcError = _grpc().AioRpcError(await call.code(), initial, trailing, await call.details())
+        self._on_ended(from_rpc_error(status))
         return status
 
     async def _resolve_error(self, error: BaseException) -> BaseException:
@@ -320,7 +328,9 @@ class CallMultiplexer:
         self._stream.cancel()
         self._unsent.clear()
         self._has_unsent.set()
-        was_rejected = isinstance(error, TenfoldError) and error.code in STREAM_REFUSALS
+        was_rejected = isinstance(error, WrongNode) or (
+            isinstance(error, TenfoldError) and error.code in STREAM_REFUSALS
+        )
         for number, reply_future in self._reply_futures.items():
             if reply_future.done():
                 continue
@@ -346,7 +356,8 @@ class GrpcChannel:
         self._presented_key_pair: KeyPair | None = None  # the certificate with which that channel was created
         self._limits = limits
         self._credentials = credentials
-        self._metadata = credentials.metadata()
+        self._login = credentials.metadata() or ()
+        self._redial: asyncio.TimerHandle | None = None
         self._may_use_unix_socket = credentials.may_use_unix_socket(address)
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
@@ -377,7 +388,28 @@ class GrpcChannel:
         tls = self._credentials.tls
         if tls is None or self._channel is None or tls.key_pair is self._presented_key_pair:
             return
-        if self._channel.get_state().name == "READY":
+        if self._channel.get_state().name != "READY":
+            self._drop_channel()
+
+    @property
+    def _metadata(self) -> tuple[tuple[str, str], ...]:
+        """The metadata of the next call. A client's seed gets its recipient only with the first shard map."""
+        recipient = recipient_of(self.address)
+        return (*self._login, (RECIPIENT_KEY, recipient)) if recipient else self._login
+
+    def _note_failure(self, error: BaseException) -> BaseException:
+        """Return `error`, and give up the connection soon if it leads to the wrong node.
+
+        gRPC looks a name up again only when a connection ends. The delay keeps retries from each costing a handshake.
+        """
+        if isinstance(error, WrongNode) and self._redial is None and not self._closed:
+            self._redial = asyncio.get_running_loop().call_later(RECONNECT_MAX_MS / 1000, self._drop_channel)
+        return error
+
+    def _drop_channel(self) -> None:
+        """Close gRPC's channel in the background. The next call opens a new one."""
+        self._redial = None
+        if self._channel is None or self._closed:
             return
         closing = asyncio.create_task(self._channel.close(), name="close channel")
         self._tasks.add(closing)
@@ -409,7 +441,7 @@ class GrpcChannel:
         try:
             return await self._multicallable(service, method)(request, timeout=timeout_s, metadata=self._metadata)
         except _grpc_failures() as error:
-            raise _translate_error(error) from None
+            raise self._note_failure(_translate_error(error)) from None
 
     async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
         """Make a server-streaming call, over a Unix socket if possible, and yield its replies."""
@@ -426,7 +458,7 @@ class GrpcChannel:
             while (reply := await call.read()) is not _grpc().EOF:
                 yield reply
         except _grpc_failures() as error:
-            raise _translate_error(error) from None
+            raise self._note_failure(_translate_error(error)) from None
         finally:
             call.cancel()
 
@@ -452,7 +484,9 @@ class GrpcChannel:
     def stream(self, service: str, method: str) -> Stream:
         """Open a bidirectional stream, over a Unix socket if possible."""
         open_local = partial(self._open_local_stream, service, method)
-        return open_local() or GrpcStream(self._multicallable(service, method)(metadata=self._metadata), open_local)
+        return open_local() or GrpcStream(
+            self._multicallable(service, method)(metadata=self._metadata), open_local, self._note_failure
+        )
 
     async def close(self) -> None:
         """Close the channel. Open calls and streams raise ChannelBroken. Calling this twice is safe."""

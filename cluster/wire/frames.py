@@ -250,7 +250,7 @@ class FrameStream(asyncio.Protocol):
         if self._is_reading_paused and len(self._unread) < UNREAD_MESSAGES_MAX / 2:
             self._is_reading_paused = False
             self._transport.resume_reading()
-        if isinstance(message := self._unread.popleft(), TenfoldError):
+        if isinstance(message := self._unread.popleft(), Exception):
             raise message
         return message
 

@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.node_address import as_raised, recipient_of
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.local_user import is_own_unix_peer
 from tenfold.cluster.wire.services import Method
@@ -54,15 +55,23 @@ def socket_name(address: str) -> str:
     return f"\0tenfold 2 {address}"
 
 
+def checked_socket_name(address: str) -> str:
+    """Return the name of the node's second socket, on which the first frame also names the recipient.
+
+    A node of 0.8.0 would take the recipient for a part of the method's path. It has no such socket.
+    """
+    return f"{socket_name(address)} checked"
+
+
 def encode_error(error: TenfoldError) -> bytes:
     """Encode an error as the body of an ERROR frame."""
     return json.dumps((int(error.code), error.message, encode_details(error).decode())).encode()
 
 
-def decode_error(body: bytes | bytearray) -> TenfoldError:
+def decode_error(body: bytes | bytearray) -> TenfoldError | ChannelBroken:
     """Decode the body of an ERROR frame."""
     code, message, details = json.loads(body)
-    return error_of(code, message, details.encode())
+    return as_raised(error_of(code, message, details.encode()))
 
 
 class Pipe:
@@ -178,15 +187,25 @@ def connect_local(address: str, method: Method) -> socket.socket | None:
 
     Return None if nothing listens, or a process of another user does. Any user can take a name that is free.
     """
+    try:
+        if recipient := recipient_of(address):
+            with suppress(ConnectionRefusedError):
+                return _request_stream(checked_socket_name(address), f"{method.path} {recipient}".encode())
+        return _request_stream(socket_name(address), method.path.encode())
+    except OSError:
+        return None
+
+
+def _request_stream(name: str, first_frame: bytes) -> socket.socket:
+    """Connect to a socket of this user, and send the first frame. Raises OSError."""
     connection = socket.socket(socket.AF_UNIX)
     connection.setblocking(False)
-    path = method.path.encode()
     try:
-        connection.connect(socket_name(address))
+        connection.connect(name)
         if not is_own_unix_peer(connection):
             raise PermissionError
-        connection.sendall(FRAME.pack(MESSAGE, len(path)) + path)
+        connection.sendall(FRAME.pack(MESSAGE, len(first_frame)) + first_frame)
     except OSError:
         connection.close()
-        return None
+        raise
     return connection

@@ -42,6 +42,16 @@ class TokenDial:
             return GrpcChannel(address, self._limits, self._credentials)
         return _VerifyingChannel(address, self._open)
 
+    @property
+    def is_pinned(self) -> bool:
+        return self._credentials is not None
+
+    def pin(self, ca_pem: bytes) -> bool:
+        """Make new channels trust only this CA, which the token must have verified. Return whether that is a change."""
+        before = self._credentials
+        self._credentials = Credentials(Tls(ca_pem, NODE_NAME), self.token, unix_socket=False)
+        return self._credentials != before
+
     async def ca_pem(self, address: str) -> bytes | None:
         """Return the verified certificate of the cluster's CA, or None for a local cluster, which has none.
 
@@ -59,7 +69,9 @@ class TokenDial:
             ca_pem = await fetch_authority(address, self.token)
             if ca_pem is None:
                 return self._plaintext_credentials(address)
-            self._credentials = Credentials(Tls(ca_pem, NODE_NAME), self.token, unix_socket=False)
+            if self._credentials is None:  # Another channel may have been faster.
+                self.pin(ca_pem)
+        assert self._credentials is not None
         return self._credentials
 
     def _plaintext_credentials(self, address: str) -> Credentials:

@@ -14,6 +14,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.node_address import as_raised
 from tenfold.cluster.ports import ChannelBroken
 
 if TYPE_CHECKING:
@@ -90,7 +91,7 @@ def from_rpc_error(error: grpc.aio.AioRpcError) -> Exception:
 
     remote_error = _tenfold_error_in(error)
     if remote_error is not None:
-        return remote_error
+        return as_raised(remote_error)
     status = error.code()
     text = error.details() or ""
     match status:

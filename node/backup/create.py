@@ -126,7 +126,7 @@ async def create_backup(cluster: ClusterHandle, path: Path, report: ReportProgre
     manifest = await _describe_running_cluster(cluster)
     async with AsyncExitStack() as stack:
         writer = stack.enter_context(write_backup(path, manifest))
-        channels = {node: cluster.dial(address) for node, address in cluster.addresses.items()}
+        channels = {node: cluster.dial(address) for node, address in cluster.node_addresses.items()}
         for channel in channels.values():
             stack.push_async_callback(channel.close)
         # A concurrent rotation may add or remove a key, so the keys are read both before and during the freeze.
@@ -191,4 +191,4 @@ async def _read_master_keys(cluster: ClusterHandle) -> Ring:
     if isinstance(cluster, LocalCluster):
         return MasterKeys(cluster.directory / MASTER_KEYS).read_with_strays()
     # Offering no keys makes the exchange a read. It returns the merged keys of a majority of the nodes.
-    return await exchange_with_majority(cluster.dial, cluster.addresses.values(), {})
+    return await exchange_with_majority(cluster.dial, cluster.node_addresses.values(), {})

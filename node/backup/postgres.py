@@ -97,7 +97,7 @@ async def _wait_for_primary(cluster: ClusterHandle) -> str | None:
 
 async def _fetch_base_backup(cluster: ClusterHandle, primary: str) -> AsyncGenerator[bytes, None]:
     """Yield a base backup that the primary's node takes on its own host. Raises Unavailable."""
-    channel = cluster.dial(cluster.addresses[primary])
+    channel = cluster.dial(cluster.node_addresses[primary])
     problem = "the copy ended early"
     try:
         async for piece in channel.replies("PostgresBackup", "Read", BaseBackupRequest()):

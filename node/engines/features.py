@@ -68,6 +68,8 @@ FEATURE_REPLICATION_FACTOR = "changes of the replication factor"
 """Feature flag: the node applies the metadata command `set_replication_factor`."""
 FEATURE_ZOOKEEPER = "zookeeper"
 """Feature flag: the node has the store of the ZooKeeper tree, and expires its sessions."""
+FEATURE_LINK_RECIPIENT = "recipients of cache links"
+"""Feature flag: the node accepts and checks the recipient in `PEER secret recipient`."""
 FEATURE_LEADER_ZONE = FEATURE_FENCED_READS
 """The node applies the metadata command `set_leader_zone`. Both came with the same release, so one flag tells both."""
 FEATURE_SWEPT_PARTICIPANTS = FEATURE_FENCED_READS
@@ -75,6 +77,7 @@ FEATURE_SWEPT_PARTICIPANTS = FEATURE_FENCED_READS
 
 FEATURES = (
     FEATURE_ZOOKEEPER,
+    FEATURE_LINK_RECIPIENT,
     FEATURE_ZONED_FRAGMENTS,
     FEATURE_SPREAD_CHUNKS,
     FEATURE_REPLICATION_FACTOR,

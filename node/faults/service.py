@@ -24,6 +24,7 @@ from google.protobuf.message import Message
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.rule import Rule
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken, Dial
 from tenfold.cluster.scale import is_large
 from tenfold.node.faults.table import Entry, FaultTable
@@ -54,7 +55,7 @@ class FaultService:
         self._table = table
         self._cluster_id = cluster_id
         self._dial = dial
-        self._channels: dict[str, Channel] = {}
+        self._channels: dict[tuple[str, str], Channel] = {}  # by node and address
         self._exchanges: dict[str, asyncio.Task[None]] = {}
         self._unresponsive: set[str] = set()
         self._exchange_due = asyncio.Event()
@@ -200,13 +201,13 @@ class FaultService:
 
         After a failure, the peer counts as unresponsive until it replies to a call or sends its own table.
         """
-        if address not in self._channels:
-            self._channels[address] = self._dial(address)
-        channel = self._channels[address]
+        if (node, address) not in self._channels:
+            self._channels[node, address] = self._dial(NodeAddress(address, self._cluster_id, node))
+        channel = self._channels[node, address]
         try:
             reply = await channel.call("Fault", method, request, timeout_s=CALL_TIMEOUT_S)
         except (ChannelBroken, TimeoutError, TenfoldError):
-            if self._channels.get(address) is channel:  # Otherwise this node has closed it.
+            if self._channels.get((node, address)) is channel:  # Otherwise this node has closed it.
                 self._unresponsive.add(node)
             return None
         self._unresponsive.discard(node)

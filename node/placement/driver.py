@@ -19,6 +19,7 @@ import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken, Clock, Dial
 from tenfold.cluster.ring.placement import Move, Plan, Planner, ReplicaKey
 from tenfold.cluster.ring.shard_map import is_changing
@@ -255,7 +256,7 @@ class PlacementDriver:
             if cached.address == address:
                 return cached.channel
             await cached.channel.close()
-        channel = self._dial(address)
+        channel = self._dial(NodeAddress(address, self._map.current.cluster_id, node))
         self._channels[node] = _OpenChannel(address, channel)
         return channel
 

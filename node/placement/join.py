@@ -17,6 +17,7 @@ from collections.abc import Awaitable, Callable
 import structlog
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import ChannelBroken, Dial, DiskFull, StorageFailed
 from tenfold.cluster.topology import Topology
 from tenfold.node.config import NodeConfig
@@ -149,7 +150,7 @@ class Joiner:
         config = self._config
         member = meta_pb2.Member(node=config.node, address=self._address(), zone=config.zone)
         request = node_pb2.JoinRequest(cluster_id=config.cluster, member=member, lost=self._loss.epoch is None)
-        channel = self._dial(address)
+        channel = self._dial(NodeAddress(address, config.cluster))
         try:
             reply = await channel.call("Node", "Join", request, timeout_s=JOIN_TIMEOUT_S)
         finally:
@@ -181,6 +182,7 @@ class Joiner:
         """Return the other nodes' addresses, without duplicates: those in the map first, then the configured ones."""
         config = self._config
         configured = [address for node, address in config.seeds.items() if node != config.node]
+        configured += config.contacts or ()
         from_map = [address for node, address in self._map.addresses().items() if node != config.node]
         local_address = self._address()
         return [

@@ -82,6 +82,7 @@ def create_server(handlers: Handlers, config: NodeConfig, security: NodeSecurity
             security.ca_certificate_proof,
             admits_own_user=not _is_exposed(config),
         )
-    server = Server(handlers, address=config.address, limits=limits, listen=config.listen, gatekeeper=security, tls=tls)
+    address = config.node_address
+    server = Server(handlers, address=address, limits=limits, listen=config.listen, gatekeeper=security, tls=tls)
     security.recheck_streams = server.recheck_streams
     return server

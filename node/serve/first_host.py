@@ -26,6 +26,7 @@ from tenfold.node.config import NodeConfig
 from tenfold.node.security.node_security import HostSecurity
 from tenfold.node.security.setup import create_security, create_server
 from tenfold.node.serve.founding import Founder, Founding, check_request, enrollment_reply, write_founding
+from tenfold.node.serve.joining import may_join, wait_for_running_cluster
 from tenfold.node.serve.options import DEFAULT_REPLICAS, DEFAULT_SHARDS, ServeOptions
 from tenfold.node.serve.progress import report
 from tenfold.node.serve.trust_service import new_secret
@@ -69,11 +70,13 @@ def create_cluster(host: HostDirectory, options: ServeOptions) -> None:
     report(f"created the cluster {founding.cluster_id}; `{token_command}` prints its join token")
 
 
-async def gather_founders(node_directory: Path, founding: Founding, options: ServeOptions) -> NodeConfig:
+async def gather_founders(node_directory: Path, founding: Founding, options: ServeOptions) -> NodeConfig | None:
     """Enroll hosts until the founding record is complete, and return this host's configuration.
 
     While the record is incomplete, the current options replace this host's address, its zone and the expected count. A
     temporary server then answers on the node's port, and each change to `founding` is written to disk.
+
+    Returns None, with the record still incomplete, if a running cluster has appeared that this host should join.
     """
     if not founding.is_complete:
         founding.first_host.address = options.advertise
@@ -82,11 +85,11 @@ async def gather_founders(node_directory: Path, founding: Founding, options: Ser
         write_founding(TrustFiles(node_directory), founding)
     if not founding.is_complete:  # A lower --expect may just have completed it.
         await _serve_enrollments(node_directory, founding, options)
-    return founding.config_of(founding.first_host)
+    return founding.config_of(founding.first_host) if founding.is_complete else None
 
 
 async def _serve_enrollments(node_directory: Path, founding: Founding, options: ServeOptions) -> None:
-    """Run a temporary server on the node's port until all founders have enrolled and could fetch a configuration."""
+    """Run a temporary server on the node's port until all founders have enrolled, or a running cluster appears."""
     config = options.apply(founding.config_of(founding.first_host))
     security = create_security(config, node_directory)
     assert isinstance(security, HostSecurity)
@@ -94,11 +97,15 @@ async def _serve_enrollments(node_directory: Path, founding: Founding, options: 
     server = create_server([(name, service) for name in ("Trust", "Node", "Cluster")], config, security, DEFAULT)
     await server.start()
     renewal = asyncio.create_task(security.certificate.renew_forever())  # The wait may outlast a certificate.
+    waits = [asyncio.create_task(service.wait_until_answered())]
+    if options.other_hosts and may_join(HostDirectory(node_directory.parent)):
+        waits.append(asyncio.create_task(wait_for_running_cluster(options)))
     try:
         report(service.describe_progress())
-        await service.wait_until_answered()
+        await next(asyncio.as_completed(waits))
     finally:
-        renewal.cancel()
+        for task in (renewal, *waits):
+            task.cancel()
         await server.stop(ANSWER_WITHIN_S)  # This frees the port for the node.
 
 

@@ -30,7 +30,7 @@ from tenfold.node.config import NodeConfig, check_founding_settings, read_config
 from tenfold.node.serve.duplicates import check_not_running_elsewhere
 from tenfold.node.serve.first_host import create_cluster, gather_founders
 from tenfold.node.serve.founding import read_founding
-from tenfold.node.serve.joining import Enrollment, missing_token
+from tenfold.node.serve.joining import Enrollment, may_join, missing_token
 from tenfold.node.serve.options import METRICS, NewCluster, ServeOptions
 from tenfold.node.serve.progress import report
 from tenfold.node.serve.removal import find_successor
@@ -84,17 +84,19 @@ async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
     """Write an up-to-date node.json, waiting for other hosts if necessary. Return the node's directory.
 
     A directory without a cluster first tries to join one, if --join is given. If it still has no node afterwards, a new
-    cluster is created.
+    cluster is created. That repeats if a running cluster appears while the new one waits for its founders.
     """
     async with _answering_probes(options):
-        if options.join and not _has_cluster(host):
-            await Enrollment(host, options).run()
-        if not host.exists():
-            create_cluster(host, options)
-        directory = host.node_directory
-        TrustFiles(directory).read_authority()  # A damaged certificate would look like that of another cluster.
-        _check_same_node(directory, options)
-        config = await _load_or_build_config(directory, options)
+        config = None
+        while config is None:
+            if options.join and may_join(host):
+                await Enrollment(host, options).run()
+            if not host.exists():
+                create_cluster(host, options)
+            directory = host.node_directory
+            TrustFiles(directory).read_authority()  # A damaged certificate would look like that of another cluster.
+            _check_same_node(directory, options)
+            config = await _load_or_build_config(directory, options)
     # Delete the id under which this host enrolled. If it ever loses the node's directory, it must count as a new host.
     host.enrollment_path.unlink(missing_ok=True)
     make_directory(directory)  # It exists, so this only makes that deletion durable.
@@ -103,8 +105,8 @@ async def _prepare(host: HostDirectory, options: ServeOptions) -> Path:
     return directory
 
 
-async def _load_or_build_config(directory: Path, options: ServeOptions) -> NodeConfig:
-    """Return the configuration of the node in `directory`.
+async def _load_or_build_config(directory: Path, options: ServeOptions) -> NodeConfig | None:
+    """Return the configuration of the node in `directory`, or None if it should join a cluster that has appeared.
 
     An existing node.json is checked against the options. Without one, the first host waits until the other founders
     have enrolled. Raises InvalidArgument if the options conflict with the file, or if it has been lost.
@@ -124,14 +126,6 @@ async def _load_or_build_config(directory: Path, options: ServeOptions) -> NodeC
     if founding is None or (directory / "incarnation").exists():
         raise invalid("dir", f"{path} is missing; delete {directory} and use --join")
     return await gather_founders(directory, founding, options)
-
-
-def _has_cluster(host: HostDirectory) -> bool:
-    """Return whether the directory belongs to a cluster, other than one that still waits for its founders."""
-    if not host.exists():
-        return False
-    founding = read_founding(TrustFiles(host.node_directory))
-    return founding is None or founding.is_complete
 
 
 def _check_same_node(directory: Path, options: ServeOptions) -> None:

@@ -86,6 +86,11 @@ class ServeOptions:
     new_cluster: NewCluster = NewCluster()
 
     @property
+    def other_hosts(self) -> list[str]:
+        """The addresses of --join, without this host's own."""
+        return [address for address in self.join if address != self.advertise]
+
+    @property
     def may_create(self) -> bool:
         """Whether this host creates the cluster if it finds none. All hosts can thus share one command line.
 
@@ -153,6 +158,7 @@ class ServeOptions:
             ports=self.ports,
             preferred_ports=self._preferred_ports(),
             join=join,
+            contacts=list(self.join) or msgspec.UNSET,
         )
 
     def _preferred_ports(self) -> dict[str, int]:

@@ -17,6 +17,7 @@ from tenfold.cluster.local.launcher import Launcher
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.ports import ChannelBroken, Dial
 from tenfold.cluster.security.certificates import PEER_NAME, issue_certificate
 from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
@@ -61,7 +62,7 @@ async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> 
         shard_map = await nodes.shard_map(host.address(), CALL_TIMEOUT_S)
         if shard_map is None:
             raise TenfoldError(Code.UNREACHABLE, f"the node at {host.address()} does not answer; start it first")
-        addresses = {member.node: member.address for member in shard_map.members}
+        addresses = member_addresses(shard_map)
         leader = AdminClient(nodes, lambda: list(addresses.values()))
         # Version 0 never matches, so this only reads the leader's version.
         before: SecretsReply = await leader.call("Rotate", RotateRequest(), service="Trust")
@@ -88,10 +89,10 @@ async def rotate_local_secret(layout: Layout) -> Rotation:
         cluster.protocols.secret = secret
         # `keep` names the nodes whose node.json is not rewritten: those whose directory shows no earlier start.
         layout.write(cluster, keep=[node for node in cluster.names if not layout.has_served(node)])
-        running = Launcher(layout).processes(cluster.names)
+        launcher = Launcher(layout)
         nodes = NodeClient()
         try:
-            addresses = {node: cluster.entry(node).address for node in running}
+            addresses = launcher.node_addresses(launcher.processes(cluster.names))
             return Rotation(secret, secret, await _find_unconfirmed(nodes, addresses, SecretsReply(secret=secret)))
         finally:
             await nodes.close()

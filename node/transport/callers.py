@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 from urllib.parse import unquote
 
+from tenfold.cluster.node_address import RECIPIENT_KEY
 from tenfold.cluster.security.addresses import join_address, split_address
 from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.security.local_user import is_own_user
@@ -26,6 +27,8 @@ class Caller:
     """Whether the kernel says that the caller runs as this process's user."""
     origin: Origin | None = None
     """Its connection, for the trace. That of a TLS client is unknown, because it is relayed."""
+    recipient: str = ""
+    """The node that the caller expects to have reached, if it has named one."""
 
 
 class Gatekeeper(Protocol):
@@ -43,13 +46,17 @@ def describe_grpc_caller(grpc_context: Any, plaintext_address: tuple[str, int] |
     """
     origin = _origin_of(grpc_context.peer(), plaintext_address)
     is_own = origin is not None and is_own_user(split_address(origin.client), split_address(origin.server))
-    for key, value in grpc_context.invocation_metadata() or ():
-        if key == AUTHORIZATION_KEY:
-            return Caller(authorization=value, is_own_user=is_own, origin=origin)
-    if origin is None:
+    authorization = read_header(grpc_context, AUTHORIZATION_KEY)
+    recipient = read_header(grpc_context, RECIPIENT_KEY) or ""
+    if authorization is None and origin is None:
         names = grpc_context.auth_context().get("x509_common_name")
-        return Caller(certified_node=names[0].decode() if names else "")
-    return Caller(is_own_user=is_own, origin=origin)
+        return Caller(certified_node=names[0].decode() if names else "", recipient=recipient)
+    return Caller(authorization, is_own_user=is_own, origin=origin, recipient=recipient)
+
+
+def read_header(grpc_context: Any, name: str) -> str | None:
+    """Return the first value of a header of a gRPC call, or None."""
+    return next((value for key, value in grpc_context.invocation_metadata() or () if key == name), None)
 
 
 def _origin_of(peer: str, plaintext_address: tuple[str, int] | None) -> Origin | None:

@@ -1,8 +1,8 @@
 """Serve streams over a Unix socket, with the same handlers as gRPC. The client side is `cluster/wire/local.py`.
 
 Callers on the same host use this transport because it is cheaper than gRPC. Each connection carries one stream, and its
-first frame is the path of the RPC method. The methods in SMALL_MESSAGE_METHODS then use a `FrameStream`, an asyncio
-protocol for many small messages. All others use a `Pipe`, which suits large messages.
+first frame is the path of the RPC method, and any recipient after a space. The methods in SMALL_MESSAGE_METHODS then
+use a `FrameStream`, an asyncio protocol for many small messages. All others use a `Pipe`, which suits large messages.
 Neither kind of stream has a deadline.
 """
 
@@ -19,7 +19,7 @@ from tenfold.cluster.limits import Limits, max_connections_for
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.local_user import is_own_unix_peer, unix_peer_pid
 from tenfold.cluster.wire.frames import FrameStream, adopt
-from tenfold.cluster.wire.local import END, MESSAGE, SMALL_MESSAGE_METHODS, Pipe, socket_name
+from tenfold.cluster.wire.local import END, MESSAGE, SMALL_MESSAGE_METHODS, Pipe, checked_socket_name, socket_name
 from tenfold.cluster.wire.services import Method
 from tenfold.node.faults.ticket import Origin
 from tenfold.node.transport.callers import Caller
@@ -69,27 +69,28 @@ class LocalServer:
         self._routes = routes
         self._limits = limits
         self._tasks: dict[asyncio.Task[None], None] = {}  # an ordered set with one task per connection
-        self._accepting: asyncio.Task[None] | None = None
+        self._accepting: list[asyncio.Task[None]] = []
 
     def start(self, address: str) -> None:
-        """Start listening on the Unix socket whose name is derived from `address`.
+        """Start listening on the Unix sockets whose names are derived from `address`.
 
-        If that name is taken or too long, this does nothing, and all callers fall back to gRPC.
+        If a name is taken or too long, callers fall back to gRPC.
         """
-        listener = socket.socket(socket.AF_UNIX)
-        listener.setblocking(False)
-        try:
-            listener.bind(socket_name(address))
-        except OSError:  # The name is in use, or too long.
-            listener.close()
-            return
-        listener.listen(self._limits.callers_max)
-        self._accepting = asyncio.create_task(self._accept(listener), name="near")
+        for name in (checked_socket_name(address), socket_name(address)):  # The second alone looks like 0.8.0.
+            listener = socket.socket(socket.AF_UNIX)
+            listener.setblocking(False)
+            try:
+                listener.bind(name)
+            except OSError:  # The name is in use, or too long.
+                listener.close()
+                return
+            listener.listen(self._limits.callers_max)
+            self._accepting.append(asyncio.create_task(self._accept(listener), name="near"))
 
     async def stop(self, grace_s: float) -> None:
         """Stop accepting, give open streams `grace_s` seconds to end, and cancel the rest."""
-        if self._accepting is not None:
-            self._accepting.cancel()
+        for accepting in self._accepting:
+            accepting.cancel()
         if tasks := list(self._tasks):
             await asyncio.wait(tasks, timeout=grace_s)
             for task in tasks:
@@ -116,13 +117,13 @@ class LocalServer:
         """Read the method's path from the first frame, then serve the stream. Refuse an unknown method as gRPC does."""
         pid = unix_peer_pid(connection)
         origin = Origin(client=f"pid-{pid}:{connection.fileno()}", pid=pid)
-        caller = Caller(is_own_user=is_own_unix_peer(connection), origin=origin)
         pipe = Pipe(connection)
         owner: Pipe | ServerFrameStream = pipe  # the object that must close the socket
         with suppress(ChannelBroken):
             try:
                 _, first_frame = await pipe.receive()
-                path = first_frame.decode(errors="replace")
+                path, _, recipient = first_frame.decode(errors="replace").partition(" ")
+                caller = Caller(is_own_user=is_own_unix_peer(connection), origin=origin, recipient=recipient)
                 if path not in self._routes:
                     message = f"this node does not serve the method {path[:SHOWN_NAME_CHARS_MAX]!r}"
                     await pipe.refuse(TenfoldError(Code.UNKNOWN_CAPABILITY, message))

@@ -3,7 +3,8 @@
 They carry what is not an RPC: Postgres connections, forwarded Redis commands, and the requests that one node's HTTP
 gateway sends to the cache of another. A stream begins with a *greeting*, the line `SERVICE NODE`, which names the
 service that it is for and the node that opened it. Everything after that line belongs to the service. The greeting gets
-no reply: a stream that cannot be served is closed.
+no reply: a stream that cannot be served is closed. Nothing is sent unless the certificate at the other end is that of
+the intended node.
 
 The nodes of a cluster on one host have no peer port. They use Unix sockets and each other's endpoints on loopback.
 
@@ -91,6 +92,9 @@ class PeerStreams:
             )
         if transport.is_closing():
             raise ConnectionResetError(f"{node} closed the stream")
+        if (reached := _certified_node(transport)) != node:
+            transport.abort()
+            raise ConnectionRefusedError(f"the address of {node} leads to {reached}")
         transport.write(f"{service} {self._node}\n".encode())
         self._attach(transport, node, protocol)
 
@@ -147,6 +151,12 @@ class PeerStreams:
                 del self._streams[transport]
             elif min(self._peers.silent_for_s(peer), now_s - opened_at_s) > SILENT_PEER_S:
                 transport.abort()
+
+
+def _certified_node(transport: asyncio.BaseTransport) -> str:
+    """Return the name in the verified certificate of a stream's other end."""
+    subject = transport.get_extra_info("peercert")["subject"]
+    return next((str(value) for part in subject for key, value in part if key == "commonName"), "")
 
 
 class _Greeting(asyncio.Protocol):

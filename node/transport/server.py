@@ -30,13 +30,14 @@ from structlog.typing import FilteringBoundLogger
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits, max_connections_for
+from tenfold.cluster.node_address import RECIPIENT_KEY, find_mismatch, recipient_of
 from tenfold.cluster.ports import ChannelBroken, Handlers
 from tenfold.cluster.security.addresses import join_address, split_address
 from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.security.listening import PROBE_AFTER_S, PROBE_TIMEOUT_S, bind_and_listen, resolve_family
 from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, methods_of
-from tenfold.node.transport.callers import Caller, Gatekeeper, describe_grpc_caller
+from tenfold.node.transport.callers import Caller, Gatekeeper, describe_grpc_caller, read_header
 from tenfold.node.transport.calls import CallMultiplexer
 from tenfold.node.transport.context import Context, GrpcServerStream, ServerStream
 from tenfold.node.transport.in_process import UnaryHandler
@@ -95,7 +96,7 @@ class Server:
 
     `gatekeeper` admits every call and stream; without one, anybody may call anything. `listen` is the address to bind,
     if it differs from the advertised `address`. With `tls`, a `TlsPort` accepts the TCP connections and relays them to
-    gRPC. Without it, gRPC listens in plaintext.
+    gRPC. Without it, gRPC listens in plaintext. If `address` is a `NodeAddress`, calls for other nodes are refused.
     """
 
     def __init__(
@@ -209,10 +210,17 @@ class Server:
                 stream.context.cancel()
 
     def _describe_caller(self, grpc_context: Any) -> Caller:
-        return Caller() if self._gatekeeper is None else describe_grpc_caller(grpc_context, self._plaintext_address)
+        if self._gatekeeper is None:
+            return Caller(recipient=read_header(grpc_context, RECIPIENT_KEY) or "")
+        return describe_grpc_caller(grpc_context, self._plaintext_address)
 
     async def _admit(self, caller: Caller, method: Method) -> Identity | None:
-        """Return the caller's identity, or None if the server has no gatekeeper. Raises the gatekeeper's refusal."""
+        """Return the caller's identity, or None if the server has no gatekeeper. Raises a refusal.
+
+        The recipient is checked first, because another cluster's refusal of a valid token would be final.
+        """
+        if mismatch := find_mismatch(caller.recipient, recipient_of(self.address)):
+            raise mismatch
         return None if self._gatekeeper is None else await self._gatekeeper.admit(caller, method)
 
     def _method_table(self, service: str, handler: object) -> dict[str, Any]:

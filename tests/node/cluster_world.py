@@ -46,6 +46,8 @@ class ClusterWorld:
     """An async context manager that runs a cluster, with helpers to drive it and to inject faults."""
 
     defaults = 0
+    cluster_id = CLUSTER_ID
+    contacts = ()
 
     def __init__(self, *, nodes=3, shards=1, replicas=3, limits=FAST, seed=1):
         self.limits = limits
@@ -141,7 +143,8 @@ class ClusterWorld:
         self.disks[name], self.states[name] = CrashableDisk(), CrashableState()
 
     async def start(self, name, *, born=False):
-        config = NodeConfig(format=1, cluster_id=CLUSTER_ID.hex(), node=name, address=self.addresses[name], born=born)
+        config = NodeConfig(format=1, cluster_id=self.cluster_id.hex(), node=name, address=self.addresses[name])
+        config.born, config.contacts = born, list(self.contacts)
         if name in self.names:
             config.shards, config.members = self.shards, self.members
             config.replication_factor, config.defaults = self.replicas, self.defaults

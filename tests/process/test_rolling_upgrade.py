@@ -127,14 +127,15 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", ["8f1661e1"])
-def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, tmp_path):
+@pytest.mark.parametrize(("commit", "has_old_client"), [("e68c64cb", True), ("8f1661e1", False)])
+def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, has_old_client, tmp_path):
     if reason := why_unavailable():
         pytest.skip(reason)
     with running_hosts(tmp_path, checkout=checkout) as cluster:
         assert {host.running_checkout() for host in cluster.hosts.values()} == {checkout}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 0}
-        load = cluster.client.start(sys.executable, COUNTERS, env=cluster.environment | cluster.login(), **pipes)
+        variables = cluster.login() | {"PYTHONPATH": str(checkout if has_old_client else REPOSITORY)}
+        load = cluster.client.start(sys.executable, COUNTERS, env=cluster.environment | variables, **pipes)
 
         def check_counters():
             load.stdin.write(b"\n")

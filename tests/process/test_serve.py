@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import shutil
 import signal
 import ssl
@@ -11,7 +12,7 @@ import time
 import psutil
 import pytest
 
-from tenfold import Code, LocalCluster
+from tenfold import Code, LocalCluster, SyncClient
 from tenfold.client.client import Client
 from tenfold.cluster.security.addresses import split_address
 from tenfold.cluster.security.token import Token
@@ -100,6 +101,29 @@ def test_hosts_with_one_command_line_start_in_any_order_and_the_first_rejoins_wi
         assert first.status().node == "n1"
         third.stop()
         assert client.kv.get("key").value == b"value"
+
+
+@pytest.mark.long
+def test_a_waiting_founder_joins_a_cluster_that_appears_and_a_started_one_misleads_nobody(hosts):
+    first, second, stray = hosts
+    addresses = ",".join(host.address for host in (first, second))
+    settings = ("--init", "--shards", 1, "--protocols", "none")
+    first.start(*settings, "--expect", 3, "--join", addresses, token=CHOSEN_TOKEN)
+    stray.start(*settings, "--join", f"{stray.address},{second.address}", token=CHOSEN_TOKEN)
+    first.wait_for_log("1 of 3 hosts")
+    stray.wait_until_ready()
+    abandoned_ca = (first.directory / "n1/trust/ca.pem").read_bytes()
+    second.start(*settings, token=CHOSEN_TOKEN)
+    with client_of(first, CHOSEN_TOKEN) as client:  # It meets the abandoned CA first.
+        client.kv.put("key", "value")
+    assert [path.read_bytes() for path in first.directory.glob(".abandoned/*/n1/trust/ca.pem")] == [abandoned_ca]
+    for _ in range(10):  # A client starts at a random address.
+        with SyncClient(f"{stray.address},{addresses}", token=CHOSEN_TOKEN, deadline_s=DEADLINE_S) as client:
+            assert client.kv.get("key").value == b"value"
+    login = os.environ | {"TENFOLD_ADDRESS": f"{stray.address},{addresses}", "TENFOLD_TOKEN": CHOSEN_TOKEN}
+    assert subprocess.check_output([*TENFOLD, "kv", "get", "key"], env=login, timeout=LIMIT_S).strip() == b"value"
+    with client_of(stray, CHOSEN_TOKEN) as client:
+        assert client.kv.get("key") is None
 
 
 @pytest.mark.extended

@@ -86,7 +86,7 @@ async def sampling(cluster: ClusterHandle, duration_s: float) -> AsyncIterator[S
             await log.take()
             await asyncio.sleep(interval_s)
 
-    async with Sampler(lambda: cluster.addresses, dial=cluster.dial) as sampler:
+    async with Sampler(lambda: cluster.node_addresses, dial=cluster.dial) as sampler:
         log = SampleLog(sampler)
         task = asyncio.create_task(sample_forever(log))
         try:

@@ -60,7 +60,7 @@ async def watching_requests(cluster: ClusterHandle, add: Callable[[FinishedReque
         finally:
             await channel.close()
 
-    started = {address: asyncio.Event() for address in cluster.addresses.values()}
+    started = {address: asyncio.Event() for address in cluster.node_addresses.values()}
     tasks = [asyncio.create_task(watch(address, event)) for address, event in started.items()]
     try:
         with suppress(TimeoutError):  # A node of an existing cluster may be down.

@@ -45,7 +45,7 @@ async def open_gates(cluster: ClusterHandle, driver: Driver) -> AsyncIterator[No
     If a gate has broken meanwhile, requests may have passed unseen, so the end of the block raises its error.
     """
     async with AsyncExitStack() as stack:
-        for address in cluster.addresses.values():
+        for address in cluster.node_addresses.values():
             channel = cluster.dial(address)
             stack.push_async_callback(channel.close)
             await stack.enter_async_context(NodeGate(channel).serving(driver))

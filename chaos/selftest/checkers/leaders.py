@@ -38,6 +38,7 @@ from tenfold.chaos.nemesis.faults.membership import REPAIR_STEP
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.history import WATCH, Event, History, Recorder
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.proto.gen import node_pb2
 
 POLL_S = 0.1
@@ -77,7 +78,7 @@ class LeaderWatch:
     def __init__(self, recorder: Recorder, addresses: Mapping[str, str], nodes: NodeClient | None = None) -> None:
         """Watch the nodes at `addresses`, by name. `nodes` replaces the default client, and `run` closes it."""
         self._recorder = recorder
-        self._addresses = dict(addresses)
+        self._addresses = {node: NodeAddress(address, node=node) for node, address in addresses.items()}
         self._client = nodes or NodeClient()
         self._established: dict[int, _Leadership] = {}  # by shard: the last leader that was ready and was recorded
         self._elected: dict[int, _Leadership] = {}  # by shard: the newest leader, which may not be ready yet

@@ -192,7 +192,9 @@ class _Experiment:
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
                 stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
                 self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
-                watching = timeline.watching(lambda: self._cluster.addresses, recorder.now_ns(), self._cluster.dial)
+                watching = timeline.watching(
+                    lambda: self._cluster.node_addresses, recorder.now_ns(), self._cluster.dial
+                )
                 await stack.enter_async_context(watching)
                 slots = await open_client_slots(stack, self._cluster, self._links)
                 await stack.enter_async_context(self._canary_client)

@@ -143,7 +143,7 @@ class ReplicaComparer:
     async def _fetch(self, node: str, request: FingerprintRequest) -> StateFingerprint:
         """Return a node's fingerprint, which is incomplete if the node was missed."""
         fingerprint = StateFingerprint()
-        if (address := self._cluster.addresses.get(node)) is None:  # It has been removed.
+        if (address := self._cluster.node_addresses.get(node)) is None:  # It has been removed.
             return fingerprint
         channel = self._cluster.dial(address)
         try:

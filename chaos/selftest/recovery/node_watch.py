@@ -50,7 +50,7 @@ class NodeWatch:
         self._recorder = recorder
         self._map = shard_map
         self._client = NodeClient(cluster.dial)
-        self._addresses = dict(cluster.addresses)
+        self._addresses = dict(cluster.node_addresses)
         self._leaderships: dict[tuple[str, int], _Leadership] = {}  # by node and shard
         self._inspected: dict[tuple[str, int], tuple[int, str]] = {}  # by node and shard: the term and the role
         self._recorded_campaigns: set[tuple[str, int, int]] = set()  # each with its node, shard and term
@@ -122,7 +122,7 @@ class NodeWatch:
         address = self._addresses.get(node)
         reply = await self._client.status(address) if address else None
         if address is None or reply is None or reply.node != node:
-            self._addresses = dict(self._cluster.addresses)  # A node may come back at another port.
+            self._addresses = dict(self._cluster.node_addresses)  # A node may come back at another port.
             return False
         self._follow_leaderships(reply)
         if reply.epoch > self._map.epoch and (shard_map := await self._client.shard_map(address)):

@@ -26,6 +26,7 @@ from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, SERVICE_NAMES
 
 if TYPE_CHECKING:
@@ -416,7 +417,8 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
     statuses = await cluster.status()
     shard_map = await _fetch_shard_map(cluster)
     driver = await _fetch_move_status(cluster)
-    responding = {node.node: node.address for node in statuses if node.reply is not None}
+    cluster_id = bytes.fromhex(cluster.settings.cluster_id)
+    responding = {node.node: NodeAddress(node.address, cluster_id, node.node) for node in statuses if node.reply}
     async with Faults(responding, cluster.dial) as fault_table:  # Asking an unresponsive node would only add a delay.
         faults = await fault_table.list()
     definition = cluster.settings

@@ -57,7 +57,7 @@ async def trace(
     """
     from tenfold.cluster.telemetry.request_trace import build_filters, follow_requests
 
-    updates = follow_requests(lambda: cluster.addresses, cluster.dial, build_filters(protocol, op, resource))
+    updates = follow_requests(lambda: cluster.node_addresses, cluster.dial, build_filters(protocol, op, resource))
     problems: dict[str, str] = {}
     has_watched = False
     with suppress_interrupt(), suppress(TimeoutError):
@@ -65,7 +65,7 @@ async def trace(
             async for update in updates:
                 _print_notices(update, problems)
                 has_watched |= not update.problem
-                if not has_watched and problems.keys() >= cluster.addresses.keys():
+                if not has_watched and problems.keys() >= cluster.node_addresses.keys():
                     break
                 for line in update.lines:
                     print(msgspec.json.encode(line).decode() if as_json else _format_line(line))

@@ -22,6 +22,7 @@ from contextlib import aclosing, suppress
 from typing import Any, Protocol
 
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Channel, ChannelBroken
 from tenfold.node.engines.host import EngineHost
 from tenfold.proto.gen.meta_pb2 import MetaCommand
@@ -54,7 +55,7 @@ class ResetDriver:
         """What the reset in progress is waiting for."""
         self._host = host
         self._local = local
-        self._channels: dict[str, Channel] = {}  # by address
+        self._channels: dict[tuple[str, str], Channel] = {}  # by node and address
 
     async def run(self) -> None:
         """Wait for resets and carry them out, until cancelled."""
@@ -156,10 +157,11 @@ class ResetDriver:
                     return await self._local.wipe_shards(request, context=None)
                 return await self._local.clear_node(request, context=None)
             if address := local_node.map.addresses().get(node):
-                if address not in self._channels:
-                    self._channels[address] = local_node.ports.dial(address)
+                if (node, address) not in self._channels:
+                    target = NodeAddress(address, local_node.config.cluster, node)
+                    self._channels[node, address] = local_node.ports.dial(target)
                 method = request.DESCRIPTOR.name.removesuffix("Request")
-                return await self._channels[address].call("Reset", method, request, timeout_s=CALL_TIMEOUT_S)
+                return await self._channels[node, address].call("Reset", method, request, timeout_s=CALL_TIMEOUT_S)
         return None
 
 

@@ -40,6 +40,7 @@ import structlog
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
 from tenfold.cluster.local.free_ports import reserve_on_ipv6
+from tenfold.cluster.node_address import find_mismatch, recipient_of
 from tenfold.cluster.periodic import wait_until_due
 from tenfold.cluster.ports import Channel, Spawn
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX, PROTOCOLS, STANDARD_PORTS, ProtocolSettings
@@ -414,7 +415,8 @@ class Endpoints:
         """Open a channel for the shared client. Its calls to this node stay inside the process."""
         channel = self.security.client_dial(address)
         server = self.node.server
-        if address == self.node.address and isinstance(server, Server):
+        is_for_other_node = find_mismatch(recipient_of(address), self.node.config.node_address.recipient)
+        if address == self.node.address and not is_for_other_node and isinstance(server, Server):
             return InProcessChannel(channel, server.multiplexed_handlers)
         return channel
 

@@ -23,7 +23,7 @@ import structlog
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.protocols import PROTOCOLS, ProtocolSettings
 from tenfold.cluster.ring.zones import is_majority
-from tenfold.cluster.wire.local import socket_name
+from tenfold.cluster.wire.local import checked_socket_name, socket_name
 from tenfold.node.app import Node
 from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
 from tenfold.node.transport.hang_up import Place, hang_up, listening_ports, refuse_waiting
@@ -154,7 +154,8 @@ class ClientRelease:
         Native clients would otherwise wait forever, because gRPC's own threads keep answering their keepalive pings.
         """
         if self._shared.ask_for_serving_peer() if self._is_local_cluster else _are_majority(node.peers.up(), node):
-            own: set[Place] = {*self._own_ports.values(), socket_name(node.address).encode()}
+            sockets = (socket_name(node.address).encode(), checked_socket_name(node.address).encode())
+            own: set[Place] = {*self._own_ports.values(), *sockets}
             hang_up({*listening_ports(), *own}, self.handed_off())
             refuse_waiting(own)
 

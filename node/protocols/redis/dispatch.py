@@ -34,6 +34,7 @@ from tenfold.node.engines.cache.errors import RedisError, error, printable, unkn
 from tenfold.node.engines.cache.peer_connection import PeerConnection
 from tenfold.node.engines.cache.reply import Context, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import RESP2, encode
+from tenfold.node.engines.cache.sharding.link import WRONG_NODE
 from tenfold.node.engines.cache.transactions import atomic
 from tenfold.node.engines.cache.wire import ONLY_BYTES, ParsedRequest
 from tenfold.node.faults.broken_connections import reset_on_close
@@ -143,8 +144,8 @@ class DispatchingConnection(Connection):
         if self._quitting:
             return None
         name = args[0].upper()
-        if name == b"PEER" and len(args) == 2:
-            return self._become_peer(args[1])
+        if name == b"PEER" and len(args) in (2, 3):
+            return self._become_peer(*args[1:])
         if name in BEFORE_AUTH and self._hold_for_credential(name, args):
             return None
         if self.tracker is not None:
@@ -395,12 +396,16 @@ class DispatchingConnection(Connection):
         self.backlog.extendleft(reversed(commands[len(replies) :]))
         return b"".join(replies)
 
-    def _become_peer(self, secret: bytes) -> bytes | None:
+    def _become_peer(self, secret: bytes, recipient: bytes = b"") -> bytes | None:
         """Handle `PEER secret`, by which another node switches this connection to the protocol between nodes.
 
         Returns None on success. Returns an error reply if `secret` is not the cluster's, or if the cluster spans
-        several hosts (it has `peer_streams`), because its nodes then use a separate port.
+        several hosts (it has `peer_streams`), because its nodes then use a separate port. A `recipient` after the
+        secret must be this node.
         """
+        if recipient and recipient != self.engine.host.node.config.node_address.recipient.encode():
+            self._quitting = True  # The commands that follow must not run as those of a client.
+            return f"-{WRONG_NODE}\r\n".encode()
         if self.engine.peer_streams is not None or not hmac.compare_digest(secret, self.engine.secret):
             return b"-WRONGPASS\r\n"
         peer = PeerConnection(self.engine, self.reader)

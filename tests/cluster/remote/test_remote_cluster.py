@@ -38,7 +38,9 @@ def cluster(control, monkeypatch):
     cluster._admin = AsyncMock()
     cluster._stop_at = AsyncMock()
     cluster._node_client = AsyncMock()
-    cluster._node_client.call.return_value = DescribeReply()
+    cluster._node_client.call.side_effect = lambda address, method, *_, **__: (
+        node_pb2.StatusReply(node=address[:2]) if method == "Status" else DescribeReply()
+    )
     cluster._node_client.status.side_effect = lambda address, timeout_s: node_pb2.StatusReply(node=address[:2])
     return cluster
 

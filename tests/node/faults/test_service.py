@@ -146,7 +146,7 @@ async def test_in_a_large_cluster_a_rule_travels_around_a_ring_and_past_nodes_th
         nodes.away = {"b", "c"}
         nodes.tables["a"].add(Rule(Kind.DISK_FULL, ("j",), id="rule"))
         await until(lambda: nodes.tables["j"].entries)
-        assert sorted(nodes.services["d"]._channels) == ["e", "f"]
+        assert sorted(node for node, _ in nodes.services["d"]._channels) == ["e", "f"]
     finally:
         for task in nodes.tasks.values():
             task.cancel()

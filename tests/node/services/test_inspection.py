@@ -163,7 +163,7 @@ async def test_a_slowed_follower_is_explained_with_the_injected_delay(delay_ms):
         await world.put(b"key", b"value")
         leader = await leader_name(world)
         slow, fast = sorted(set(world.names) - {leader})
-        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        cluster = SimpleNamespace(node_addresses=world.addresses, dial=world.dial(world.process("viewer")))
         world.network.link(slow, leader).delay_s = lambda: delay_ms / 1000
         put = await explain_put(cluster, b"key", b"again")
         round_trips = {step.peer: step.duration_ms for step in put.steps if step.kind == "ack"}
@@ -175,7 +175,7 @@ async def test_a_slowed_follower_is_explained_with_the_injected_delay(delay_ms):
 async def test_the_time_spent_on_a_slow_follower_before_the_spare_one_is_named():
     async with ClusterWorld() as world:
         await world.put(b"key", b"value")
-        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        cluster = SimpleNamespace(node_addresses=world.addresses, dial=world.dial(world.process("viewer")))
         usual = await explain_put(cluster, b"key", b"first")
         (slow,) = set(usual.majority) - {usual.leader}
         world.network.link(slow, usual.leader).delay_s = lambda: 0.3
@@ -189,7 +189,7 @@ async def test_a_stale_read_at_the_leader_says_why_it_is_not_stale_and_names_a_f
     async with ClusterWorld() as world:
         await world.put(b"key", b"value")
         leader = await leader_name(world)
-        cluster = SimpleNamespace(addresses=world.addresses, dial=world.dial(world.process("viewer")))
+        cluster = SimpleNamespace(node_addresses=world.addresses, dial=world.dial(world.process("viewer")))
         summary = (await explain_get(cluster, b"key", "stale", leader)).summary
         assert summary.startswith(f"{leader} is the leader, which serves a stale read like a lease read.")
         follower = re.search(r"--node (n\d)", summary)[1]

@@ -14,7 +14,7 @@ from tenfold.node.transport import peer_streams
 from tenfold.node.transport.peer_streams import PeerStreams, PeerTls
 
 TIMEOUT_S = 30
-OURS = NodeCertificate(create_authority("00" * 16), "n1", [], 3600)
+OURS = NodeCertificate(create_authority("00" * 16), "n2", [], 3600)
 FOREIGN = NodeCertificate(create_authority("11" * 16), "n1", [], 3600)
 
 
@@ -111,6 +111,12 @@ async def test_only_members_reach_a_service(node, certificate, service, answer):
         assert caller.outcome.result() == answer
         if answer:
             caller.transport.abort()
+
+
+async def test_a_stream_for_another_node_reaches_no_service():
+    async with serving({"echo": Echo}) as directory:
+        with pytest.raises(ConnectionRefusedError, match="the address of n3 leads to n2"):
+            await PeerStreams("n1", directory, tls_of(OURS), None).connect("n3", "echo", Caller())
 
 
 async def test_a_plaintext_peer_is_refused():

@@ -109,6 +109,7 @@ class Call:
     server: CallAcceptor | None  # None if the server is gone and the client has yet to learn of it
     method: Method
     timeout_s: float | None  # None if the call has no deadline
+    recipient: str = ""
     requests: Inbox = field(init=False)
     replies: Inbox = field(init=False)
     task: asyncio.Task[None] | None = None  # runs the server's handler, once the server has accepted the call

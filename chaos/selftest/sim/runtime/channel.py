@@ -21,6 +21,7 @@ from typing import Any
 from tenfold.chaos.selftest.sim.runtime.call import Call
 from tenfold.chaos.selftest.sim.runtime.loop import PROCESS, Process
 from tenfold.chaos.selftest.sim.runtime.network import Connection, Network
+from tenfold.cluster.node_address import recipient_of
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.wire.services import METHODS, Method
 
@@ -125,7 +126,8 @@ class SimChannel:
         connection = self._connection
         if connection is None or self._closed or not connection.open:
             connection = await self._ensure_connected()
-        return Call(self._network, connection, self._network.server_at(self._address), method, timeout_s)
+        server = self._network.server_at(self._address)
+        return Call(self._network, connection, server, method, timeout_s, recipient_of(self._address))
 
     async def _create_call_within(self, method: Method, timeout_s: float) -> Call:
         """Like `create_call`, but raise TimeoutError if connecting takes longer than `timeout_s`."""

@@ -17,6 +17,7 @@ from tenfold.chaos.selftest.sim.runtime.loop import PROCESS, Process
 from tenfold.chaos.selftest.sim.runtime.network import Network
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.node_address import as_raised, find_mismatch, recipient_of
 from tenfold.cluster.ports import Handlers
 from tenfold.cluster.wire.services import methods_of
 
@@ -25,6 +26,8 @@ MESSAGE_CHARACTERS_MAX = 1024
 STREAMS_PER_PEER = 4
 """The streams allowed for each node that a cluster may have, in addition to the streams of clients' watches."""
 STOP_POLL_S = 0.01
+REDIAL_AFTER_S = 0.2
+"""How long a connection to the wrong node lasts. In production, the caller ends it."""
 
 ActiveCalls = dict[asyncio.Task[None], asyncio.TimerHandle | None]
 """The task of each running handler, and the timer that cancels it at its deadline, or None if it has no deadline."""
@@ -109,7 +112,8 @@ class SimServer:
         process = PROCESS.get()
         assert process is not None, "a server belongs to a process"
         self.process: Process = process
-        self.address = address
+        self.address = str(address)
+        self._recipient = recipient_of(address)
         self._network = network
         self._limits = limits
         self._on_handler_error = on_handler_error
@@ -141,7 +145,11 @@ class SimServer:
             del self._network.listening[self.address]
 
     def accept(self, call: Call) -> None:
-        """Start the call's handler, or reject the call if the server is stopping or at its limit."""
+        """Start the call's handler, or reject the call if the server is not meant, is stopping or is at its limit."""
+        if mismatch := find_mismatch(call.recipient, self._recipient):
+            call.finish(as_raised(mismatch))
+            self._network.loop.call_later(REDIAL_AFTER_S, call.connection.reset)
+            return
         if self._stopping:
             call.finish(TenfoldError(Code.SHUTTING_DOWN))
             return

@@ -35,7 +35,7 @@ async def rotate(blob: Blob, cluster: ClusterHandle) -> tuple[str, int]:
         return await rotate_local_cluster(blob, cluster.directory, cluster.layout.read_verified().shards)
     shard_count = cluster.settings.shards
     # `exchange` gives a key ring to the nodes, which merge it into their own, and returns the merge of all their rings.
-    exchange = partial(exchange_with_majority, cluster.dial, list(cluster.addresses.values()))
+    exchange = partial(exchange_with_majority, cluster.dial, list(cluster.node_addresses.values()))
     current_ring = await exchange({})  # Giving the nodes an empty ring only reads theirs.
     ring = await exchange(begin_rotation(current_ring))  # Add the new master key.
     name_and_count = await _reseal_data_keys(blob, DataKeyCipher(ring), shard_count)

@@ -50,6 +50,7 @@ from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_directly
 from tenfold.node.engines.cache.sharding.missed_messages import MissedMessages
 from tenfold.node.engines.cache.sharding.shard_state import NO_CURSOR, ShardState
+from tenfold.node.engines.features import FEATURE_LINK_RECIPIENT
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.replication.replica import Replica
@@ -518,6 +519,12 @@ class LeaderTable:
         except KeyError:  # It was removed, or it is the empty name of a leader that has just fallen silent.
             raise ConnectionRefusedError(f"{node!r} is not a peer") from None
         return address.rpartition(":")[0], self.host.port("redis", node)
+
+    def link_greeting(self, node: str) -> list[bytes]:
+        """Return the command that opens a link to the Redis port of `node`."""
+        if not self.peers.supports(node, FEATURE_LINK_RECIPIENT):
+            return [b"PEER", self.secret]
+        return [b"PEER", self.secret, self.peers.address_of(node).recipient.encode()]
 
     def link(self, node: str) -> PeerLink:
         """Return the link to a node, and open it if necessary."""

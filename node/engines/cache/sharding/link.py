@@ -4,7 +4,7 @@ A link connects to the other node's Redis port. In a cluster on several hosts, i
 which carries all traffic between nodes. If the two nodes cannot reach each other, it takes a detour through a third
 (see node/transport/detours.py). It speaks RESP:
 
-- `PEER secret` opens a link to a Redis port. On the peer port, the node's certificate takes its place.
+- `PEER secret recipient` opens a link to a Redis port. On the peer port, the nodes' certificates take its place.
 - `_FOR context` names the client that the following commands run for.
 - `_LEADS` lists the shards that the other node leads. It is answered at once, so it also serves as a liveness probe.
 - The other node answers all commands that arrived together with one array of encoded replies.
@@ -40,6 +40,8 @@ from tenfold.node.transport.peer_streams import PeerStreams
 SERVICE = "redis"
 SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
+WRONG_NODE = "WRONGNODE"
+"""The error with which a node refuses a link that is meant for another. It executes none of the link's commands."""
 FROZEN_S = 3.0
 """A link is aborted if the other node owes replies and has sent nothing for this long. That is with an election
 timeout of up to a second, and grows in proportion to a longer one."""
@@ -63,9 +65,8 @@ class LinkOwner(Protocol):
     detours: Detours
     connect: Connect
 
-    @property
-    def secret(self) -> bytes:
-        """The cluster's current secret."""
+    def link_greeting(self, node: str) -> list[bytes]:
+        """Return the command that opens a link to the Redis port of `node`."""
 
     def monotonic(self) -> float:
         """Return the node's monotonic time in seconds."""
@@ -98,7 +99,7 @@ class PeerLink(asyncio.Protocol):
         self.node = node
         self.is_detour = bool(owner.detours.relay_to(node))
         self.transport: asyncio.Transport | None = None
-        self.unsent: list[bytes] = [pack((b"PEER", owner.secret))] if owner.peer_streams is None else []
+        self.unsent: list[bytes] = [pack(owner.link_greeting(node))] if owner.peer_streams is None else []
         self._owner = owner
         self._is_given_up = False
         self._reader = Reader()
@@ -158,6 +159,8 @@ class PeerLink(asyncio.Protocol):
         while (message := next_message()) is not False:
             if isinstance(message, Exception):  # An error outside an array concerns the link itself.
                 log.error("another node refused this one", node=self.node, error=str(message))
+                if str(message) == WRONG_NODE:
+                    self._fail_all(NOT_LEADER)
                 assert self.transport is not None
                 self.transport.close()
             elif type(message[0]) is int:  # A deferred reply.

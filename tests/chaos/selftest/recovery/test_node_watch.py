@@ -26,7 +26,7 @@ async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, o
     client.status.side_effect = itertools.chain(replies, itertools.repeat(None))
     client.call.side_effect = TenfoldError(code)
     monkeypatch.setattr(node_watch, "NodeClient", lambda dial: client)
-    cluster = MagicMock(addresses={"n1": "address"}, directory=None)
+    cluster = MagicMock(node_addresses={"n1": "address"}, directory=None)
     recorder = MagicMock(now_ns=lambda: 0)
     shard_map = meta_pb2.ShardMap(members=[{"node": "n1"}], shards=[{}])
 
@@ -43,7 +43,7 @@ async def test_a_silent_node_is_starved_only_while_it_waits_for_a_cpu(waiting_sh
     monkeypatch.setattr(node_watch, "NodeClient", lambda dial: AsyncMock(status=AsyncMock(return_value=None)))
     monkeypatch.setattr(node_watch, "read_cpu_waits", lambda pid: {"1": waiting_share * min(recorder.now_ns(), 4e9)})
     monkeypatch.setattr(node_watch, "LocalCluster", MagicMock)
-    cluster = MagicMock(addresses={"n1": "address"}, directory=None)
+    cluster = MagicMock(node_addresses={"n1": "address"}, directory=None)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(
             node_watch.NodeWatch(cluster, recorder, meta_pb2.ShardMap(members=[{"node": "n1"}])).run(), 15

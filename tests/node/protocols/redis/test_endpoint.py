@@ -13,7 +13,7 @@ from tenfold.client.cache import Settings
 from tenfold.node.engines.cache.commands.table import TABLE
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.peer_connection import PeerConnection
-from tenfold.node.engines.cache.reply import Context, PendingReply, wait_for_reply
+from tenfold.node.engines.cache.reply import NOT_LEADER, Context, PendingReply, wait_for_reply
 from tenfold.node.engines.cache.resp import decode
 from tenfold.node.engines.cache.sharding import link
 from tenfold.node.engines.cache.sharding.shard_state import BlockedClient
@@ -45,6 +45,22 @@ async def test_commands_on_all_keys_wake_quiescent_shards(db):
             async with asyncio.timeout(2):
                 reply = await command()
             assert (len(reply) if isinstance(reply, list | tuple) else reply) == expected
+
+
+@pytest.mark.long
+async def test_a_link_that_reaches_another_node_executes_nothing():
+    world = World()
+    world.secret = ""  # Its commands would then also pass as those of a client.
+    async with asyncio.timeout(30), world:
+        client = world.client()
+        assert await client.get("key") is None
+        engine = world.engines["n1"]
+        await world.until(lambda: len(engine.peers.protocol_ports) == 2, "both peers have said hello")
+        misled = link.PeerLink(engine, "n2")
+        pending = misled.send(Context(), [b"SET", b"key", b"value"], PendingReply())
+        await engine.connect(misled, "127.0.0.1", world.port("n3"))
+        assert await wait_for_reply(pending) == NOT_LEADER
+        assert await world.client("n3").get("key") is None
 
 
 async def test_a_wrong_secret_and_http_requests_are_rejected():
