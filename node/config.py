@@ -129,6 +129,11 @@ class NodeConfig(msgspec.Struct, forbid_unknown_fields=True):
         """The address of each node that this file names."""
         return {member.node: member.address for member in [*self.members, *self.peers]}
 
+    @property
+    def known_addresses(self) -> set[str]:
+        """All addresses at which this file expects a member."""
+        return {*self.join, *self.seeds.values(), *(self.contacts or ())}
+
     def first_map(self, nodes_max: int = DEFAULT.nodes_max) -> meta_pb2.ShardMap:
         """Return the shard map to start from: the cluster's first one, or an empty one at epoch 0 when joining."""
         if self.join:

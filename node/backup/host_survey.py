@@ -17,6 +17,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.remote.certified_dial import certified_dial
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.host_directory import NODE_FILE
 from tenfold.node.backup import postgres
@@ -25,7 +26,6 @@ from tenfold.node.backup.recover import Survey, open_chunk_files
 from tenfold.node.backup.survivors import ShardSurvey, open_stopped_node, replicas_of_running_node, survey_shards
 from tenfold.node.config import NodeConfig, check_founding_settings, read_config
 from tenfold.node.placement import cluster_map
-from tenfold.node.serve.rotation import certified_dial
 from tenfold.node.storage.disk import RealDisk
 from tenfold.node.storage.identity import Identity, MirroredFile
 from tenfold.proto.gen.meta_pb2 import ShardMap
@@ -138,7 +138,7 @@ async def ask_members(
     """
     statuses: dict[str, StatusReply] = {}
     tried: set[str] = set()
-    addresses = {config.address, *config.join, *config.seeds.values()}
+    addresses = {config.address, *config.known_addresses}
     addresses.update(member.address for member in shard_map.members)
     while untried := sorted(addresses - tried):
         tried.update(untried)

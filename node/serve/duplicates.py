@@ -21,7 +21,7 @@ async def check_not_running_elsewhere(directory: Path, config: NodeConfig) -> No
     check_host_is_no_copy(directory)
     client = NodeClient(TokenDial(TrustFiles(directory).token()))
     try:
-        known = {config.address, *config.join, *config.seeds.values(), *(config.contacts or ())}
+        known = {config.address, *config.known_addresses}
         shard_maps = await client.shard_maps(sorted(known))
         members = [member for shard_map in shard_maps for member in shard_map.members]
         addresses = {member.address for member in members if member.node == config.node}

@@ -144,7 +144,7 @@ def _check_same_node(directory: Path, options: ServeOptions) -> None:
 
 async def _check_not_replaced(directory: Path, config: NodeConfig, options: ServeOptions) -> None:
     """Raise ConditionFailed if a recovery has replaced the node's cluster, before old hosts can form a majority."""
-    addresses = {*options.join, *config.join, *config.seeds.values()} - {options.advertise}
+    addresses = {*options.join, *config.known_addresses} - {options.advertise}
     authority = TrustFiles(directory).read_authority()
     if problem := await find_successor(config.node, authority, addresses, SUCCESSOR_TIMEOUT_S):
         raise TenfoldError(Code.CONDITION_FAILED, problem)

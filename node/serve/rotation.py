@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from pathlib import Path
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -18,11 +17,9 @@ from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.node_address import member_addresses
-from tenfold.cluster.ports import ChannelBroken, Dial
-from tenfold.cluster.security.certificates import PEER_NAME, issue_certificate
-from tenfold.cluster.security.host_directory import HostDirectory, TrustFiles
-from tenfold.cluster.wire.channel import GrpcChannel
-from tenfold.cluster.wire.credentials import Credentials, Tls
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.remote.certified_dial import certified_dial
+from tenfold.cluster.security.host_directory import HostDirectory
 from tenfold.node.serve.trust_service import new_secret
 from tenfold.proto.gen.trust_pb2 import ReadSecretsRequest, RotateRequest, SecretsReply
 
@@ -30,8 +27,6 @@ CALL_TIMEOUT_S = 10.0
 SPREAD_TIMEOUT_S = 10.0
 """How long each node has to report that it uses the new values."""
 POLL_S = 0.05
-CERTIFICATE_LIFETIME_S = 3600.0
-"""The lifetime of the temporary certificate with which a command authenticates."""
 
 
 class Rotation(NamedTuple):
@@ -40,14 +35,6 @@ class Rotation(NamedTuple):
     token: str
     secret: str
     unconfirmed: list[str]
-
-
-def certified_dial(node_directory: Path) -> Dial:
-    """Return a dial whose channels authenticate as the node in this directory, whatever the current token is."""
-    authority = TrustFiles(node_directory).read_authority()
-    key_pair = issue_certificate(authority, node_directory.name, [], CERTIFICATE_LIFETIME_S)
-    credentials = Credentials(Tls(authority.certificate, PEER_NAME, key_pair), unix_socket=False)
-    return lambda address: GrpcChannel(address, credentials=credentials)
 
 
 async def rotate_on_hosts(host: HostDirectory, *, token: bool, secret: bool) -> Rotation:

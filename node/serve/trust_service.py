@@ -196,7 +196,7 @@ async def _find_dismissal(node: Node, security: HostSecurity) -> str:
     heard = {config.node, *node.peers.up()}
     addresses = {address for member, address in members.items() if member not in heard}
     if addresses or not members:  # The members may have moved.
-        addresses |= {*config.join, *config.seeds.values()} - set(members.values())
+        addresses |= config.known_addresses - set(members.values())
     elif config.node in members:
         return ""
     removal, successor = await asyncio.gather(
