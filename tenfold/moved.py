@@ -51,8 +51,6 @@ MOVED_MODULES = {
     "tenfold.bench.saturation.distributions": "tenfold.bench.harness.drivers.distributions",
     "tenfold.bench.saturation.workloads": "tenfold.bench.harness.drivers.workloads",
     "tenfold.bench.space.datasets": "tenfold.bench.harness.drivers.datasets",
-    "tenfold.bench.studies.load.distributions": "tenfold.bench.harness.drivers.distributions",
-    "tenfold.bench.studies.load.workloads": "tenfold.bench.harness.drivers.workloads",
     "tenfold.bench.runs.folders": "tenfold.bench.harness.folders",
     "tenfold.bench.runs.points": "tenfold.bench.harness.points",
 }

@@ -99,23 +99,6 @@ class Report:
         return results
 
 
-def publish(
-    output: Output,
-    directory: Path,
-    name: str,
-    results: Document,
-    text: str,
-    failure: str,
-    *plots: Path,
-    summary: str = "",
-) -> None:
-    """Publish the report of `bench load`, whose `plots` have already been written."""
-    from tenfold.bench.harness.released_reports import LOAD
-
-    files = {plot.name: Path.exists for plot in plots}
-    Report(name, results, [text], summary, LOAD, plots=files, failure=failure).publish(output, directory)
-
-
 def _describe_run(output: Output, finished_at: datetime, folder: Path) -> Document:
     options = {option: value for option, value in output.options.items() if option != "--out"}
     return {

@@ -5,11 +5,15 @@ import json
 import os
 import signal
 import sys
+import time
+from contextlib import AsyncExitStack
 
 import psutil
 import pytest
 
 from tenfold import Client, LocalCluster
+from tenfold.bench.studies.load.ramp import limit_cpu
+from tenfold.cluster.local.node_client import NodeClient
 
 LIMIT_S = 300.0
 SERIAL = """
@@ -63,9 +67,61 @@ async def test_ctrl_c_leaves_a_running_cluster_as_it_was(tmp_path, workload):
         assert await list_everything() == before
 
 
+@pytest.mark.long
+async def test_a_small_node_keeps_to_its_share_and_keeps_its_leaderships():
+    async def read_terms():
+        return [replica.term for status in await cluster.status(LIMIT_S) for replica in status.reply.replicas]
+
+    async with (
+        LocalCluster(3, shards=1) as cluster,
+        Client(cluster.addresses, deadline_s=60) as client,
+        AsyncExitStack() as stack,
+    ):
+        node_client = NodeClient()
+        stack.push_async_callback(node_client.close)
+        leader = (await cluster.wait_for_preferred_leaders())[1]
+        await client.kv.put("key", "value")
+        process = next(psutil.Process(status.pid) for status in await cluster.status() if status.node == leader)
+        terms = await read_terms()
+        async with limit_cpu(cluster, node_client, 0.05):
+            started_at, before_s = time.monotonic(), sum(process.cpu_times()[:2])
+            # That takes six seconds, twice as long as a leader may stand still before it gives way.
+            while (used_s := sum(process.cpu_times()[:2]) - before_s) < 0.3:
+                await asyncio.gather(*(client.kv.get(f"key {number}", consistency="lease") for number in range(200)))
+            assert used_s / (time.monotonic() - started_at) < 0.06
+            assert not any(status.reply.trouble for status in await cluster.status(LIMIT_S))
+        assert await read_terms() == terms
+
+
+@pytest.mark.long
+async def test_a_cluster_is_measured_by_its_address_and_keeps_its_data(tmp_path):
+    async with LocalCluster(1, shards=2) as cluster, Client.from_directory(cluster.directory) as client:
+        await client.cache.put("tenfold-bench", "mine")
+        await client.cache.put("page", "only in memory", db=15)
+        line = f"--address {cluster.addresses['n1']} --workload cache --clients 2 --seconds 0.1 --rounds 2"
+        evicting = await start_bench(tmp_path, f"{line} --keys 1000 --value-size 200KiB")
+        assert b"evict" in b"".join(await evicting.communicate()) and evicting.returncode
+        (curve,) = (await run_bench(tmp_path, f"{line} --keys 20"))["curves"]
+        assert curve["nodes"] == 1 and curve["peak_per_s"] > 0 and curve["cpu_us_per_request"] > 0
+        assert await client.cache.run("KEYS", "*") == [b"tenfold-bench"]
+        assert await client.cache.get("page", db=15) == b"only in memory"
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+async def test_small_nodes_are_the_limit_and_a_hot_key_is_named(tmp_path):
+    line = "--nodes 2,4 --replicas 2 --shards 4 --node-cpu 5% --clients 16 --reads 0% --keys 1 --seconds 1 --rounds 2"
+    for curve in (await run_bench(tmp_path, line))["curves"]:
+        assert (curve["limit"], curve["elections"], curve["hot_shard"]["share"]) == ("node-cpu", 0, 1)
+        assert max(curve["cpu_by_node"].values()) == pytest.approx(0.05, rel=0.1)
+        assert curve["leader_cpu_us"] > curve["follower_cpu_us"] > 0
+
+
 @pytest.mark.extended
 async def test_each_replication_factor_gets_a_curve_that_goes_beyond_saturation(tmp_path):
-    report = await run_bench(tmp_path, "--workload queue --replicas 1,2 --shards 2 --seconds 0.3 --generators 2")
+    report = await run_bench(
+        tmp_path, "--workload queue --replicas 1,2 --shards 2 --seconds 0.3 --generators 2 --rounds 2"
+    )
     assert [curve["replicas"] for curve in report["curves"]] == [1, 2]
     for curve in report["curves"]:
         points = [point for point in report["points"] if point["replicas"] == curve["replicas"]]

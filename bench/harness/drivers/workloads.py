@@ -27,12 +27,15 @@ from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Delete, Put
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
+from tenfold.node.engines.cache.sharding.leader_table import MEMORY_BYTES_MAX
 
 SCAN_KEYS_MAX = 100
 """YCSB's workload E scans from 1 to this many keys."""
 PARTITIONS = 12
 FILL_DEADLINE_S = 60.0
 CACHE_FILL_CALLERS = 32
+CACHE_ENTRY_BYTES = KIB
+"""More than a key takes in the cache's memory, apart from its value."""
 
 
 class Mix(NamedTuple):
@@ -346,10 +349,19 @@ class CachedKeys(Workload):
     stores_every_key = True
 
     async def require_harmless(self) -> None:
-        settings = (await self._client.cache.settings())[MAIN_DATABASE]
-        if settings.write != "durable":
+        settings = await self._client.cache.settings()
+        advice = "leave out --dir and --address to measure a temporary cluster"
+        if settings[MAIN_DATABASE].write != "durable":
             problem = f"the cache's database {MAIN_DATABASE} is not durable, so the load could evict other keys"
-            raise invalid("--workload", f"{problem}; leave out --dir to measure a temporary cluster")
+            raise invalid("--workload", f"{problem}; {advice}")
+        # All databases share a node's memory. The statistics are sums, so this assumes that one node holds everything.
+        databases = await self._client.cache.stats()
+        stored = {db for db, setting in enumerate(settings) if setting.write != "none"}
+        has_volatile_keys = any(database.keys for database in databases if database.db not in stored)
+        free_bytes = MEMORY_BYTES_MAX - sum(database.bytes for database in databases)
+        if has_volatile_keys and self._load.keys * (self._load.value_bytes + CACHE_ENTRY_BYTES) > free_bytes:
+            problem = f"the load needs more than the free {max(0, free_bytes) // MIB} MiB, and could evict other keys"
+            raise invalid("--keys", f"{problem}; lower --keys or --value-size, or {advice}")
 
     async def prepare(self) -> None:
         await map_concurrently(self._put, self.names, CACHE_FILL_CALLERS)

@@ -1,16 +1,21 @@
-"""`tenfold bench load`: latency against throughput for the user's own load, up to saturation and beyond.
+"""`tenfold bench load`: the capacity of clusters for the user's own load, and their latency up to saturation.
 
 A *step* offers one rate in an open loop, and measures it for one *window* after a warm-up. A *curve* is all steps on
-one cluster. Its *peak* is the highest rate that was served, and its *limit* is the resource that ran out.
+one cluster. A *round* repeats a saturating step on every cluster in turn. A curve's *peak* is the median of what its
+rounds served, and its *limit* is the resource that ran out. A *small* node is limited to a share of one core.
 
 command.py        the command, with the workload's options in options.py
-workloads.py      the requests of each service, and distributions.py the choice of their keys
-workload_file.py  the requests of a user's file
+clusters.py       the clusters to measure, from their options
+workload_file.py  the requests of a user's file; the built-in ones are in harness/drivers
 generators.py     the processes that send the requests; generator_main.py is their program
 utilization.py    how busy the processes, the host, the disks and the links are during a window
 curve.py          the figures of steps, and the choice of the next rate
 limits.py         which resource limited a curve
-runner.py         measures a curve on a cluster
+ramp.py           measures steps on one cluster
+runner.py         prepares the clusters, and measures them in turns
+capacity.py       compares the peaks with each other, with the ideal and with the user's target
+advice.py         the command that would do better than a lower bound
+costs.py          the CPU time of a request on a leader and on its followers
 zones.py          each zone's latency, for each place of the leaders and with each zone down
 results.py        the report as JSON and text; page.py and plot.py draw it
 """

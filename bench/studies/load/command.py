@@ -1,19 +1,34 @@
-"""`tenfold bench load`: its options, the clusters that it measures, and its report."""
+"""`tenfold bench load`: its options, its run and its report."""
 
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import typer
 
-from tenfold.bench.harness.cluster import SHARDS
-from tenfold.bench.harness.options import COUNT, parse_integers
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, publish
+from tenfold.bench.harness.drivers.workloads import Load
+from tenfold.bench.harness.points import PointIndex, Rows
+from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.studies.load.clusters import (
+    Address,
+    ClusterOptions,
+    Directory,
+    NodeCpu,
+    Nodes,
+    Replicas,
+    Shards,
+    open_running,
+    parse_node_cpu,
+    plan_clusters,
+)
 from tenfold.bench.studies.load.options import (
+    CLIENTS_MAX,
     ConsistencyOption,
     DistributionOption,
     Keys,
@@ -23,43 +38,42 @@ from tenfold.bench.studies.load.options import (
     WorkloadOption,
     WorkloadOptions,
     parse_load,
-    refuse_options,
 )
 from tenfold.bench.studies.load.page import write_page
 from tenfold.bench.studies.load.plot import write_plot
 from tenfold.bench.studies.load.results import Results
-from tenfold.bench.studies.load.runner import Plan, measure_cluster
+from tenfold.bench.studies.load.runner import Plan, measure_clusters
 from tenfold.bench.studies.load.workload_file import FileLoad
-from tenfold.bench.studies.load.workloads import Load
-from tenfold.bench.studies.replication import REPLICAS_MAX
 from tenfold.chaos.base.report.plots import NO_PLOT
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones
 from tenfold.client.cli.command import command, definite_failures
-from tenfold.client.cli.lookup import require_local
-from tenfold.client.cli.output import Exit, Output, fail, note
-from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local.local_cluster import LocalCluster
-from tenfold.cluster.ring.zones import require_zone
+from tenfold.client.cli.output import Output, note
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.security.token import ADDRESS_VARIABLE
 
 app = typer.Typer()
 
 PAGE = "load.html"
 PLOT = "load.svg"
-REPLICAS = "1,3,5"
 CORES_PER_GENERATOR = 4
 """By default, most of the host's cores are left to the nodes."""
 
-Replicas = Annotated[
-    str | None,
+Clients = Annotated[
+    int | None,
     typer.Option(
-        "--replicas",
-        help=f"Draw a curve for each of these replication factors. Default: {REPLICAS}, or one replica for each zone.",
+        "--clients",
+        min=1,
+        max=CLIENTS_MAX,
+        help="Spread the load over this many separate clients, each with one request at a time. Default: one client "
+        "for each generator, which merges concurrent requests.",
     ),
 ]
-Shards = Annotated[
+TargetRate = Annotated[
     int | None,
-    typer.Option("--shards", min=1, max=DEFAULT.shards_max, help=f"Create this many shards. Default: {SHARDS}."),
+    typer.Option("--target-rate", min=1, max=10**9, help="Report how many nodes this many requests a second need."),
 ]
+Rounds = Annotated[int, typer.Option("--rounds", min=2, max=100, help="Measure each peak this many times.")]
 Seconds = Annotated[
     float, typer.Option("--seconds", min=0.1, max=60, help="Measure each rate for at least this many seconds.")
 ]
@@ -69,29 +83,15 @@ GeneratorCount = Annotated[
         "--generators", min=1, max=64, help="Send the load from this many processes. Default: one for four cores."
     ),
 ]
-Directory = Annotated[
-    Path | None,
-    typer.Option("--dir", help="Measure the running cluster in this directory, instead of temporary ones."),
-]
 Zone = Annotated[
     str | None, typer.Option("--zone", help="Send the load from this zone. Default: at no distance from any node.")
 ]
 
 
-class ClusterOptions(NamedTuple):
-    """The options of temporary clusters, as they were typed."""
-
-    replicas: str | None
-    shards: int | None
-    zones: str | None
-    zone_rtt: str | None
-    leaders: str | None
-    election_timeout: str | None
-
-
 @command(app, "load", interrupted="bench: interrupted; cleaning up")
 async def measure_load(
     output: Output,
+    context: typer.Context,
     workload: WorkloadOption = "kv",
     mix: MixOption = None,
     reads: Reads = None,
@@ -99,7 +99,11 @@ async def measure_load(
     keys: Keys = None,
     distribution: DistributionOption = None,
     consistency: ConsistencyOption = None,
+    nodes: Nodes = None,
     replicas: Replicas = None,
+    node_cpu: NodeCpu = None,
+    clients: Clients = None,
+    target_rate: TargetRate = None,
     shards: Shards = None,
     zones: Zones = None,
     zone_rtt: ZoneRtt = None,
@@ -107,82 +111,95 @@ async def measure_load(
     election_timeout: ElectionTimeout = None,
     zone: Zone = None,
     running: Directory = None,
+    address: Address = None,
     seconds: Seconds = 2.0,
+    rounds: Rounds = 5,
     generators: GeneratorCount = None,
     out: OutOption = DEFAULT_OUT,
 ) -> None:
-    """Draw latency against throughput for your own load, up to saturation.
+    """Measure the capacity for your own load, by replicas or by nodes.
 
-    All options apply together. The rate of an open loop rises to twice what the cluster serves. The page load.html
-    shows where each curve saturates, and what the limit was. A curve takes about a minute.
+    All options apply together. The rate of an open loop rises to twice what each cluster serves, which takes about a
+    minute for each. The page load.html shows the capacities, their limits and the latencies. Pass --node-cpu and
+    --clients so that the nodes are the limit, and not this host.
 
     With zones, the page also shows each zone's latency for each place of the leaders, and with each zone down.
     """
     load = parse_load(workload, WorkloadOptions(mix, reads, value_size, keys, distribution, consistency))
-    generators = generators or max(1, len(os.sched_getaffinity(0)) // CORES_PER_GENERATOR)
-    plan = Plan(load, zone or "", generators, seconds)
-    settings = ClusterOptions(replicas, shards, zones, zone_rtt, leaders, election_timeout)
-    clusters = _plan_clusters(settings, plan) if running is None else [_open_running(running, settings, plan)]
+    is_temporary = running is None and address is None
+    generators = _count_generators(generators, clients)
+    plan = Plan(load, zone or "", generators, seconds, rounds, clients, parse_node_cpu(node_cpu), is_temporary)
+    settings = ClusterOptions(nodes, node_cpu, replicas, shards, zones, zone_rtt, leaders, election_timeout)
+    temporary = plan_clusters(settings, plan.zone) if is_temporary else []
+    async with AsyncExitStack() as stack:
+        with definite_failures():
+            clusters: Sequence[ClusterHandle] = temporary
+            if not is_temporary:
+                clusters = [await open_running(running, address, settings)]
+                stack.push_async_callback(clusters[0].close)
+            _announce(plan, clusters[0])
+            out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
+            for number, cluster in enumerate(temporary, 1):
+                note(f"bench: starting temporary cluster {number} of {len(temporary)}")
+                await stack.enter_async_context(cluster)
+            curves, placements = await measure_clusters(clusters, plan)
+    description = f"{load.describe()}, from the zone {zone}" if zone else load.describe()
+    logged_share = load.logged_share if isinstance(load, Load) else 1.0
+    typed = _list_typed_options(context)
+    results = Results(description, isinstance(load, Load), curves, placements, logged_share, target_rate, typed)
+    write_report(output, out, results)
+
+
+def _count_generators(generators: int | None, clients: int | None) -> int:
+    if generators and clients and generators > clients:
+        raise invalid("--generators", f"{generators} processes need as many clients, but --clients is {clients}")
+    default = max(1, len(os.sched_getaffinity(0)) // CORES_PER_GENERATOR)
+    return generators or min(default, clients or default)
+
+
+def _announce(plan: Plan, cluster: ClusterHandle) -> None:
     if find_spec("matplotlib") is None:
         note(f"bench: {NO_PLOT}")
-    out.mkdir(parents=True, exist_ok=True)  # This fails before the run if the report cannot be written.
-    curves, placements = [], []
-    with definite_failures():
-        for number, cluster in enumerate(clusters, 1):
-            async with AsyncExitStack() as stack:
-                if running is None:
-                    note(f"bench: starting cluster {number} of {len(clusters)}")
-                    await stack.enter_async_context(cluster)
-                else:
-                    stack.push_async_callback(cluster.close)
-                curve, own_placements = await measure_cluster(cluster, plan, is_temporary=running is None)
-            curves.append(curve)
-            placements += own_placements
-    description = f"{load.describe()}, from the zone {zone}" if zone else load.describe()
-    write_report(output, out, Results(description, isinstance(load, Load), curves, placements))
-
-
-def _plan_clusters(options: ClusterOptions, plan: Plan) -> list[LocalCluster]:
-    """Return a temporary cluster for each replication factor, not yet started. Raises InvalidArgument."""
-    zones = parse_zones(options.zones)
-    if plan.zone:
-        require_zone("zone", plan.zone, zones)
-    default = str(len(zones)) if zones else REPLICAS
-    replicas = default if options.replicas is None else options.replicas
-    return [
-        LocalCluster(
-            nodes=max(factor, len(zones)),
-            replicas=factor,
-            shards=options.shards or SHARDS,
-            zones=zones,
-            zone_rtt=options.zone_rtt,
-            leaders=options.leaders,
-            election_timeout=options.election_timeout,
+    if not plan.is_temporary:
+        note(f"bench: measuring the cluster {cluster.location}, which slows down its other clients")
+        if isinstance(plan.load, FileLoad):
+            note("bench: warning: what the workload file writes stays in the cluster")
+    elif os.environ.get(ADDRESS_VARIABLE):
+        note(
+            f"bench: measuring temporary clusters, and not the one in {ADDRESS_VARIABLE}; "
+            f'for that one, pass --address "${ADDRESS_VARIABLE}"'
         )
-        for factor in parse_integers("--replicas", replicas, COUNT, low=1, high=REPLICAS_MAX)
-    ]
 
 
-def _open_running(directory: Path, options: ClusterOptions, plan: Plan) -> LocalCluster:
-    refuse_options(options._asdict(), "cannot be combined with --dir, whose cluster has its own settings")
-    require_local(directory, "tenfold bench load")
-    cluster = LocalCluster.at(directory)
-    if not cluster.launcher.processes(cluster.nodes):
-        fail(Exit.FAILED, f"the cluster in {directory} is not running; start it with `tenfold up`")
-    if isinstance(plan.load, FileLoad):
-        note("bench: warning: what the workload file writes stays in the cluster")
-    return cluster
+def _list_typed_options(context: typer.Context) -> dict[str, str]:
+    """Return the options that differ from their defaults, except those of the output."""
+    return {
+        option.opts[0]: str(value)
+        for option in context.command.params
+        if (value := context.params.get(option.name or "")) not in (None, option.default)
+        and option.name not in ("out", "json")
+    }
+
+
+def _index_points(results: Results) -> PointIndex:
+    """Name the nodes only if the user has chosen them, so that other runs have the same points as in 0.8.0."""
+    cluster = ("nodes", "replicas") if "--nodes" in results.options else ("replicas",)
+    return {
+        "curves": Rows(settings=cluster, metrics=("peak_per_s", "cpu_us_per_request")),
+        "points": Rows(settings=(*cluster, "offered_per_s"), metrics=("served_per_s", "p50_ms", "p99_ms")),
+        "zones": Rows(("$request from $zone", "leader in $leaders", "$down down"), cluster, ("p50_ms",)),
+    }
 
 
 def write_report(output: Output, out: Path, results: Results) -> None:
-    files = [out / PAGE]
-    write_page(out / PAGE, results)
-    if write_plot(out / PLOT, results):
-        files.append(out / PLOT)
     summary = results.render_summary()
-    failure = "" if all(curve.peak_per_s for curve in results.curves) else "a cluster served no request"
-    document = {**results.to_document(), "page": str(out / PAGE)}
-    text = f"{summary}\n\n{results.render_steps()}"
-    publish(
-        output, out, "load", document, text, failure, *files, summary=f"{summary}\n\nOpen {out / PAGE} for the charts."
-    )
+    Report(
+        "load",
+        results.to_document(),
+        text=[summary, results.render_steps()],
+        summary=f"{summary}\n\nOpen {out / PAGE} for the charts.",
+        points=_index_points(results),
+        page=partial(write_page, results=results),
+        plots={PLOT: lambda path: write_plot(path, results.charts, results.curves)},
+        failure="" if all(curve.peak_per_s for curve in results.curves) else "a cluster served no request",
+    ).publish(output, out)

@@ -2,21 +2,30 @@
 
 The rate doubles until the cluster is saturated. One step then offers twice the peak, and the rates around the peak are
 filled in. If one of them raises the peak, the search goes on, so a single stall of the host does not end a curve.
+During this search, the peak is the best step so far, which is also the luckiest. The rounds then replace it.
+
+Separate clients need no search. They cannot overload a cluster, since further requests wait in the generator, so the
+peak is what it serves while all of them are busy. Their rounds are closed loops, and come before the steps.
 
 Except for twice the peak, rates come from one fixed series, so that different clusters and runs can be compared.
 """
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
+from statistics import fmean, median
+from typing import NamedTuple
 
 from tenfold.bench.harness.load import Sample
 from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.studies.load.costs import RoleCosts
 from tenfold.bench.studies.load.utilization import Utilization
 from tenfold.chaos.base.statistics import percentile
+from tenfold.cluster.formats.counts import format_count
 
 RATES_PER_S = tuple(
     float(f"{digits}e{exponent}")
@@ -31,6 +40,10 @@ SATURATED_FACTOR = 1.1
 """A rate that is this many times the peak is certainly more than the cluster serves."""
 KNEE_SHARE = 0.6
 """Every rate from this share of the peak up to the first saturated one is measured."""
+UNLIMITED = math.inf
+"""The offered rate of a closed loop."""
+SUSTAINED_SHARE = 0.9
+"""A cluster keeps up with a step if it serves this share. The requests in flight at the window's end are missing."""
 STEPS_MAX = 30
 SLICES = 3
 """A window is cut into this many parts. Their range is the noise that `bench diff` goes by."""
@@ -63,6 +76,10 @@ class Step:
     def has_latencies(self) -> bool:
         """Whether any request that was due in the window has succeeded. Otherwise the latencies are 0."""
         return self.p50_ms > 0
+
+    @property
+    def is_sustained(self) -> bool:
+        return self.served_per_s >= SUSTAINED_SHARE * self.offered_per_s
 
     def to_document(self) -> dict[str, object]:
         return {
@@ -123,12 +140,34 @@ def rate_at_least(rate_per_s: float) -> float:
     return next((rate for rate in RATES_PER_S if rate >= rate_per_s), RATES_PER_S[-1])
 
 
+def _twice(peak_per_s: float) -> float:
+    return float(f"{(OVERLOAD_FACTOR + OVERLOAD_FACTOR_MAX) / 2 * peak_per_s:.3g}")
+
+
+class Setup(NamedTuple):
+    """A measured cluster and its clients."""
+
+    nodes: int
+    replicas: int
+    node_cpu: float | None = None
+    """The share of a core to which each node is limited."""
+    clients: int | None = None
+    """The number of separate clients. Without them, each generator has one client that merges its requests."""
+    is_remote: bool = False
+
+    def describe(self) -> str:
+        return f"{format_count(self.nodes, 'node')}, {format_count(self.replicas, 'replica')}"
+
+
 @dataclass(slots=True)
 class Curve:
-    """The steps on one cluster, in the order of their rates. Most properties need at least one."""
+    """The steps on one cluster, in the order of their rates, and its rounds. Most properties need a step."""
 
-    replicas: int
+    setup: Setup
     steps: list[Step] = field(default_factory=list)
+    rounds: list[Step] = field(default_factory=list)
+    probes: list[RoleCosts] = field(default_factory=list)
+    elections: int = 0
 
     def add(self, step: Step) -> None:
         self.steps = sorted([*self.steps, step], key=lambda other: other.offered_per_s)
@@ -138,8 +177,49 @@ class Curve:
         return max(self.steps, key=lambda step: step.served_per_s)
 
     @property
+    def peak_steps(self) -> Sequence[Step]:
+        return self.rounds or [self.best]
+
+    @property
+    def peak(self) -> Figure:
+        return Figure.of([step.served_per_s for step in self.peak_steps])
+
+    @property
     def peak_per_s(self) -> float:
-        return self.best.served_per_s
+        return self.peak.median
+
+    @property
+    def round_rate(self) -> float:
+        """The rate that the next round offers.
+
+        A merging client repeats its best rate, or a higher one once a round has kept up and so measured only its rate.
+        """
+        if self.setup.clients:
+            return UNLIMITED
+        return max([self.best.offered_per_s, *(SATURATED_FACTOR * step.served_per_s for step in self.rounds)])
+
+    @property
+    def sustained_steps(self) -> list[Step]:
+        """The steps up to saturation. Beyond it, latency only reflects the length of a step."""
+        below_peak = (step for step in self.steps if step.offered_per_s <= self.peak_per_s)
+        return [step for step in below_peak if step.has_latencies]
+
+    @property
+    def cpu_by_node(self) -> dict[str, float]:
+        """The share of a core that each node used at the peak."""
+        windows = [step.utilization.processes for step in self.peak_steps]
+        return {node: fmean(window[node] for window in windows if node in window) for node in windows[0]}
+
+    @property
+    def cpu_us_per_request(self) -> float | None:
+        """The CPU time of all nodes together for a request at the peak."""
+        return 1e6 * sum(self.cpu_by_node.values()) / self.peak_per_s if self.peak_per_s else None
+
+    @property
+    def requests_per_sync(self) -> float | None:
+        """The size of a batch at the peak: how many requests a replica serves for each sync of its node's log."""
+        syncs_per_s = median(step.utilization.syncs_per_s for step in self.peak_steps)
+        return self.setup.replicas * self.peak_per_s / syncs_per_s if syncs_per_s else None
 
     def _first_step_from(self, factor: float) -> Step | None:
         return next((step for step in self.steps if step.offered_per_s >= factor * self.peak_per_s), None)
@@ -159,15 +239,23 @@ class Curve:
         """The share of the peak that was served at twice that rate."""
         return self.overloaded.served_per_s / self.peak_per_s if self.overloaded and self.peak_per_s else None
 
+    def _next_rate_below_peak(self) -> float | None:
+        """Double the highest rate so far, up to the last one of the series that a known peak allows."""
+        highest = self.steps[-1].offered_per_s
+        ceiling = min(self.peak_per_s, OVERLOAD_FACTOR_MAX * highest)
+        return max((rate for rate in RATES_PER_S if highest < rate <= ceiling), default=None)
+
     def next_rate(self) -> float | None:
         """Return the rate of the next step, or None if the curve is complete or nothing is served."""
         peak = self.peak_per_s
         if not peak or len(self.steps) >= STEPS_MAX:
             return None
+        if self.setup.clients:
+            return self._next_rate_below_peak() or (None if self.overloaded else _twice(peak))
         if self.saturated is None:
             return rate_at_least(OVERLOAD_FACTOR * peak)
         if self.overloaded is None or self.overloaded.offered_per_s > OVERLOAD_FACTOR_MAX * peak:
-            return float(f"{(OVERLOAD_FACTOR + OVERLOAD_FACTOR_MAX) / 2 * peak:.3g}")
+            return _twice(peak)
         saturated_rate = rate_at_least(SATURATED_FACTOR * peak)
         knee = [rate for rate in RATES_PER_S if KNEE_SHARE * peak <= rate <= saturated_rate]
         measured = {step.offered_per_s for step in self.steps}

@@ -18,7 +18,15 @@ from msgspec.structs import replace
 from tenfold.bench.harness.instrumented_cluster import kill_and_wait
 from tenfold.bench.harness.load import Sample
 from tenfold.bench.studies.load import generator_main
-from tenfold.bench.studies.load.generator_main import Offer, Reply, Start, receive_message, send_message
+from tenfold.bench.studies.load.generator_main import (
+    Offer,
+    Order,
+    Repeat,
+    Reply,
+    Start,
+    receive_message,
+    send_message,
+)
 from tenfold.client.cli.output import Exit, fail
 
 EXIT_TIMEOUT_S = 5.0
@@ -52,7 +60,13 @@ class Generators:
         total = len(self._generators)
         for position, generator in enumerate(self._generators):
             shares = [len(range(position, count, total)) for count in offer.counts]
-            send_message(generator.writer, Offer(offer.times, shares, offer.give_up_at))
+            send_message(generator.writer, Order(Offer(offer.times, shares, offer.give_up_at)))
+        return [sample for generator in self._generators for sample in await generator.receive()]
+
+    async def repeat(self, repeat: Repeat) -> list[Sample]:
+        """Run a closed loop, and return its samples once all requests have ended."""
+        for generator in self._generators:
+            send_message(generator.writer, Order(repeat))
         return [sample for generator in self._generators for sample in await generator.receive()]
 
 

@@ -1,6 +1,7 @@
-"""Decide what limited a curve, from the utilization of its first saturated step.
+"""Decide what limited a curve, from the utilization of its first saturated step and of its saturated rounds.
 
-The rules are tried in order, and each needs evidence of its own. If none applies, the limit is unknown.
+The rules are tried in order, and each needs evidence of its own. If none applies, the limit is unknown. The
+resource that most of those steps name is the curve's limit.
 
 A log is synced and replicated in batches, so a disk or a link can be busy all the time and still carry more. They are
 therefore blamed only if no CPU is saturated, and if the requests wait for nothing but the cluster. A workload file may
@@ -11,10 +12,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from enum import StrEnum
-from statistics import median_low
+from functools import partial
+from statistics import median_low, mode
 from typing import NamedTuple
 
-from tenfold.bench.studies.load.curve import Curve, Step
+from tenfold.bench.studies.load.curve import Curve, Setup, Step
 from tenfold.bench.studies.load.utilization import Utilization
 from tenfold.cluster.formats.counts import format_count
 
@@ -25,6 +27,8 @@ IDLE_SHARE = 0.5
 REPLICATING_SHARE = 0.7
 """It is below BUSY_SHARE, because a leader has nothing to replicate while a client sends its next batch."""
 NOTABLE_SHARE = 0.1
+EXHAUSTED_SHARE = 0.9
+"""A small node is at its limit if it has used this much of it. It loses a little whenever it waits for another."""
 
 
 class Resource(StrEnum):
@@ -32,6 +36,7 @@ class Resource(StrEnum):
 
     LOCK = "lock"
     GENERATOR = "generator"
+    CLIENTS = "clients"
     NODE_CPU = "node-cpu"
     HOST_CPU = "host-cpu"
     DISK = "disk"
@@ -46,15 +51,21 @@ class Limit(NamedTuple):
     resource: Resource
     explanation: str
 
+    @property
+    def is_outside_cluster(self) -> bool:
+        """Whether the means of measuring ran out, so that the peak is only a lower bound."""
+        return self.resource in (Resource.GENERATOR, Resource.CLIENTS, Resource.HOST_CPU)
 
-def _blame_lock(step: Step) -> Limit | None:
-    waiters = min(step.backlog, sum(step.lock_waiters.values()))
-    if 2 * waiters <= step.backlog:
+
+def _blame_lock(setup: Setup, step: Step) -> Limit | None:
+    in_flight = min(step.backlog, setup.clients or step.backlog)
+    waiters = min(in_flight, sum(step.lock_waiters.values()))
+    if 2 * waiters <= in_flight:
         return None
     name = max(step.lock_waiters, key=step.lock_waiters.__getitem__)
     return Limit(
         Resource.LOCK,
-        f"The limit was lock contention: {waiters:,} of {format_count(step.backlog, 'unfinished request')} waited "
+        f"The limit was lock contention: {waiters:,} of {format_count(in_flight, 'unfinished request')} waited "
         f"for a lock, most often for {name!r}.",
     )
 
@@ -65,23 +76,47 @@ def _find_busiest_loops(use: Utilization) -> tuple[float, str, float]:
     return max(loop.running for loop in use.generators), node, use.nodes[node].running
 
 
-def _blame_event_loop(step: Step) -> Limit | None:
+def _blame_share(setup: Setup, step: Step) -> Limit | None:
+    use = step.utilization
+    if setup.node_cpu is None:
+        return None
+    exhausted = sum(share >= EXHAUSTED_SHARE * setup.node_cpu for share in use.processes.values())
+    if not exhausted:
+        return None
+    return Limit(
+        Resource.NODE_CPU,
+        f"The limit was the nodes' CPU: {exhausted} of {setup.nodes} used up their {100 * setup.node_cpu:g}% of a "
+        f"core. The kernel counted {max(use.processes.values()):.1%} for the busiest.",
+    )
+
+
+def _blame_event_loop(setup: Setup, step: Step) -> Limit | None:
     use = step.utilization
     generator_share, node, node_share = _find_busiest_loops(use)
     if max(generator_share, node_share) < BUSY_SHARE:
         return None
     if node_share >= generator_share:
+        measured = "process" if setup.is_remote else "event loop"
         return Limit(
             Resource.NODE_CPU,
-            f"The limit was a node's CPU: the event loop of {node} ran {node_share:.0%} of the time, and that of the "
+            f"The limit was a node's CPU: the {measured} of {node} ran {node_share:.0%} of the time, and the "
             f"generator {generator_share:.0%}.",
         )
-    has_spare_core = (1 - use.host) * use.cores >= 1
     return Limit(
         Resource.GENERATOR,
-        f"The limit was the load generator: its event loop ran {generator_share:.0%} of the time, and that of the "
-        f"busiest node {node_share:.0%}. The cluster may carry more"
-        + ("; raise --generators." if has_spare_core else " on a host with more cores."),
+        f"The limit was the load generator: its event loop ran {generator_share:.0%} of the time, and the "
+        f"busiest node {node_share:.0%}.",
+    )
+
+
+def _blame_generators_host(step: Step) -> Limit | None:
+    """Of a remote cluster, it is not known whether its nodes wait for cores."""
+    share = max(loop.runnable for loop in step.utilization.generators)
+    if share < BUSY_SHARE:
+        return None
+    return Limit(
+        Resource.HOST_CPU,
+        f"The limit was this host's CPU: a generator ran or waited for a core {share:.0%} of the time.",
     )
 
 
@@ -142,8 +177,7 @@ def _blame_alternation(step: Step) -> Limit | None:
     return Limit(
         Resource.GENERATOR if generator_share > node_share else Resource.NODE_CPU,
         f"The limit was the CPU of the generator and of a node together: the generator ran {generator_share:.0%} of "
-        f"the time and {node} {node_share:.0%}, and a client waits for each batch before it sends the next. "
-        "More --generators may get more.",
+        f"the time and {node} {node_share:.0%}, and a client waits for each batch before it sends the next.",
     )
 
 
@@ -152,6 +186,16 @@ def _blame_failures(step: Step) -> Limit | None:
     if 2 * sum(step.failures.values()) <= unserved_share * step.requests:
         return None
     return Limit(Resource.FAILURES, "No resource was found saturated.")
+
+
+def _blame_clients(setup: Setup, step: Step) -> Limit | None:
+    if setup.clients is None or step.backlog < BUSY_SHARE * setup.clients:
+        return None
+    return Limit(
+        Resource.CLIENTS,
+        f"The limit was the number of clients: {setup.clients:,} kept waiting for replies, and no resource was found "
+        "saturated.",
+    )
 
 
 def _describe_unknown(step: Step) -> Limit:
@@ -164,18 +208,43 @@ def _describe_unknown(step: Step) -> Limit:
     )
 
 
+def _list_rules(setup: Setup, *, is_built_in: bool) -> list[Callable[[Step], Limit | None]]:
+    rules: list[Callable[[Step], Limit | None]] = [
+        partial(_blame_lock, setup),
+        partial(_blame_event_loop, setup),
+        partial(_blame_share, setup),
+        _blame_generators_host if setup.is_remote else _blame_host,
+    ]
+    if not is_built_in:
+        return rules
+    # The pauses of a small node would look like waits for its disk or its peers.
+    if not setup.node_cpu:
+        rules.append(_blame_disk)
+    # Separate clients wait for the link whenever they are few. A remote node that seems idle may be waiting for a core.
+    if not (setup.node_cpu or setup.clients or setup.is_remote):
+        rules.append(_blame_link)
+    if not setup.clients:
+        rules.append(_blame_alternation)
+    return rules
+
+
 def find_limit(curve: Curve, *, is_built_in: bool) -> Limit:
     """Return what limited the curve. `is_built_in` is False for a workload file."""
-    step = curve.saturated
-    if step is None:
+    if curve.saturated is None:
         return Limit(Resource.UNKNOWN, "The limit is unknown, because no step saturated the cluster.")
-    rules: list[Callable[[Step], Limit | None]] = [_blame_lock, _blame_event_loop, _blame_host]
-    if is_built_in:
-        rules += [_blame_disk, _blame_link, _blame_alternation]
+    steps = [*(step for step in curve.rounds if not step.is_sustained), curve.saturated]
+    limits = [_find_step_limit(curve, step, is_built_in=is_built_in) for step in steps]
+    resource = mode(limit.resource for limit in limits)
+    return next(limit for limit in limits if limit.resource is resource)
+
+
+def _find_step_limit(curve: Curve, step: Step, *, is_built_in: bool) -> Limit:
+    setup = curve.setup
     limit = (
-        next(filter(None, (rule(step) for rule in rules)), None)
-        or _blame_lock(curve.overloaded or step)  # At a low rate, the first backlog may be too short to tell.
+        next(filter(None, (rule(step) for rule in _list_rules(setup, is_built_in=is_built_in))), None)
+        or _blame_lock(setup, curve.overloaded or step)  # At a low rate, the first backlog may be too short to tell.
         or _blame_failures(step)
+        or _blame_clients(setup, step)
         or _describe_unknown(step)
     )
     if failed := sum(step.failures.values()):

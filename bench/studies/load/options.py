@@ -9,15 +9,16 @@ from typing import Annotated, NamedTuple, cast, get_args
 
 import typer
 
+from tenfold.bench.harness.drivers.distributions import Distribution
+from tenfold.bench.harness.drivers.workloads import MIXES, WORKLOADS, Load, draw_prefix
 from tenfold.bench.harness.options import BYTES, COUNT, parse_integers
-from tenfold.bench.studies.load.distributions import Distribution
 from tenfold.bench.studies.load.workload_file import FileLoad
-from tenfold.bench.studies.load.workloads import MIXES, WORKLOADS, Load, draw_prefix
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.client.kv import Consistency
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import MIB
 
+CLIENTS_MAX = 1024
 STORED_BYTES_MAX = 1024 * MIB
 PERCENTAGE = re.compile(r"(?P<number>[0-9]{1,3}(?:\.[0-9]{1,9})?) ?(?P<sign>%?)")
 SERVICE_ALIASES = {"keys": "kv", "locks": "lock", "queues": "queue", "streams": "stream", "blobs": "blob"}
@@ -108,7 +109,7 @@ def parse_load(workload: str, options: WorkloadOptions) -> Load | FileLoad:
         prefix=draw_prefix(),
         read=mix.read,
         write=mix.write,
-        read_share=mix.read_share if options.reads is None else _parse_share("--reads", options.reads),
+        read_share=mix.read_share if options.reads is None else parse_share("--reads", options.reads),
         keys=keys,
         value_bytes=size,
         distribution=Distribution(distribution),
@@ -132,10 +133,10 @@ def _parse_integer(option: str, text: str | None, units: Mapping[str, int], high
     return number
 
 
-def _parse_share(option: str, text: str) -> float:
+def parse_share(option: str, text: str, low: float = 0.0) -> float:
     """Parse "95%" or "0.95"."""
     match = PERCENTAGE.fullmatch(text.strip())
     share = None if match is None else float(match["number"]) / (100 if match["sign"] else 1)
-    if share is None or share > 1:
-        raise invalid(option, f"{text!r} must be from 0% to 100%, as in 95%")
+    if share is None or not low <= share <= 1:
+        raise invalid(option, f"{text!r} must be from {low:.0%} to 100%, as in 95%")
     return share

@@ -6,27 +6,27 @@ import math
 from collections.abc import Callable
 from pathlib import Path
 
+from tenfold.bench.studies.load.capacity import Capacity, Comparison, format_rate
 from tenfold.bench.studies.load.curve import Step
 from tenfold.bench.studies.load.results import (
+    CAPACITY_COLUMNS,
     STEP_COLUMNS,
     STEP_LEGEND,
     Results,
-    format_rate,
+    format_peak,
     format_step,
     format_zone_latency,
     group_by_zone,
     has_collapsed,
 )
 from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency
-from tenfold.bench.studies.replication.plan import format_replicas
 from tenfold.chaos.base.report.markup import Content, Html, badge, details, element, section, table
-from tenfold.chaos.base.report.page import CurveChart, Heading, Page, Series
+from tenfold.chaos.base.report.page import DASHED, DOTTED, CurveChart, Heading, Page, Series
 
 TICKS_MAX = 6
 METHOD = (
     "Requests arrive at random times, whether or not earlier ones have been answered. Latency counts from when a "
-    "request was due, and covers the requests that succeeded. Beyond saturation it grows for as long as a step lasts. "
-    "All nodes and generators share this host, and fsync is on."
+    "request was due, and covers the requests that succeeded. Each line ends at saturation."
 )
 
 
@@ -39,27 +39,66 @@ def write_page(path: Path, results: Results) -> None:
         _render_latency(page, results, "Median latency", lambda step: step.p50_ms),
         _render_latency(page, results, "p99 latency", lambda step: step.p99_ms),
     )
-    sections = [_render_zones(results), latency, _render_overload(page, results), _render_steps(results)]
+    sections = [
+        *(_render_capacity(page, results, comparison) for comparison in results.comparisons),
+        _render_limits(results),
+        _render_zones(results),
+        latency,
+        _render_overload(page, results),
+        _render_steps(results),
+    ]
     page.write(path, _build_heading(results), sections)
 
 
 def _build_heading(results: Results) -> Heading:
     copes_with_overload = all(curve.peak_per_s and not has_collapsed(curve) for curve in results.curves)
     are_zones_within = all(latency.is_within for placement in results.placements for latency in placement.latencies)
+    notes: list[Content] = [*results.list_answers()]
+    if advice := results.advise():
+        warning, _, command = advice.partition("\n")
+        notes.append((warning, " ", element("code", command)))
     return Heading(
-        subject=f"Workload: {results.workload}.",
+        subject=results.conditions,
         verdict="Your load",
-        tone="good" if copes_with_overload and are_zones_within else "warning",
+        tone="good"
+        if copes_with_overload and are_zones_within and not (advice or results.warn_about_host())
+        else "warning",
         sentence="How much the cluster carries, and what limits it.",
-        notes=[
-            (element("strong", f"{format_replicas(curve.replicas)}."), " ", results.describe(curve))
-            for curve in results.curves
-        ],
-        figures=[
-            (f"peak with {format_replicas(curve.replicas)}", f"{format_rate(curve.peak_per_s)}/s")
-            for curve in results.curves
-        ],
+        notes=notes,
+        figures=[(member.curve.setup.describe(), f"{format_peak(member)}/s") for member in results.capacities],
     )
+
+
+def _render_capacity(page: Page, results: Results, comparison: Comparison) -> Html:
+    by_size = {comparison.size(member): member for member in comparison.members}
+
+    def trace(rate_of: Callable[[Capacity], float | None]) -> list[tuple[float, float | None]]:
+        return [(size, rate_of(member)) for size, member in by_size.items()]
+
+    peaks = trace(lambda member: None if member.is_lower_bound else member.curve.peak_per_s)
+    bounds = trace(lambda member: member.curve.peak_per_s if member.is_lower_bound else None)
+    series = [
+        Series("requests served a second", peaks, 0),
+        Series("lower bound", bounds, "warning", DOTTED),
+        Series("ideal", trace(comparison.ideal_per_s), "muted", DASHED),
+    ]
+    drawn = [line for line in series if any(rate is not None for _, rate in line.points)]
+    ticks = [(float(size), comparison.label(member)) for size, member in by_size.items()]
+    return section(
+        comparison.title,
+        results.describe_columns(),
+        page.chart(CurveChart(comparison.title, drawn, ticks, is_latency=False)) if len(ticks) > 1 else None,
+        table(CAPACITY_COLUMNS, results.format_capacities(comparison), numbers=CAPACITY_COLUMNS),
+        [element("p", text) for member in comparison.members if (text := comparison.explain(member))],
+    )
+
+
+def _render_limits(results: Results) -> Html:
+    items = (
+        element("li", element("strong", f"{member.curve.setup.describe()}."), " ", results.describe(member))
+        for member in results.capacities
+    )
+    return section("Limits", "What ran out at each peak.", element("ul", items))
 
 
 def _rate_ticks(highest_per_s: float) -> list[tuple[float, str]]:
@@ -73,13 +112,13 @@ def _rate_ticks(highest_per_s: float) -> list[tuple[float, str]]:
 def _render_latency(page: Page, results: Results, title: str, latency_ms: Callable[[Step], float]) -> Html:
     series = [
         Series(
-            format_replicas(curve.replicas),
-            [(step.served_per_s, latency_ms(step) / 1000) for step in curve.steps if step.has_latencies],
+            curve.setup.describe(),
+            [(step.offered_per_s, latency_ms(step) / 1000) for step in curve.sustained_steps],
             tone,
         )
         for tone, curve in enumerate(results.curves)
     ]
-    title = f"{title}, by the requests served a second"
+    title = f"{title}, by the requests a second"
     ticks = _rate_ticks(max(curve.peak_per_s for curve in results.curves) or 1)
     chart = CurveChart(title, series, ticks, is_latency=True, is_logarithmic=True)
     return element("article", element("h3", title), page.chart(chart))
@@ -87,7 +126,7 @@ def _render_latency(page: Page, results: Results, title: str, latency_ms: Callab
 
 def _render_overload(page: Page, results: Results) -> Html:
     series = [
-        Series(format_replicas(curve.replicas), [(step.offered_per_s, step.served_per_s) for step in curve.steps], tone)
+        Series(curve.setup.describe(), [(step.offered_per_s, step.served_per_s) for step in curve.steps], tone)
         for tone, curve in enumerate(results.curves)
     ]
     title = "Requests served a second, by the offered rate"
@@ -121,7 +160,7 @@ def _render_placement(results: Results, placement: Placement) -> Html:
 
 def _render_steps(results: Results) -> Html:
     tables = [
-        details(format_replicas(curve.replicas), table(STEP_COLUMNS, map(format_step, curve.steps), STEP_COLUMNS))
+        details(curve.setup.describe(), table(STEP_COLUMNS, map(format_step, curve.steps), STEP_COLUMNS))
         for curve in results.curves
     ]
     return section("All steps", STEP_LEGEND, tables)

@@ -1,38 +1,133 @@
-"""The chart of latency against throughput as an SVG file, for documents."""
+"""The charts of capacity and of latency as an SVG file, for documents.
+
+`python -m tenfold.bench.studies.load.plot OUT.svg RUN.json...` draws the capacities of several runs side by side, as
+in the README.
+"""
 
 from __future__ import annotations
 
+import argparse
+import math
 import textwrap
-from itertools import cycle
+from collections.abc import Sequence
+from itertools import cycle, product
 from pathlib import Path
+from typing import Any
 
-from tenfold.bench.studies.load.results import Results
-from tenfold.bench.studies.replication.plan import format_replicas
-from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
+import msgspec
 
-TITLE_WIDTH = 110
+from tenfold.bench.harness.ratios import Figure
+from tenfold.bench.studies.load.capacity import Comparison, format_rate
+from tenfold.bench.studies.load.curve import Curve
+from tenfold.chaos.base.report.plots import COLOURS, NO_PLOT, finish, pyplot
+
+CAPTION_WIDTH = 130
+PANEL_INCHES = (4.6, 3.9)
+BAR_COLOUR = "#9ecae9"
+BAR_WIDTH = 0.6
+HEADROOM = 1.12
 
 
-def write_plot(path: Path, results: Results) -> bool:
-    """Draw the median and the p99 side by side. Return False if matplotlib is missing."""
+class Bar(msgspec.Struct):
+    label: str
+    peak_per_s: Figure
+    ideal_per_s: float | None
+    is_lower_bound: bool
+
+
+class CapacityChart(msgspec.Struct):
+    """One comparison, as it is stored under `charts` in the JSON."""
+
+    title: str
+    conclusion: str
+    conditions: str
+    bars: list[Bar]
+
+    @classmethod
+    def of(cls, comparison: Comparison, conditions: str) -> CapacityChart:
+        bars = [
+            Bar(comparison.label(member), member.curve.peak, comparison.ideal_per_s(member), member.is_lower_bound)
+            for member in comparison.members
+        ]
+        has_lower_bound = any(bar.is_lower_bound for bar in bars)
+        conclusion = comparison.conclusion or ("Lower bounds cannot be compared" if has_lower_bound else "")
+        return cls(comparison.title, conclusion, conditions, bars)
+
+
+def write_plot(path: Path, charts: Sequence[CapacityChart], curves: Sequence[Curve] = ()) -> bool:
+    """Draw the capacities on one scale, and the latency of any `curves`. Return False if matplotlib is missing."""
     plt = pyplot()
     if plt is None:
         return False
-    figure, (median_panel, tail_panel) = plt.subplots(1, 2, figsize=(9.0, 3.8), sharey=True)
-    for curve, colour in zip(results.curves, cycle(COLOURS)):
-        steps = [step for step in curve.steps if step.has_latencies]
-        served = [step.served_per_s for step in steps]
-        style = {"marker": "o", "markersize": 4, "color": colour, "label": format_replicas(curve.replicas)}
-        median_panel.plot(served, [step.p50_ms for step in steps], **style)
-        tail_panel.plot(served, [step.p99_ms for step in steps], **style)
-    for panel, name in ((median_panel, "median"), (tail_panel, "p99")):
-        panel.set(xlabel="requests served a second", ylabel=f"{name} latency (ms)", yscale="log")
-        panel.set_xlim(left=0)
-        panel.minorticks_off()
-        panel.locator_params(axis="x", nbins=5)  # More labels of five digits would touch.
-        panel.xaxis.set_major_formatter("{x:,g}")
+    rows = math.ceil((len(charts) + bool(curves)) / 2)
+    width, height = PANEL_INCHES
+    figure = plt.figure(figsize=(2 * width, rows * height))
+    highest = max(max(bar.peak_per_s.high, bar.ideal_per_s or 0) for chart in charts for bar in chart.bars)
+    for number, chart in enumerate(charts, 1):
+        _draw_capacity(figure.add_subplot(rows, 2, number, ylim=(0, HEADROOM * highest or 1)), chart)
+    if curves:
+        _draw_latency(figure.add_subplot(rows, 2, len(charts) + 1), curves)
+    for panel in figure.axes:
         panel.yaxis.set_major_formatter("{x:,g}")
-        panel.grid(True, linewidth=0.3)
-    figure.suptitle(textwrap.fill(results.workload, TITLE_WIDTH), fontsize="medium", parse_math=False)
-    finish(plt, figure, median_panel, path)
+        panel.spines[["top", "right"]].set_visible(False)
+    conditions = " ".join(dict.fromkeys(chart.conditions for chart in charts))
+    figure.supxlabel(textwrap.fill(conditions, CAPTION_WIDTH), fontsize="small", parse_math=False)
+    finish(plt, figure, figure.axes[0], path)
     return True
+
+
+def _draw_capacity(panel: Any, chart: CapacityChart) -> None:
+    for position, bar in enumerate(chart.bars):
+        peak, low, high = bar.peak_per_s
+        panel.bar(
+            position,
+            peak,
+            BAR_WIDTH,
+            yerr=[[peak - low], [high - peak]],
+            capsize=3,
+            color="white" if bar.is_lower_bound else BAR_COLOUR,
+            edgecolor=COLOURS[0],
+            label="measured: median and range" if position == 0 else None,
+        )
+        figure = ("≥ " if bar.is_lower_bound else "") + format_rate(peak)
+        panel.annotate(figure, (position, 0), (0, 5), textcoords="offset points", ha="center", weight="bold")
+        if bar.ideal_per_s and position:
+            ends = (position - BAR_WIDTH / 2, position + BAR_WIDTH / 2)
+            label = "if it scaled in proportion" if position == 1 else None
+            panel.hlines(bar.ideal_per_s, *ends, color=COLOURS[1], linestyle="--", label=label)
+    panel.set_xticks(range(len(chart.bars)), [bar.label for bar in chart.bars])
+    panel.set(xlabel=chart.title, ylabel="most requests served a second")
+    panel.set_title(chart.conclusion, fontsize="medium", weight="bold")
+
+
+def _draw_latency(panel: Any, curves: Sequence[Curve]) -> None:
+    for curve, (marker, colour) in zip(curves, cycle(product("os^", COLOURS))):
+        steps = curve.sustained_steps
+        rates, latencies_ms = [step.offered_per_s for step in steps], [step.p50_ms for step in steps]
+        panel.plot(rates, latencies_ms, marker=marker, markersize=4, color=colour, label=curve.setup.describe())
+    panel.set(xlabel="requests a second", ylabel="median latency (ms)", yscale="log")
+    panel.set_title("Latency up to saturation", fontsize="medium", weight="bold")
+    panel.set_xlim(left=0)
+    panel.minorticks_off()
+    panel.locator_params(axis="x", nbins=5)  # More labels of five digits would touch.
+    panel.xaxis.set_major_formatter("{x:,g}")
+    panel.grid(True, linewidth=0.3)
+    panel.legend(fontsize="small")
+
+
+class _Run(msgspec.Struct):
+    charts: list[CapacityChart]
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description="Draw the capacities of several runs of `tenfold bench load`.")
+    parser.add_argument("out", type=Path, help="the SVG file to write")
+    parser.add_argument("runs", type=argparse.FileType("rb"), nargs="+", help="the load.json of each run")
+    options = parser.parse_args()
+    charts = [chart for run in options.runs for chart in msgspec.json.decode(run.read(), type=_Run).charts]
+    if not write_plot(options.out, charts):
+        raise SystemExit(NO_PLOT)
+
+
+if __name__ == "__main__":
+    main()

@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 import textwrap
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
 from itertools import groupby
 from operator import attrgetter
+from statistics import fmean
 
-from tenfold.bench.studies.load.curve import Curve, Step
-from tenfold.bench.studies.load.limits import Limit, find_limit
+import msgspec
+
+from tenfold.bench.harness.text import format_ms
+from tenfold.bench.studies.load.advice import advise
+from tenfold.bench.studies.load.capacity import Capacity, Comparison, Sizing, compare, format_rate, size_clusters
+from tenfold.bench.studies.load.costs import median_costs
+from tenfold.bench.studies.load.curve import Curve, Setup, Step
+from tenfold.bench.studies.load.limits import find_limit
+from tenfold.bench.studies.load.plot import CapacityChart
 from tenfold.bench.studies.load.zones import REQUESTS, TOLERANCE_MS, TOLERANCE_SHARE, Placement, ZoneLatency
-from tenfold.bench.studies.replication.findings import format_ms
-from tenfold.bench.studies.replication.plan import format_replicas
 from tenfold.client.cli.output import render_table
+from tenfold.cluster.formats.counts import format_count
 
 OVERLOAD_SHARE_MIN = 0.8
 """At twice its peak, a cluster should still serve this share of it."""
@@ -23,10 +31,14 @@ STEP_LEGEND = (
     "The last four columns are the share of the time in which the busiest generator and node ran, the host's cores "
     "were busy, and a node synced its log."
 )
+CAPACITY_COLUMNS = ("nodes", "replicas", "peak/s", "range", "ideal", "limit", "p50", "p99", "CPU", "leader", "follower")
+DISTURBED_SHARE = 0.25
+COMMON_RATE_SHARE = 0.5
+"""Latencies are compared at up to this share of the lowest peak, where few requests queue."""
 
 
-def format_rate(per_s: float) -> str:
-    return f"{per_s:,.0f}" if per_s >= 100 else f"{per_s:.3g}"
+def format_peak(capacity: Capacity) -> str:
+    return ("≥ " if capacity.is_lower_bound else "") + format_rate(capacity.curve.peak_per_s)
 
 
 def format_step(step: Step) -> list[str]:
@@ -56,7 +68,7 @@ def has_collapsed(curve: Curve) -> bool:
     return curve.overload_share is not None and curve.overload_share < OVERLOAD_SHARE_MIN
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Results:
     """`workload` is the load in words. `is_built_in` is False for a workload file."""
 
@@ -64,40 +76,138 @@ class Results:
     is_built_in: bool
     curves: Sequence[Curve]
     placements: Sequence[Placement] = ()
+    logged_share: float = 1.0
+    """The share of the requests that write to the log."""
+    target_per_s: float | None = None
+    options: Mapping[str, str] = field(default_factory=dict)
+    """What the user has passed to the command."""
 
-    def limit(self, curve: Curve) -> Limit:
-        return find_limit(curve, is_built_in=self.is_built_in)
-
-    def describe(self, curve: Curve) -> str:
-        """Return where a curve saturates, why, and what happens beyond that."""
-        if not curve.peak_per_s:
-            return f"No request was served. {self.limit(curve).explanation}"
-        lightest = curve.steps[0]
-        sentences = [
-            f"{'Saturates at' if curve.saturated else 'Serves at least'} {format_rate(curve.peak_per_s)} requests a "
-            f"second. At {format_rate(lightest.offered_per_s)} a second, the median is {format_ms(lightest.p50_ms)}.",
-            self.limit(curve).explanation,
+    @cached_property
+    def capacities(self) -> list[Capacity]:
+        return [
+            Capacity(curve, find_limit(curve, is_built_in=self.is_built_in), self.logged_share) for curve in self.curves
         ]
+
+    @cached_property
+    def comparisons(self) -> list[Comparison]:
+        return compare(self.capacities)
+
+    @property
+    def sizings(self) -> list[Sizing]:
+        return size_clusters(self.capacities, self.target_per_s) if self.target_per_s else []
+
+    @property
+    def conditions(self) -> str:
+        """The workload, the clients and the size of the nodes, in sentences."""
+        setup = self.curves[0].setup
+        clients = f", from {format_count(setup.clients, 'separate client')}" if setup.clients else ""
+        share = f" Each node has {100 * setup.node_cpu:g}% of a core." if setup.node_cpu else ""
+        return f"Workload: {self.workload}{clients}.{share}"
+
+    @property
+    def charts(self) -> list[CapacityChart]:
+        return [CapacityChart.of(comparison, self.conditions) for comparison in self.comparisons]
+
+    @cached_property
+    def common_rate(self) -> float:
+        """The rate at which latencies are compared. All curves have begun with the same rate, so there is one."""
+        shared = set.intersection(*({step.offered_per_s for step in curve.steps} for curve in self.curves))
+        highest = COMMON_RATE_SHARE * min(curve.peak_per_s for curve in self.curves)
+        return max((rate for rate in shared if rate <= highest), default=min(shared))
+
+    def list_answers(self) -> list[str]:
+        """Return the run's conclusions, the most specific first."""
+        answers = [sizing.summary for sizing in self.sizings]
+        answers += [f"{group.title}: {group.conclusion}." for group in self.comparisons if group.conclusion]
+        largest = max(self.capacities, key=lambda member: member.curve.setup.nodes)
+        return list(filter(None, [self.warn_about_host(), *answers, largest.explain_hot_shard()]))
+
+    def warn_about_host(self) -> str:
+        """A node that shares its core does less in the same CPU time, so even small nodes need a quiet host."""
+        share = fmean(step.utilization.other_programs for curve in self.curves for step in curve.peak_steps)
+        if share < DISTURBED_SHARE or self.curves[0].setup.is_remote:
+            return ""
+        return f"Warning: other programs took {share:.0%} of the host's CPU, which distorts all figures."
+
+    def advise(self) -> str:
+        """Return a warning about lower bounds, and on a second line a better command. Without any, return ""."""
+        bounded = next((member for member in self.capacities if member.limit.is_outside_cluster), None)
+        if bounded is None:
+            return ""
+        advice = advise(bounded.curve, bounded.limit.resource, self.curves, self.options)
+        return f"A peak with ≥ is a lower bound, and cannot be compared: the cluster was not its limit. {advice}"
+
+    def format_capacities(self, comparison: Comparison) -> list[list[str]]:
+        """Return a row for each cluster, in the order of CAPACITY_COLUMNS."""
+        rows = []
+        for member in comparison.members:
+            curve, ideal_per_s = member.curve, comparison.ideal_per_s(member)
+            _, _, p50, p99, *_ = format_step(
+                next(step for step in curve.steps if step.offered_per_s == self.common_rate)
+            )
+            costs_us = (curve.cpu_us_per_request, *(median_costs(curve.probes) or (None, None)))
+            rows.append(
+                [
+                    str(curve.setup.nodes),
+                    str(curve.setup.replicas),
+                    format_peak(member),
+                    f"{format_rate(curve.peak.low)}-{format_rate(curve.peak.high)}",
+                    format_rate(ideal_per_s) if ideal_per_s else "-",
+                    member.limit.resource.value,
+                    p50,
+                    p99,
+                    *(f"{cost_us:,.0f} µs" if cost_us else "-" for cost_us in costs_us),
+                ]
+            )
+        return rows
+
+    def describe_columns(self) -> str:
+        pauses = ", and include the pauses of the CPU limit" if self.curves[0].setup.node_cpu else ""
+        return (
+            "A peak is the median of its rounds. The ideal grows with the nodes, and charges a write to every replica "
+            f"alike. All latencies are at {format_rate(self.common_rate)} requests a second{pauses}. CPU is what a "
+            "request costs all nodes at the peak. The last two columns are what a single request, outside any batch, "
+            "costs its leader and each follower."
+        )
+
+    def describe(self, capacity: Capacity) -> str:
+        """Return where a curve saturates, why, and what happens beyond that."""
+        curve = capacity.curve
+        if not curve.peak_per_s:
+            return f"No request was served. {capacity.limit.explanation}"
+        verb = "Serves at least" if capacity.is_lower_bound else "Saturates at"
+        sentences = [f"{verb} {format_rate(curve.peak_per_s)} requests a second.", capacity.limit.explanation]
         if overloaded := curve.overloaded:
             sentences.append(
                 f"Offered {format_rate(overloaded.offered_per_s)} a second, it serves "
                 f"{'only ' if has_collapsed(curve) else ''}{curve.overload_share:.0%} of its peak."
             )
+        if curve.elections:
+            sentences.append(f"Its shards held {format_count(curve.elections, 'election')} during the measurement.")
         return " ".join(sentences)
 
     def render_summary(self) -> str:
-        answer = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ")
-        blocks = [f"{format_replicas(curve.replicas)}\n{answer.fill(self.describe(curve))}" for curve in self.curves]
+        fill = textwrap.TextWrapper(SUMMARY_WIDTH, break_on_hyphens=False).fill
+        indent = textwrap.TextWrapper(SUMMARY_WIDTH, initial_indent="  ", subsequent_indent="  ").fill
+        rows = [row for comparison in self.comparisons for row in self.format_capacities(comparison)]
+        blocks = [*map(fill, self.list_answers()), render_table(CAPACITY_COLUMNS, rows), fill(self.describe_columns())]
+        for comparison in self.comparisons:
+            for member in comparison.members:
+                paragraph = indent(f"{self.describe(member)} {comparison.explain(member)}")
+                blocks.append(f"{member.curve.setup.describe()}\n{paragraph}")
+        if advice := self.advise():
+            warning, _, command = advice.partition("\n")
+            blocks.append(f"{fill(warning)}\n  {command}")
         if self.placements:
             blocks += [self._render_zones(), textwrap.fill(self.describe_zones(), SUMMARY_WIDTH)]
-        return "\n\n".join([f"Workload: {self.workload}.", *blocks])
+        return "\n\n".join([fill(self.conditions), *blocks])
 
     def name_placement(self, placement: Placement) -> str:
         has_one_cluster = len(self.curves) == 1
         return (
             placement.describe()
             if has_one_cluster
-            else f"{format_replicas(placement.replicas)}, {placement.describe()}"
+            else f"{Setup(placement.nodes, placement.replicas).describe()}, {placement.describe()}"
         )
 
     def describe_zones(self) -> str:
@@ -118,26 +228,53 @@ class Results:
         return render_table(("cluster", "client in", *REQUESTS), rows)
 
     def render_steps(self) -> str:
-        rows = [[str(curve.replicas), *format_step(step)] for curve in self.curves for step in curve.steps]
-        return f"{render_table(('replicas', *STEP_COLUMNS), rows)}\n\n{textwrap.fill(STEP_LEGEND, SUMMARY_WIDTH)}"
+        rows = [
+            [curve.setup.nodes, curve.setup.replicas, *format_step(step)]
+            for curve in self.curves
+            for step in curve.steps
+        ]
+        table = render_table(("nodes", "replicas", *STEP_COLUMNS), rows)
+        return f"{table}\n\n{textwrap.fill(STEP_LEGEND, SUMMARY_WIDTH)}"
 
     def to_document(self) -> dict[str, object]:
         return {
             "workload": self.workload,
             "points": [
-                {"replicas": curve.replicas, **step.to_document()} for curve in self.curves for step in curve.steps
+                {"nodes": curve.setup.nodes, "replicas": curve.setup.replicas, **step.to_document()}
+                for curve in self.curves
+                for step in curve.steps
             ],
-            "curves": [self._curve_document(curve) for curve in self.curves],
+            "curves": [self._curve_document(member, group) for group in self.comparisons for member in group.members],
+            "common_rate_per_s": self.common_rate,
+            "answers": self.list_answers(),
+            "advice": self.advise() or None,
+            "sizing": [sizing._asdict() for sizing in self.sizings],
+            "charts": msgspec.to_builtins(self.charts),
             "zones": [document for placement in self.placements for document in placement.to_documents()],
         }
 
-    def _curve_document(self, curve: Curve) -> dict[str, object]:
-        peak = curve.best.slices["served_per_s"]
+    def _curve_document(self, capacity: Capacity, comparison: Comparison) -> dict[str, object]:
+        curve, hot_shard = capacity.curve, capacity.hot_shard
+        leader_us, follower_us = median_costs(curve.probes) or (None, None)
+        figures = {
+            "ideal_per_s": comparison.ideal_per_s(capacity),
+            "overload_share": curve.overload_share,
+            "cpu_us_per_request": curve.cpu_us_per_request,
+            "leader_cpu_us": leader_us,
+            "follower_cpu_us": follower_us,
+            "requests_per_sync": curve.requests_per_sync,
+        }
         return {
-            "replicas": curve.replicas,
+            "nodes": curve.setup.nodes,
+            "replicas": curve.setup.replicas,
             "peak_per_s": round(curve.peak_per_s, 2),
-            "limit": self.limit(curve).resource.value,
-            "overload_share": curve.overload_share and round(curve.overload_share, 3),
-            "summary": self.describe(curve),
-            "ranges": {"peak_per_s": [round(peak.low, 2), round(peak.high, 2)]},
+            "is_lower_bound": capacity.is_lower_bound,
+            "limit": capacity.limit.resource.value,
+            **{name: figure and round(figure, 3) for name, figure in figures.items()},
+            "cpu_by_node": {node: round(share, 4) for node, share in curve.cpu_by_node.items()},
+            "hot_shard": hot_shard._asdict() if hot_shard else None,
+            "elections": curve.elections,
+            "summary": f"{self.describe(capacity)} {comparison.explain(capacity)}".rstrip(),
+            "rounds_per_s": [round(step.served_per_s, 2) for step in curve.rounds],
+            "ranges": {"peak_per_s": [round(curve.peak.low, 2), round(curve.peak.high, 2)]},
         }

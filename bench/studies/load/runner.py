@@ -1,45 +1,40 @@
-"""Measure a running cluster, and remove the workload's data afterwards."""
+"""Prepare running clusters, measure them, and remove the workload's data afterwards.
+
+A host's speed drifts within a minute. The clusters therefore all run at once and take turns, one step each, so that
+the drift affects them alike. A cluster that waits for its turn is idle.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import math
 import time
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from statistics import median
 
 from tenfold.bench.harness.cluster import VALUE_BYTES
-from tenfold.bench.harness.load import default_warmup_s
-from tenfold.bench.studies.load.curve import Curve, Step, rate_at_least, summarize_step
-from tenfold.bench.studies.load.distributions import Distribution
-from tenfold.bench.studies.load.generator_main import Offer, Start
-from tenfold.bench.studies.load.generators import Generators, start_generators
+from tenfold.bench.harness.drivers.distributions import Distribution
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, Workload, draw_prefix
+from tenfold.bench.studies.load.capacity import format_rate
+from tenfold.bench.studies.load.curve import Curve, Setup, rate_at_least
+from tenfold.bench.studies.load.generator_main import Location, Start
+from tenfold.bench.studies.load.generators import start_generators
+from tenfold.bench.studies.load.ramp import Ramp
 from tenfold.bench.studies.load.results import format_step
-from tenfold.bench.studies.load.utilization import measure_utilization, sleep_until
 from tenfold.bench.studies.load.workload_file import FileLoad
-from tenfold.bench.studies.load.workloads import WORKLOADS, Load, Workload, draw_prefix
 from tenfold.bench.studies.load.zones import Placement, ZoneSurvey
 from tenfold.client.cli.output import Exit, fail, note
 from tenfold.client.client import Client
-from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.clusters import create_client
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.local.node_client import NodeClient
 
-CALIBRATION_REQUESTS = 20
-CALIBRATION_S = 2.0
-"""The latency of single requests is measured this often or for this long, whichever ends first."""
 FIRST_RATE_SHARE = 0.4
 """The first step offers this share of what one caller gets, so that even a serial workload keeps up."""
-WINDOW_REQUESTS_MIN = 10
-WINDOW_LATENCIES_MIN = 8
-WARMUP_LATENCIES_MIN = 2
-"""A window and its warm-up last at least this many times the latency of a single request."""
-LEAD_S = 0.1
-"""The generators get this long to draw the times of a step's requests."""
-GIVE_UP_S = DEFAULT.deadline_ms_default / 1000 + 2
-"""A request that has not ended this long after its step is cancelled. Most reach their own deadline before."""
+FIRST_PEAK_SHARE = 0.1
+"""If the peaks are already known, it offers this share of the lowest."""
 REMOVAL_PAUSE_S = 0.5
 REMOVAL_TIMEOUT_S = 120.0
 ZONE_KEYS = 100
@@ -54,90 +49,47 @@ class Plan:
     zone: str
     generators: int
     seconds: float
+    rounds: int
+    clients: int | None
+    node_cpu: float | None
+    is_temporary: bool
+    """Only a temporary cluster has its leaders moved and its nodes killed. Any other has the data removed."""
 
 
-@dataclass(slots=True)
-class _Ramp:
-    """What the steps of one curve share. `seconds` is the shortest window."""
-
-    cluster: LocalCluster
-    client: Client
-    generators: Generators
-    load: Load | FileLoad
-    seconds: float
-    latency_s: float = 0.0
-
-    async def calibrate(self) -> None:
-        """Measure the latency of single requests."""
-        latencies_s: list[float] = []
-        end = time.perf_counter() + CALIBRATION_S
-        failures = []
-        for _ in range(CALIBRATION_REQUESTS):
-            now = time.perf_counter()
-            (sample,) = await self.generators.offer(Offer([now, now], [1], now + GIVE_UP_S))
-            if sample.failure:
-                failures.append(sample.failure)
-            else:
-                latencies_s.append(sample.latency_s)
-            if sample.ended > end:
-                break
-        if not latencies_s:
-            fail(Exit.FAILED, f"no request succeeded, even one at a time; the last one failed with {failures[-1]}")
-        self.latency_s = median(latencies_s)
-
-    async def measure_step(self, rate_per_s: float) -> Step:
-        shortest_s = max(self.seconds, WINDOW_LATENCIES_MIN * self.latency_s)
-        requests = max(WINDOW_REQUESTS_MIN, math.ceil(rate_per_s * shortest_s))
-        warmup_s = max(default_warmup_s(self.seconds), WARMUP_LATENCIES_MIN * self.latency_s)
-        node_pids = {status.node: status.pid for status in await self.cluster.status() if status.pid is not None}
-        waiters_before = await self._count_lock_waiters()  # On a running cluster, other clients may wait too.
-        start = time.perf_counter() + LEAD_S + warmup_s
-        end = start + requests / rate_per_s
-
-        async def count_new_waiters() -> dict[str, int]:
-            await sleep_until(end)
-            waiters = await self._count_lock_waiters()
-            return {name: count for name, count in waiters.items() if name not in waiters_before}
-
-        offer = Offer([start - warmup_s, start, end], [round(rate_per_s * warmup_s), requests], end + GIVE_UP_S)
-        watching = asyncio.create_task(measure_utilization(self.cluster, node_pids, self.generators.pids, start, end))
-        counting = asyncio.create_task(count_new_waiters())
-        try:
-            samples = await self.generators.offer(offer)
-            return summarize_step(rate_per_s, samples, (start, end), await watching, await counting)
-        finally:
-            await cancel_and_wait([watching, counting])
-
-    async def _count_lock_waiters(self) -> dict[str, int]:
-        """Return the number of waiters by lock, or nothing if the workload takes no locks or the nodes are too busy."""
-        if isinstance(self.load, FileLoad) or self.load.service == "lock":
-            with suppress(TenfoldError):
-                locks = await self.client.lock.list("" if isinstance(self.load, FileLoad) else self.load.prefix)
-                return {lock.name: lock.waiters_count for lock in locks if lock.waiters_count}
-        return {}
+async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tuple[list[Curve], list[Placement]]:
+    """Measure the latencies of the clusters' zones, if they have any, and then their curves."""
+    ramps, placements = [], []
+    async with AsyncExitStack() as stack:
+        for cluster in clusters:
+            client = await stack.enter_async_context(create_client(cluster, zone=""))
+            placements += await _prepare_cluster(cluster, client, plan, stack)
+            ramps.append(await _start_ramp(cluster, client, plan, stack))
+        await measure_in_turns(ramps, plan.rounds)
+    return [ramp.curve for ramp in ramps], placements
 
 
-async def measure_cluster(cluster: LocalCluster, plan: Plan, *, is_temporary: bool) -> tuple[Curve, list[Placement]]:
-    """Measure the latencies of a cluster's zones, if it has any, and then its curve.
+async def _prepare_cluster(
+    cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack
+) -> list[Placement]:
+    """Survey the zones of a local cluster, and store the workload's data until `stack` is closed."""
 
-    Only a temporary cluster has its leaders moved and its nodes killed. Any other has the data removed afterwards.
-    """
-    async with Client.from_directory(cluster.directory, zone="") as client, AsyncExitStack() as stack:
+    async def prepare(load: Load) -> Workload:
+        workload = WORKLOADS[load.service](client, load)
+        if not plan.is_temporary:
+            await workload.require_harmless()
+            stack.push_async_callback(_remove_despite_interrupt, workload, load.prefix)
+        await workload.prepare()
+        return workload
 
-        async def prepare(load: Load) -> Workload:
-            workload = WORKLOADS[load.service](client, load)
-            if not is_temporary:
-                stack.push_async_callback(_remove_despite_interrupt, workload, load.prefix)
-            await workload.prepare()
-            return workload
-
-        placements = []
-        if any(entry.zone for entry in cluster.settings.nodes):
-            keys = await prepare(_zone_keys(plan.load))
-            survey = await ZoneSurvey.create(cluster, keys.names, keys.draw_value())
-            placements = await (survey.measure_every_placement() if is_temporary else survey.measure_as_it_is())
-        await (plan.load.run_setup(client) if isinstance(plan.load, FileLoad) else prepare(plan.load))
-        return await _measure_curve(cluster, client, plan), placements
+    placements = []
+    if isinstance(cluster, LocalCluster) and any(entry.zone for entry in cluster.settings.nodes):
+        keys = await prepare(_zone_keys(plan.load))
+        survey = await ZoneSurvey.create(cluster, keys.names, keys.draw_value())
+        placements = await (survey.measure_every_placement() if plan.is_temporary else survey.measure_as_it_is())
+    await (plan.load.run_setup(client) if isinstance(plan.load, FileLoad) else prepare(plan.load))
+    if plan.is_temporary:
+        await cluster.wait_for_preferred_leaders()
+    return placements
 
 
 def _zone_keys(load: Load | FileLoad) -> Load:
@@ -146,20 +98,57 @@ def _zone_keys(load: Load | FileLoad) -> Load:
     return Load("kv", draw_prefix(), "get", "put", 0.0, ZONE_KEYS, size, Distribution.UNIFORM)
 
 
-async def _measure_curve(cluster: LocalCluster, client: Client, plan: Plan) -> Curve:
-    """Raise the rate until the curve is complete, and print each step."""
-    curve = Curve(cluster.settings.replication_factor)
-    async with start_generators(Start(str(cluster.directory), plan.load, plan.zone, plan.generators)) as generators:
-        ramp = _Ramp(cluster, client, generators, plan.load, plan.seconds)
-        await ramp.calibrate()
-        rate_per_s: float | None = rate_at_least(FIRST_RATE_SHARE / ramp.latency_s)
-        while rate_per_s is not None:
-            step = await ramp.measure_step(rate_per_s)
+async def _start_ramp(cluster: ClusterHandle, client: Client, plan: Plan, stack: AsyncExitStack) -> Ramp:
+    nodes = len(cluster.nodes)
+    replicas = min(nodes, cluster.settings.replication_factor)
+    setup = Setup(nodes, replicas, plan.node_cpu, plan.clients, is_remote=not cluster.is_local)
+    note(f"bench: {setup.describe()}: connecting the clients")
+    node_client = NodeClient(cluster.dial)
+    stack.push_async_callback(node_client.close)
+    start = Start(Location.of(cluster), plan.load, plan.zone, plan.clients, plan.generators)
+    generators = await stack.enter_async_context(start_generators(start))
+    ramp = Ramp(Curve(setup), cluster, node_client, client, generators, plan.load, plan.seconds)
+    await ramp.calibrate()
+    return ramp
+
+
+async def measure_in_turns(ramps: Sequence[Ramp], rounds: int) -> None:
+    """Complete the curves of calibrated ramps. All begin at the same rate, at which their latencies can be compared."""
+    first_terms = [await ramp.read_terms() for ramp in ramps]
+    if ramps[0].curve.setup.clients:
+        await _add_rounds(ramps, rounds)
+        first_rate = FIRST_PEAK_SHARE * min(ramp.curve.peak_per_s or 1 / ramp.latency_s for ramp in ramps)
+        await _add_steps(ramps, first_rate)
+    else:
+        first_rate = FIRST_RATE_SHARE / max(ramp.latency_s for ramp in ramps)
+        await _add_steps(ramps, first_rate)
+        await _add_rounds([ramp for ramp in ramps if ramp.curve.peak_per_s], rounds)
+        await _add_steps(ramps, first_rate)  # The rounds have moved the peaks.
+    for ramp, before in zip(ramps, first_terms, strict=True):
+        terms = await ramp.read_terms()
+        ramp.curve.elections = sum(max(0, term - before.get(shard, term)) for shard, term in terms.items())
+
+
+async def _add_rounds(ramps: Sequence[Ramp], rounds: int) -> None:
+    for number in range(1, rounds + 1):
+        for ramp in ramps:
+            step = await ramp.measure_step(ramp.curve.round_rate)
+            served = format_rate(step.served_per_s)
+            note(f"bench: {ramp.curve.setup.describe()}: round {number} of {rounds}, served {served}/s")
+            ramp.curve.rounds.append(step)
+            await ramp.probe()
+
+
+async def _add_steps(ramps: Sequence[Ramp], first_rate: float) -> None:
+    def choose_rate(curve: Curve) -> float | None:
+        return curve.next_rate() if curve.steps else rate_at_least(first_rate)
+
+    while turns := [(ramp, rate) for ramp in ramps if (rate := choose_rate(ramp.curve))]:
+        for ramp, rate in turns:
+            step = await ramp.measure_step(rate)
             offered, served, p50, p99, *_ = format_step(step)
-            note(f"bench: offered {offered}/s, served {served}/s, p50 {p50}, p99 {p99}")
-            curve.add(step)
-            rate_per_s = curve.next_rate()
-    return curve
+            note(f"bench: {ramp.curve.setup.describe()}: offered {offered}/s, served {served}/s, p50 {p50}, p99 {p99}")
+            ramp.curve.add(step)
 
 
 async def _remove_despite_interrupt(workload: Workload, prefix: str) -> None:

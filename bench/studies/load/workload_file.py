@@ -9,6 +9,7 @@ from pathlib import Path
 
 import msgspec
 
+from tenfold.bench.harness.load import Operation
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile, load_workload_file
 from tenfold.chaos.selftest.workloads.user.history import History
 from tenfold.client.cli.output import Exit, fail
@@ -40,16 +41,20 @@ class FileLoad(msgspec.Struct, frozen=True, tag=True):
 class FileSteps:
     """The steps of one of `generators` processes. Steps that overlap get different numbers in `history.client`."""
 
-    def __init__(self, client: Client, load: FileLoad, generator: int, generators: int) -> None:
+    def __init__(self, load: FileLoad, generator: int, generators: int) -> None:
         self.file = load.read()
-        self._client = client
         self._client_numbers = count(1 + generator, generators)
-        self._idle_histories: list[History] = []
 
-    async def operation(self) -> int:
-        history = self._idle_histories.pop() if self._idle_histories else History(client=next(self._client_numbers))
-        try:
-            await self.file.step(self._client, history)
-        finally:
-            self._idle_histories.append(history)
-        return 1
+    def operation_of(self, client: Client) -> Operation:
+        """Return an operation that runs one step with `client`."""
+        idle_histories: list[History] = []
+
+        async def run_step() -> int:
+            history = idle_histories.pop() if idle_histories else History(client=next(self._client_numbers))
+            try:
+                await self.file.step(client, history)
+            finally:
+                idle_histories.append(history)
+            return 1
+
+        return run_step

@@ -53,6 +53,7 @@ class ZoneLatency(NamedTuple):
 class Placement(NamedTuple):
     """`leaders` is where the measured leader was. There are no latencies if a shard needs `down` for its majority."""
 
+    nodes: int
     replicas: int
     leaders: str
     down: str
@@ -66,6 +67,7 @@ class Placement(NamedTuple):
     def to_documents(self) -> list[dict[str, object]]:
         return [
             {
+                "nodes": self.nodes,
                 "replicas": self.replicas,
                 "leaders": self.leaders,
                 "down": self.down or None,
@@ -139,6 +141,9 @@ class ZoneSurvey:
         await self.cluster.set_leaders(self.topology.leaders)
         return [placement for placement in placements if placement is not None]
 
+    def _create_placement(self, leaders: str, down: str, latencies: Sequence[ZoneLatency]) -> Placement:
+        return Placement(len(self.node_zones), self.cluster.settings.replication_factor, leaders, down, latencies)
+
     def _find_shard(self, leaders: Mapping[int, str], zone: str) -> int | None:
         return next((shard for shard in self.keys if self.node_zones[leaders[shard]] == zone), None)
 
@@ -149,7 +154,7 @@ class ZoneSurvey:
     async def _measure_without(self, zone: str, shard: int) -> Placement:
         nodes = {node for node, node_zone in self.node_zones.items() if node_zone == zone}
         if any(2 * len(voters - nodes) <= len(voters) for voters in self.voters.values()):
-            return Placement(self.cluster.settings.replication_factor, "", zone, [])
+            return self._create_placement("", zone, [])
         await self.cluster.kill(*nodes)
         placement = await self._measure(shard, zone)
         await self.cluster.up()
@@ -175,7 +180,7 @@ class ZoneSurvey:
             for zone, by_request in zip(client_zones, figures, strict=True):
                 minimums = minimums_ms(self.topology, zone, self.node_zones[leader], live, len(self.voters[shard]))
                 latencies += [ZoneLatency(zone, name, by_request[name], minimums[name]) for name in REQUESTS]
-            placement = Placement(self.cluster.settings.replication_factor, self.node_zones[leader], down, latencies)
+            placement = self._create_placement(self.node_zones[leader], down, latencies)
             note(f"bench: measured each zone with {placement.describe()}")
             return placement
         raise TenfoldError(Code.UNAVAILABLE, f"shard {shard} failed or changed its leader in {ATTEMPTS} measurements")

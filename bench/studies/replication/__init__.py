@@ -8,4 +8,4 @@ A point is a case with its figures over all rounds, and the report's `points` li
 of the grid, which is the table of key operations by replication factor and number of callers.
 """
 
-from tenfold.bench.harness.cluster import REPLICAS_MAX as REPLICAS_MAX
+from tenfold.bench.harness.cluster import REPLICAS_MAX

@@ -10,42 +10,24 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tenfold import compose
+from tenfold.bench.harness.drivers.distributions import Distribution, create_chooser
+from tenfold.bench.harness.drivers.workloads import WORKLOADS
 from tenfold.bench.harness.load import Sample, record_open_loop
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.studies.load import command
-from tenfold.bench.studies.load.curve import Curve, Step, summarize_step
-from tenfold.bench.studies.load.distributions import Distribution, create_chooser
+from tenfold.bench.studies.load.curve import Curve, Setup, summarize_step
 from tenfold.bench.studies.load.limits import find_limit
 from tenfold.bench.studies.load.options import WorkloadOptions, parse_load
 from tenfold.bench.studies.load.results import Results
-from tenfold.bench.studies.load.utilization import LoopTime, Utilization
+from tenfold.bench.studies.load.utilization import LoopTime
 from tenfold.bench.studies.load.workload_file import FileLoad, FileSteps
-from tenfold.bench.studies.load.workloads import WORKLOADS
 from tenfold.bench.studies.load.zones import REQUESTS, Placement, ZoneLatency, minimums_ms
 from tenfold.chaos.base import open_loop
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop
 from tenfold.client.cli.output import Exit, Output, run_app
 from tenfold.cluster.topology import parse_topology
+from tests.bench.studies.load.model import IDLE, NODES, QUIET, search, step
 from tests.node.cluster_world import ClusterWorld
-
-IDLE = LoopTime(running=0.1, waiting=0.0)
-NODES = ("n1", "n2", "n3")
-QUIET = Utilization(4, 0.1, 0.0, [IDLE], dict.fromkeys(NODES, IDLE), dict.fromkeys(NODES, 0.05))
-
-
-def step(offered, served, utilization=QUIET, **fields):
-    figures = {"served_per_s": served, "p50_ms": 2.0, "p99_ms": 9.0}
-    slices = {name: Figure(value, 0.98 * value, 1.02 * value) for name, value in figures.items()}
-    return Step(offered, **figures, utilization=utilization, requests=int(offered), slices=slices, **fields)
-
-
-def search(serve, replicas=3):
-    curve, rate = Curve(replicas), 100.0
-    while rate is not None:
-        curve.add(step(rate, serve(rate)))
-        rate = curve.next_rate()
-    return curve
-
 
 # -- the search and the figures ----------------------------------------------------------------------------------------
 
@@ -61,7 +43,7 @@ def test_the_rate_rises_to_twice_the_capacity_in_few_steps(capacity):
 def test_a_collapse_is_measured_against_the_peak_between_two_doublings():
     curve = search(lambda rate: rate if rate <= 5000 else 3000)
     assert (curve.peak_per_s, curve.overload_share) == (5000, 0.6)
-    assert "it serves only 60% of its peak" in Results("puts", True, [curve]).describe(curve)
+    assert "it serves only 60% of its peak" in Results("puts", True, [curve]).to_document()["curves"][0]["summary"]
 
 
 def test_one_stalled_step_does_not_end_a_curve():
@@ -70,7 +52,10 @@ def test_one_stalled_step_does_not_end_a_curve():
 
 def test_a_cluster_that_serves_nothing_ends_the_curve():
     curve = search(lambda rate: 0)
-    assert len(curve.steps) == 1 and "No request was served" in Results("puts", True, [curve]).describe(curve)
+    assert (
+        len(curve.steps) == 1
+        and "No request was served" in Results("puts", True, [curve]).to_document()["curves"][0]["summary"]
+    )
 
 
 def test_a_step_counts_latency_from_the_due_time_and_throughput_within_its_window():
@@ -130,7 +115,7 @@ SLOW_DISKS = dict.fromkeys(NODES, 0.88)
 
 
 def limit_of(use, is_built_in=True, **fields):
-    curve = Curve(3, [step(500, 500), step(1250, 1000, replace(QUIET, **use), **fields), step(2000, 990)])
+    curve = Curve(Setup(3, 3), [step(500, 500), step(1250, 1000, replace(QUIET, **use), **fields), step(2000, 990)])
     return find_limit(curve, is_built_in=is_built_in)
 
 
@@ -200,6 +185,17 @@ def bench(tmp_path):
         "--value-size 10 --workload locks",
         "--workload sql",
         "--replicas 0",
+        "--replicas 5 --nodes 3,6",
+        "--nodes 0",
+        "--nodes 2 --zones us,eu,ap",
+        "--nodes 30,40",
+        "--node-cpu 0%",
+        "--node-cpu 10",
+        "--node-cpu 10% --dir somewhere",
+        "--nodes 3 --address nonsense",
+        "--address nonsense",
+        "--address nonsense --dir somewhere",
+        "--generators 3 --clients 2",
         "--replicas 3 --dir somewhere",
         "--leaders eu --dir somewhere",
         "--leaders ap --zones us,eu",
@@ -275,9 +271,9 @@ async def test_overlapping_steps_of_a_file_are_different_clients(tmp_path, capsy
         numbers.append(number)
         await asyncio.sleep(0)
 
-    steps = FileSteps(client, FileLoad(str(path)), generator=1, generators=2)
-    await asyncio.gather(steps.operation(), steps.operation())
-    await steps.operation()
+    run_step = FileSteps(FileLoad(str(path)), generator=1, generators=2).operation_of(client)
+    await asyncio.gather(run_step(), run_step())
+    await run_step()
     assert numbers[:2] == [2, 4] and numbers[2] in (2, 4) and not capsys.readouterr().out
 
 
@@ -304,7 +300,7 @@ def test_the_minimum_is_the_way_to_the_leader_and_to_its_nearest_live_majority(c
 def place_leaders(*medians_ms):
     figures = [Figure(ms, ms - 1, ms + 1) for ms in medians_ms]
     latencies = map(ZoneLatency, ["<ap>"] * 4, REQUESTS, figures, [80, 80, 70, 0])
-    return [Placement(3, "us", "", list(latencies)), Placement(3, "", "us", [])]
+    return [Placement(3, 3, "us", "", list(latencies)), Placement(3, 3, "", "us", [])]
 
 
 def test_a_latency_is_counted_as_within_only_near_its_minimum():

@@ -1,0 +1,149 @@
+"""How `tenfold bench load` takes turns, compares capacities, and explains them."""
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+
+import pytest
+
+from tenfold.bench.studies.load.clusters import ClusterOptions, plan_clusters
+from tenfold.bench.studies.load.costs import RoleCosts, attribute_costs
+from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Setup
+from tenfold.bench.studies.load.generator_main import take_turns
+from tenfold.bench.studies.load.results import Results
+from tenfold.bench.studies.load.runner import measure_in_turns
+from tenfold.bench.studies.load.utilization import LoopTime, ShardLoad
+from tenfold.chaos.programs.runtime.cpu_meter import CpuMeter
+from tenfold.cluster.errors import InvalidArgument
+from tests.bench.studies.load.model import QUIET, step
+
+
+def small(nodes, replicas, peak, cpu=0.1, calls=(100,) * 12, **use):
+    """Return a curve of small nodes, whose rounds are within 5% of `peak`."""
+    processes = {f"n{number + 1}": cpu for number in range(nodes)}
+    shards = {shard: ShardLoad("n1", ["n2"], count) for shard, count in enumerate(calls, 1)}
+    use = replace(QUIET, processes=processes, shards=shards, **use)
+    steps = [step(10, 10), step(2 * peak, peak, use, backlog=500)]
+    rounds = [step(UNLIMITED, factor * peak, use, backlog=96) for factor in (0.95, 1, 1.05)]
+    return Curve(Setup(nodes, replicas, 0.1, 96), steps, rounds)
+
+
+def report(*curves, **settings):
+    return Results("puts", True, curves, **settings).to_document()
+
+
+class DriftingRamp:
+    """A cluster on a host that becomes 1% slower with each step of any cluster."""
+
+    def __init__(self, setup, capacity, turns):
+        self.curve, self.latency_s, self._capacity, self._turns = Curve(setup), 3 / capacity, capacity, turns
+
+    async def measure_step(self, rate):
+        self._turns.append(self)
+        return step(rate, min(rate, self._capacity * 0.99 ** len(self._turns)))
+
+    async def probe(self):
+        pass
+
+    async def read_terms(self):
+        return {1: 3 if self._turns else 1}
+
+
+@pytest.mark.parametrize("clients", [None, 96])
+async def test_a_drifting_host_keeps_the_ratio_of_the_peaks(clients):
+    turns = []
+    ramps = [DriftingRamp(Setup(nodes, 3, clients=clients), 100 * nodes, turns) for nodes in (3, 12)]
+    await measure_in_turns(ramps, rounds=5)
+    few, many = curves = [ramp.curve for ramp in ramps]
+    assert many.peak_per_s / few.peak_per_s == pytest.approx(4, rel=0.02)
+    common_rate = report(*curves)["common_rate_per_s"]
+    for curve in curves:
+        assert curve.peak.low < curve.peak_per_s < curve.peak.high and curve.overloaded and curve.elections == 2
+        rates = [step.offered_per_s for step in curve.sustained_steps]
+        assert common_rate in rates and 0.75 * curve.peak_per_s < rates[-1] <= curve.peak_per_s
+
+
+async def test_each_client_has_one_request_at_a_time():
+    running, seen = [], []
+
+    async def send(client):
+        running.append(client)
+        seen.append(list(running))
+        await asyncio.sleep(0)
+        running.remove(client)
+        raise KeyError  # A failure frees the client too.
+
+    operation = take_turns([partial(send, client) for client in "abc"])
+    await asyncio.gather(*(operation() for _ in range(20)), return_exceptions=True)
+    assert len(seen) == 20 and max(map(len, seen)) == 3 and all(len(set(busy)) == len(busy) for busy in seen)
+
+
+def test_a_gain_above_the_ideal_is_explained_by_measured_causes():
+    one, five = small(6, 1, 1000, syncs_per_s=500), small(6, 5, 400, syncs_per_s=200)
+    five.probes.append(RoleCosts(900, 300))
+    document = report(one, five)
+    assert document["answers"] == ["Capacity by replicas, with 6 nodes: 5 replicas serve 40% as much as 1."]
+    curve = document["curves"][1]
+    assert (curve["limit"], curve["ideal_per_s"], curve["cpu_us_per_request"]) == ("node-cpu", 200, 1500)
+    for words in ("200% of the ideal", "300 µs instead of 600", "33% of a leader's", "10.0 requests for each fsync"):
+        assert words in curve["summary"]
+
+
+def test_larger_batches_do_not_explain_a_loss():
+    _, curve = report(small(3, 3, 200, syncs_per_s=100), small(12, 3, 400, syncs_per_s=100))["curves"]
+    assert "50% of the ideal" in curve["summary"] and "Batches" not in curve["summary"]
+
+
+def test_ideally_reads_cost_no_further_replica():
+    assert report(small(6, 1, 900), small(6, 5, 500), logged_share=0.5)["curves"][1]["ideal_per_s"] == 300
+
+
+@pytest.mark.parametrize(
+    ("use", "limit", "better"),
+    [
+        ({"generators": [LoopTime(0.95, 0)]}, "generator", "--node-cpu 5%"),
+        ({"generators": [LoopTime(0.4, 0.5)], "host": 1.0}, "host-cpu", "--node-cpu 5%"),
+        ({"replicating": 1}, "clients", "--clients 384"),
+    ],
+)
+def test_a_peak_that_the_nodes_did_not_limit_is_a_lower_bound(use, limit, better):
+    document = report(small(3, 3, 200), small(12, 3, 300, cpu=0.06, **use), options={"--workload": "my file.py"})
+    limits = [(curve["limit"], curve["is_lower_bound"]) for curve in document["curves"]]
+    assert limits == [("node-cpu", False), (limit, True)] and not document["answers"]
+    assert "tenfold bench load --workload 'my file.py'" in document["advice"] and better in document["advice"]
+
+
+def test_a_busy_host_is_reported_although_the_nodes_got_their_share():
+    assert "other programs took 60%" in report(small(3, 3, 200, other_programs=0.6))["answers"][0]
+
+
+@pytest.mark.parametrize(("target", "nodes"), [(100, 3), (195, 6), (500, 12), (1400, None)])
+def test_a_target_needs_the_smallest_cluster_that_served_it_in_every_round(target, nodes):
+    (sizing,) = report(small(3, 3, 200), small(6, 3, 400), small(12, 3, 700), target_per_s=target)["sizing"]
+    assert sizing["nodes"] == nodes and ("would need 24 nodes" in sizing["summary"]) == (nodes is None)
+
+
+@pytest.mark.parametrize(
+    ("calls", "is_hot"),
+    [([900] + [0] * 11, True), ([200] + [80] * 11, True), ([120] + [90] * 11, False), ([3] + [1] * 11, False)],
+)
+def test_more_nodes_are_not_advised_for_a_hot_shard(calls, is_hot):
+    answers = " ".join(report(small(3, 3, 200), small(12, 3, 210, calls=calls), target_per_s=900)["answers"])
+    assert "12 nodes serve about as much as 3" in answers
+    assert ("Shard 1 is hot" in answers, "would need" in answers) == (is_hot, not is_hot)
+
+
+def test_costs_by_role_are_known_only_from_a_load_on_one_shard():
+    shards = {1: ShardLoad("n2", ["n1", "n3"], 100), 2: ShardLoad("n1", ["n2", "n4"], 1)}
+    use = replace(QUIET, processes={"n1": 0.03, "n2": 0.08, "n3": 0.01, "n4": 0.0}, shards=shards)
+    assert attribute_costs(use, served_per_s=100) == pytest.approx((800, 200))
+    shards[2] = shards[2]._replace(calls=100)
+    assert attribute_costs(use, served_per_s=100) is None
+
+
+def test_the_largest_cluster_must_fit_the_host(monkeypatch):
+    monkeypatch.setattr(CpuMeter, "cores", 2)
+    options = ClusterOptions("3,12", "12%", "1,3", *[None] * 5)
+    assert len(plan_clusters(options, "")) == 4
+    with pytest.raises(InvalidArgument, match="12 nodes at most 12%"):
+        plan_clusters(options._replace(node_cpu="13%"), "")
