@@ -7,5 +7,3 @@ A case is one load on one cluster setup, such as puts from 64 callers to three r
 A point is a case with its figures over all rounds, and the report's `points` lists them all. The cells are the points
 of the grid, which is the table of key operations by replication factor and number of callers.
 """
-
-from tenfold.bench.harness.cluster import REPLICAS_MAX

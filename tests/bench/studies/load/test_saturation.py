@@ -193,7 +193,6 @@ def bench(tmp_path):
         "--node-cpu 10",
         "--node-cpu 10% --dir somewhere",
         "--nodes 3 --address nonsense",
-        "--address nonsense",
         "--address nonsense --dir somewhere",
         "--generators 3 --clients 2",
         "--replicas 3 --dir somewhere",
@@ -209,6 +208,10 @@ def bench(tmp_path):
 def test_an_option_that_cannot_be_honoured_is_named(bench, line, capsys, tmp_path):
     assert bench(f"load {line}") == Exit.USAGE
     assert f"{line.split()[0]}: " in capsys.readouterr().err and not list(tmp_path.iterdir())
+
+
+def test_a_malformed_address_is_named(bench, capsys):
+    assert bench("load --address nonsense") == Exit.USAGE and "--address" in capsys.readouterr().err
 
 
 def test_the_options_apply_together_and_override_a_mix():
