@@ -169,6 +169,9 @@ class AssertionFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """What a failed assertion of a workload file refers to."""
 
     variables: dict[str, str] = {}
+    statement: str = ""
+    condition: str = ""
+    """The condition of the statement, if that is an `assert`."""
     operations: list[tuple[int, int]] = []
     """The client and the start time of each recorded operation among the variables."""
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,7 +22,7 @@ from tenfold.chaos.base.report.markup import (
     badge,
     details,
     element,
-    format_count,
+    format_duration,
     omission,
     section,
     shorten,
@@ -35,7 +35,6 @@ from tenfold.chaos.selftest.models.proofs import Violation
 # These limits keep the page small, however long the history is.
 SCENES_MAX = 3
 FAULTS_PER_SCENE_MAX = 3
-FAULTS_PER_ASSERTION_MAX = 5
 BANDS_PER_SCENE_MAX = 10
 LATER_OPERATIONS_MAX = 2
 """The scene of a lapse shows this many operations that other clients completed after it."""
@@ -50,11 +49,34 @@ UNKNOWN = LegendEntry("outcome unknown", "muted", dashed=True)
 FAILED = LegendEntry("failed", "muted")
 LEASE = LegendEntry("lease", "good")
 CLIENT_FAULT = LegendEntry("fault of the client", "warning")
-PARTICIPLES = {"pause": "paused", "kill": "killed", "partition": "partitioned"}
+
+
+class _Wording(NamedTuple):
+    """The label of a client's fault, and the clauses for its start and its end."""
+
+    label: str
+    start: str
+    end: str = ""
+
+
+WORDINGS = {
+    "pause": _Wording("paused", "{client} is paused for {duration} {place}", "{client} resumes"),
+    "kill": _Wording("killed", "{client} is killed {place}"),
+    "partition": _Wording(
+        "partitioned", "{client} is partitioned for {duration} {place}", "{client} is connected again"
+    ),
+    "lost-reply": _Wording("replies lost", "the write of {client} is sent, but the network loses the replies"),
+    "late-request": _Wording(
+        "write held back",
+        "the network holds back the write of {client} for {duration}",
+        "the network passes on the write of {client} that it had held back",
+    ),
+    "clock": _Wording("wrong clock", "{client} gets a wrong clock: {place}"),
+}
 
 
 class Fault(NamedTuple):
-    """A fault of a node, or of `client`. A client's fault has the label `pause`, `kill` or `partition`."""
+    """A fault of a node, or of `client`. A client's fault has one of the labels of `WORDINGS`."""
 
     label: str
     start_ns: int
@@ -62,6 +84,8 @@ class Fault(NamedTuple):
     client: int | str | None = None
     place: str = ""
     """Where the client was, such as `before the request at design.py:7`."""
+    position: int = 0
+    """The position of its start in the order of all events."""
 
 
 class Lease(NamedTuple):
@@ -97,13 +121,13 @@ class _Scene(NamedTuple):
     culprit: Operation | None = None
 
 
-def write_history_page(path: Path, heading: Heading, run: Run, further_sections: Iterable[Content] = ()) -> None:
-    """Write a page that consists of `history_sections` and `further_sections`."""
+def write_history_page(path: Path, heading: Heading, run: Run) -> None:
+    """Write a page that consists of `history_sections`."""
     page = Page(max(map(_end, run.operations), default=0) / 1e9, [])
-    page.write(path, heading, [*history_sections(page, run), *further_sections])
+    page.write(path, heading, history_sections(page, run))
 
 
-def history_sections(page: Page, run: Run) -> list[Html]:
+def history_sections(page: Page, run: Run, *, with_lapses: bool = True) -> list[Html]:
     """Return the proofs of the violations, or without any the last lapses, and then the whole history."""
     axis = "The axis keeps the order of events, but is not to scale."
     sections = []
@@ -113,7 +137,7 @@ def history_sections(page: Page, run: Run) -> list[Html]:
         omitted = omission(len(shown), len(run.violations), "keys with a violation")
         introduction = f"An operation takes effect at one instant between the ends of its bar. {axis}"
         sections.append(section("The operations that contradict each other", introduction, proofs, omitted))
-    elif lapses := _lapses(run):
+    elif with_lapses and (lapses := _lapses(run)):
         scenes = [_draw_scene(page, run, _lapse_scene(run, *lapse), "") for lapse in lapses[-SCENES_MAX:]]
         introduction = f"These clients lost a lock during a fault. A correct design tolerates that. {axis}"
         omitted = omission(len(scenes), len(lapses), "leases, the last ones,")
@@ -121,23 +145,16 @@ def history_sections(page: Page, run: Run) -> list[Html]:
     return [*sections, _history_section(page, run)]
 
 
-def story(run: Run, violation: Violation) -> list[str]:
-    """Return what happened around a violation, as one sentence for each event."""
-    return _format_events(run, _events(_violation_scene(run, violation)))
-
-
-def assertion_story(run: Run, failed_ns: int) -> list[str]:
-    """Return the last faults and the last lapse before an assertion failed, as one sentence for each event."""
-    faults = sorted((fault for fault in run.faults if fault.start_ns < failed_ns), key=lambda fault: fault.start_ns)
-    if not faults:
-        return []
-    lapses = [_lapse_scene(run, fault, lease) for fault, lease in _lapses(run) if lease.end_ns <= failed_ns]
-    scene = lapses[-1] if lapses else _Scene([], [], [])
-    shown = list(dict.fromkeys([*scene.faults, *faults[-FAULTS_PER_ASSERTION_MAX:]]))
-    events = [event for event in _events(scene._replace(faults=shown), with_places=True) if event[0] < failed_ns]
-    omitted = len(faults) - len(shown)
-    preface = [f"This leaves out {format_count(omitted, 'earlier fault')}."] if omitted > 0 else []
-    return [*preface, *_format_events(run, [*events, (failed_ns, "the assertion fails")])]
+def fault_events(fault: Fault) -> list[tuple[int, str]]:
+    """Return the time and the clause of a fault's start, and of its end if that is worth one."""
+    duration = format_duration((fault.end_ns - fault.start_ns) / 1e9)
+    if fault.client is None:
+        length = f" for {duration}" if fault.end_ns > fault.start_ns else ""
+        return [(fault.start_ns, f"a fault hits the cluster{length}: {fault.label}")]
+    wording = WORDINGS[fault.label]
+    words = {"client": f"client {show_name(fault.client)}", "duration": duration, "place": fault.place}
+    clauses = ((fault.start_ns, wording.start), (fault.end_ns, wording.end))
+    return [(moment, clause.format(**words).rstrip()) for moment, clause in clauses if clause]
 
 
 def _start(operation: Operation) -> int:
@@ -208,7 +225,7 @@ def _format_events(run: Run, events: list[tuple[int, str]]) -> list[str]:
     return [f"At {run.show_moment(moment)}, {text}." for moment, text in sorted(events, key=lambda event: event[0])]
 
 
-def _events(scene: _Scene, *, with_places: bool = False) -> list[tuple[int, str]]:
+def _events(scene: _Scene) -> list[tuple[int, str]]:
     events: list[tuple[int, str]] = []
     for lease in scene.leases:
         client, lock = f"client {show_name(lease.client)}", show_name(lease.name)
@@ -216,26 +233,13 @@ def _events(scene: _Scene, *, with_places: bool = False) -> list[tuple[int, str]
         if lease.expired:
             events.append((lease.end_ns, f"the lease of {client} on {lock} runs out"))
     for fault in scene.faults:
-        client = f"client {show_name(fault.client or 0)}"
-        duration = f" for {(fault.end_ns - fault.start_ns) / 1e9:.1f} s" if fault.end_ns > fault.start_ns else ""
-        place = f" {fault.place}" if with_places and fault.place else ""
-        if fault.client is None:
-            events.append((fault.start_ns, f"a fault hits the cluster{duration}: {fault.label}"))
-        elif fault.label == "kill":
-            events.append((fault.start_ns, f"{client} is killed{place}"))
-        else:
-            events.append((fault.start_ns, f"{client} is {_participle(fault)}{duration}{place}"))
-            events.append((fault.end_ns, f"{client} {'resumes' if fault.label == 'pause' else 'is connected again'}"))
+        events += fault_events(fault)
     for operation in scene.operations:
         returns = "succeeds" if show_outcome(operation) == "ok" else f"returns {show_outcome(operation)}"
         unknown = "begins, and never ends" if operation.completed is None else "ends with an unknown outcome"
         ending = {"ok": returns, "failed": "fails", "unknown": unknown}[operation.outcome]
         events.append((_end(operation), f"{mention(operation)} {ending}"))
     return events
-
-
-def _participle(fault: Fault) -> str:
-    return PARTICIPLES.get(fault.label, fault.label)
 
 
 def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
@@ -266,7 +270,7 @@ def _draw_scene(page: Page, run: Run, scene: _Scene, title: str) -> Html:
         element("h3", title) if title else None,
         page.chart(chart),
         element("ol", (element("li", sentence) for sentence in _format_events(run, _events(scene))))
-        if periods
+        if scene.culprit is None  # A violation has its own story.
         else None,
         _operations_table(run, scene.operations, [scene.culprit]) if scene.operations else None,
     )
@@ -335,7 +339,7 @@ class _Rows:
             label = f"holds {show_name(lease.name)}" + (", then expires" if lease.expired else "")
             self._add(lease.client, "lease", to_x(lease.start_ns), to_x(lease.end_ns), label, LEASE)
         for fault in faults:
-            label = f"{_participle(fault)} for {(fault.end_ns - fault.start_ns) / 1e9:.1f} s"
+            label = f"{WORDINGS[fault.label].label} for {format_duration((fault.end_ns - fault.start_ns) / 1e9)}"
             self._add(fault.client or 0, "fault", to_x(fault.start_ns), to_x(fault.end_ns), label, CLIENT_FAULT)
 
     def _add(

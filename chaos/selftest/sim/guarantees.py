@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import msgspec
+
 from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
-from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.checkers.stability import STABLE, describe_returns
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
@@ -53,6 +55,14 @@ def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Asse
     """Return the row for the failures that break no guarantee of a workload or of the cluster."""
     evidence = f"checked inside the nodes while they applied {applied_entries:,} entries"
     return INVARIANTS.assess(applied_entries, evidence, _to_witnesses(failures))
+
+
+def with_simulator_flags(row: Assessment) -> Assessment:
+    """Return a row whose advice names the flags of `sim run` instead of those of `chaos run`."""
+    if row.result is not GuaranteeResult.NOT_EXERCISED:
+        return row
+    advice = row.evidence.replace("--duration", "--minutes").replace("--shards", "--data-shards")
+    return msgspec.structs.replace(row, evidence=advice)
 
 
 def _to_witnesses(failures: Sequence[Failure]) -> list[Witness]:

@@ -22,6 +22,7 @@ import msgspec
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.chaos.selftest.sim.runtime.debugger import Breakpoints
 
 WORKER_COMMAND = (sys.executable, "-P", "-m", "tenfold.chaos.selftest.sim.jobs")
 LINE_BYTES_MAX = 1024 * 1024 * 1024
@@ -110,17 +111,17 @@ class _OrderedQueue:
 
 async def _run_in_parallel(cases: Iterator[Case], jobs: int, on_result: ResultHandler) -> None:
     queue = _OrderedQueue(cases, on_result)
-    await asyncio.gather(*(_feed_worker(queue) for _ in range(jobs)))
+    await asyncio.gather(*(_feed_worker(queue, shares_stdin=number == 0) for number in range(jobs)))
 
 
-async def _feed_worker(queue: _OrderedQueue) -> None:
+async def _feed_worker(queue: _OrderedQueue, *, shares_stdin: bool) -> None:
     """Feed cases to one worker until none are left. A worker that dies is replaced, and its case counts as a crash."""
     process: asyncio.subprocess.Process | None = None
     try:
         while (job := queue.take()) is not None:
             number, case = job
             if process is None:
-                process = await _start_worker()
+                process = await _start_worker(shares_stdin=shares_stdin)
             assert process.stdin is not None and process.stdout is not None
             process.stdin.write(msgspec.json.encode(case) + b"\n")
             line = await process.stdout.readline()
@@ -153,21 +154,29 @@ def _crash_result(case: Case, reason: str) -> SeedResult:
     )
 
 
-async def _start_worker() -> asyncio.subprocess.Process:
+async def _start_worker(*, shares_stdin: bool) -> asyncio.subprocess.Process:
+    """With `shares_stdin`, the worker's argument is a descriptor of this process's stdin, for a debugger."""
     pipe = asyncio.subprocess.PIPE
-    return await asyncio.create_subprocess_exec(
-        *WORKER_COMMAND, stdin=pipe, stdout=pipe, env=_worker_environment(), limit=LINE_BYTES_MAX
-    )
+    shared = [os.dup(0)] if shares_stdin and sys.stdin is not None else []
+    try:
+        command = [*WORKER_COMMAND, *map(str, shared)]
+        return await asyncio.create_subprocess_exec(
+            *command, stdin=pipe, stdout=pipe, env=_worker_environment(), limit=LINE_BYTES_MAX, pass_fds=shared
+        )
+    finally:
+        for descriptor in shared:
+            os.close(descriptor)
 
 
 def main() -> None:
     """Run as a worker: answer each case on stdin with its result on stdout, until stdin closes."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Exit on Ctrl-C without printing a traceback.
     gc.freeze()  # Each run collects garbage, and need not scan the imported modules.
-    with os.fdopen(os.dup(sys.stdout.fileno()), "wb") as results:
+    with open(os.dup(sys.stdin.fileno()), "rb") as cases, open(os.dup(sys.stdout.fileno()), "wb") as results:
+        Breakpoints(int(sys.argv[1]) if sys.argv[1:] else None).install()
         # Send any other output to stderr, so that it cannot corrupt the results.
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
-        for line in sys.stdin.buffer:
+        for line in cases:
             case = msgspec.json.decode(line, type=Case)
             result = case.run()
             sys.stdout.flush()  # what a workload file has printed

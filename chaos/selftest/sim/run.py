@@ -48,7 +48,7 @@ from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, SUCCESSION, USUAL_KINDS, draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
-from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants
+from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants, with_simulator_flags
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
@@ -308,6 +308,7 @@ class Run:
             is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
             result.guarantees.append(assess_invariants(own_failures, result.applied))
+        result.guarantees = [with_simulator_flags(row) for row in result.guarantees]
         return result
 
     def _simulate(self) -> _Assessment:
@@ -342,7 +343,7 @@ class Run:
         history counts only if the simulation passed.
         """
         history_verdict, unknown, failures = self.workload.check_history(complete=verdict == Verdict.OK)
-        self.transcript.record_bytes(self.workload.file.getvalue())
+        self.transcript.record_history(self.workload.file.getvalue())
         # The age that a stale read reports is reliable only if no fault has delayed a message.
         no_delays = NON_DELAYING_KINDS.issuperset(fault.kind for fault in self.schedule)
         no_delays &= all(has_effect(entry.kind, Effect.KILLS) for entry in self.options.timeline)

@@ -14,11 +14,11 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.report.markup import element, format_count, section
+from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import History, parse_history
-from tenfold.chaos.selftest.models.page import write_history_page
 from tenfold.chaos.selftest.report.experiment_page import verdict_heading
 from tenfold.chaos.selftest.report.summary import story_lines
 from tenfold.chaos.selftest.sim import case as cases
@@ -146,7 +146,8 @@ def _describe_size(case: Case, result: SeedResult) -> str:
 
 
 def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
-    check, run = check_and_draw(_read_history(case, result), path)
+    history = _read_history(case, result)
+    check, _ = check_and_draw(history, path)
     if result.verdict is Verdict.VIOLATION and not check.violations:  # An oracle has found it inside the nodes.
         check = check.with_findings([Witness(reason) for reason in result.reasons[:1]], [], lost=0)
     elif check.result.verdict != result.verdict:
@@ -156,4 +157,5 @@ def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
     heading = verdict_heading(subject, check, list(check.witnesses()), figures)
     findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
     replay = section("Replay this run", "The same file gives the same history.", element("pre", command))
-    write_history_page(path, heading, run, [findings, replay] if check.violations else [replay])
+    page = Page(history.end_ns / 1e9, [])
+    page.write(path, heading, [findings if check.violations else None, *check.page_sections(page), replay])

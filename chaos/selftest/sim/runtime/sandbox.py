@@ -28,6 +28,8 @@ from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 SANDBOX: ContextVar[Sandbox | None] = ContextVar("sandbox", default=None)
 RANDOM_FUNCTIONS = [name for name in random.__all__ if hasattr(getattr(random, name), "__self__")]
 REAL_DATETIME = datetime.datetime
+PIDS = range(2**22, 10**8)
+"""These are above the limit of Linux, so that a signal to a simulated process cannot hit a real one."""
 
 
 class NotSimulated(RuntimeError):
@@ -48,6 +50,7 @@ class Sandbox:
         self.random = random.Random(f"{seed}/random")
         self.entropy = random.Random(f"{seed}/entropy")
         """For what `random.seed` does not affect, such as `uuid4`."""
+        self.pid = random.Random(f"{seed}/pid").choice(PIDS)
         self.on_refusal: Callable[[str], None] = lambda description: None
         self._loop = loop
         self._blocked_until = 0.0
@@ -107,6 +110,7 @@ def sandbox_patches() -> Iterator[Patch]:
         yield _replace(time, name, partial(_convert_time, getattr(time, name)))
     yield _replace(time, "strftime", partial(_format_time, time.strftime))
     yield _replace(time, "sleep", Sandbox.block)
+    yield _replace(os, "getpid", lambda sandbox: sandbox.pid)
     yield Patch(datetime, "datetime", _Datetime)
     for name in RANDOM_FUNCTIONS:
         yield _replace(random, name, partial(_draw, name))

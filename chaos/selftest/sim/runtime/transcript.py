@@ -9,6 +9,7 @@ such as the repr of a task, is shown but not hashed.
 
 from __future__ import annotations
 
+import re
 import struct
 from collections import deque
 from collections.abc import Callable
@@ -21,6 +22,7 @@ from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
 
 TAIL_LINES = 400
 
+_PROGRAM_EVENT = re.compile(rb'("process":"program","type":"\w+","f":"\w+").*')
 _MESSAGE_HEADER = struct.Struct("<dHHI")
 """Time, source host number, target host number and length."""
 
@@ -45,9 +47,9 @@ class Transcript:
         self.messages += 1
         self._hash.update(_MESSAGE_HEADER.pack(self._now(), source, target, len(data)) + data)
 
-    def record_bytes(self, data: bytes) -> None:
-        """Add data, such as the history of client operations, to the hash."""
-        self._hash.update(data)
+    def record_history(self, history: bytes) -> None:
+        """Hash a history without the descriptions of a user's code, which may contain a memory address."""
+        self._hash.update(_PROGRAM_EVENT.sub(rb"\1", history))
 
     def hash(self) -> str:
         return self._hash.hexdigest()

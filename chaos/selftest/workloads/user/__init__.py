@@ -4,6 +4,8 @@ file.py       loads the file, and finds the user's line in an exception
 history.py    the `history` argument of its functions
 program.py    one process that runs those functions, real or simulated
 rewriting.py  makes its assertions report; `assertion_watch.py` follows those that fail
+calls.py      the record of its requests, which `interception.py` finds and `accesses.py` interprets
+story/        the explanation of a violation
 aiming.py     the moment at which a fault hits such a process
 processes.py  the real processes and their faults; `worker.py` is their main module
 checker.py    the verdict, from the history alone; `evidence.py` has what an `ok` rests on

@@ -13,17 +13,26 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, NamedTuple
 
-from tenfold.chaos.selftest.history import EventType
+from tenfold.chaos.selftest.history import AssertionFacts, EventType
+from tenfold.chaos.selftest.workloads.user.calls import CallLog
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile
 from tenfold.chaos.selftest.workloads.user.rewriting import Hooks
 
 AWAITING_S = 0.01
 """The time that whoever awaits a task gets to catch its exception."""
-FAILED_NS = "_tenfold_failed_ns"
+SNAPSHOT = "_tenfold_snapshot"
 IS_CAUGHT = "_tenfold_is_caught"
 """The attributes that an AssertionError gets. A table could not refer to it weakly."""
+
+
+class Snapshot(NamedTuple):
+    """An assertion at the time of its failure. The clean-up that follows may change its variables."""
+
+    time_ns: int
+    description: str
+    facts: AssertionFacts
 
 
 @dataclass
@@ -44,13 +53,13 @@ class AssertionWatch(Hooks):
         self,
         file: WorkloadFile,
         record: Callable[..., None],
-        now_ns: Callable[[], int],
+        calls: CallLog,
         report: Callable[[BaseException], None],
     ) -> None:
         super().__init__()
         self._file = file
         self._record = record
-        self._now_ns = now_ns
+        self._calls = calls
         self._report = report
         self._recorded: set[tuple[EventType, str]] = set()
 
@@ -77,15 +86,25 @@ class AssertionWatch(Hooks):
             self._report(failures[0])
         return bool(failures)
 
+    def snapshot(self, error: BaseException) -> Snapshot:
+        """Return a failed assertion as it was when it was first seen."""
+        if not hasattr(error, SNAPSHOT):
+            self._calls.flush()
+            self._calls.record_sources([self._file.locate(error)])
+            facts = self._file.inspect(error)
+            setattr(error, SNAPSHOT, Snapshot(self._calls.now_ns(), self._file.describe(error), facts))
+        snapshot: Snapshot = getattr(error, SNAPSHOT)
+        return snapshot
+
     def on_held(self, line: int) -> None:
         if line not in self.held_lines:
             self._record("ok", "assert", note=f"{self._file.path.name}:{line}")
         super().on_held(line)
 
     def on_failed(self, error: AssertionError) -> None:
-        if hasattr(error, FAILED_NS) or not is_users_assertion(error):
+        if hasattr(error, SNAPSHOT) or not is_users_assertion(error):
             return
-        setattr(error, FAILED_NS, self._now_ns())
+        self.snapshot(error)
         self._record_once("fail", error)
         call = _CALL.get(None)
         if call is not None and not call.has_ended:

@@ -7,12 +7,13 @@ import linecache
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from types import FrameType, ModuleType
 from typing import Any
 
 from tenfold.chaos.selftest.history import AssertionFacts
 from tenfold.chaos.selftest.models.operation import Operation
-from tenfold.chaos.selftest.workloads.user.values import show_value
+from tenfold.chaos.selftest.workloads.user.values import show_value, to_one_line
 
 VARIABLES_MAX = 8
 FEW_ELEMENTS = 4
@@ -32,6 +33,9 @@ def inspect_assertion(frame: FrameType, line: int) -> AssertionFacts:
     variables = _find_variables(frame, line)
     variables.update([*_find_differences(variables)])
     facts = AssertionFacts({name: show_value(value) for name, value in variables.items()})
+    if statement := _find_statement(frame, line):
+        facts.statement = to_one_line(ast.unparse(statement))
+        facts.condition = to_one_line(ast.unparse(statement.test)) if isinstance(statement, ast.Assert) else ""
     for value in variables.values():
         is_few = isinstance(value, list | tuple) and len(value) <= FEW_ELEMENTS
         for element in value if is_few else [value]:
@@ -50,15 +54,24 @@ def _is_data(value: object) -> bool:
     return not (callable(value) or isinstance(value, ModuleType) or type(value).__repr__ is object.__repr__)
 
 
+def _find_statement(frame: FrameType, line: int) -> ast.stmt | None:
+    return _parse_statement("".join(linecache.getlines(frame.f_code.co_filename)), line)
+
+
+@lru_cache  # A file may catch the same assertion in every step.
+def _parse_statement(source: str, line: int) -> ast.stmt | None:
+    try:
+        tree = ast.parse(source)
+    except (SyntaxError, ValueError):  # The file has been edited meanwhile.
+        return None
+    statements = (node for node in ast.walk(tree) if isinstance(node, ast.stmt))
+    return next(reversed([node for node in statements if node.lineno <= line <= (node.end_lineno or 0)]), None)
+
+
 def _find_names(frame: FrameType, line: int) -> list[str]:
     """Return the names that the innermost statement at a line reads, without those of its comprehensions."""
-    try:
-        tree = ast.parse("".join(linecache.getlines(frame.f_code.co_filename)))
-    except (SyntaxError, ValueError):  # The file has been edited meanwhile.
-        return []
-    statements = (node for node in ast.walk(tree) if isinstance(node, ast.stmt))
-    innermost = [node for node in statements if node.lineno <= line <= (node.end_lineno or 0)][-1:]
-    names = [node for statement in innermost for node in ast.walk(statement) if isinstance(node, ast.Name)]
+    statement = _find_statement(frame, line)
+    names = [node for node in ast.walk(statement) if isinstance(node, ast.Name)] if statement else []
     bound = {node.id for node in names if isinstance(node.ctx, ast.Store)}
     return [node.id for node in sorted(names, key=lambda node: (node.lineno, node.col_offset)) if node.id not in bound]
 

@@ -14,14 +14,12 @@ from pathlib import Path
 from msgspec.structs import asdict
 
 from tenfold.chaos.base.report.markup import format_count
-from tenfold.chaos.nemesis.faults.clients import FAULTS_BY_STEP_OF_CLIENT, ClientFault
-from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, build_result
 from tenfold.chaos.selftest.history import Event, History
 from tenfold.chaos.selftest.models.check import ModelCheck, check_model
 from tenfold.chaos.selftest.models.operation import Operation
-from tenfold.chaos.selftest.models.page import Fault, Lease, Run, assertion_story, history_sections, story
+from tenfold.chaos.selftest.models.page import Run
 from tenfold.chaos.selftest.workloads.user.evidence import (
     Evidence,
     collect_evidence,
@@ -30,6 +28,9 @@ from tenfold.chaos.selftest.workloads.user.evidence import (
     line_of,
 )
 from tenfold.chaos.selftest.workloads.user.program import BUILT_IN_MODELS, EVENT_TYPES
+from tenfold.chaos.selftest.workloads.user.story.narration import tell_story
+from tenfold.chaos.selftest.workloads.user.story.page import workload_sections
+from tenfold.chaos.selftest.workloads.user.story.periods import find_faults, find_leases
 
 LINEARIZABLE = Guarantee(
     "linearizable",
@@ -105,7 +106,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
     ).with_findings(violations, undecided, lost=0)
     check.result.acknowledged = sum(operation.outcome == "ok" for operation in operations)
     check.result.keys_checked = model_check.keys
-    run = Run(operations, model_check.violations, list(_find_faults(history)), list(_find_leases(history)))
+    run = Run(operations, model_check.violations, list(find_faults(history)), list(find_leases(history)))
     evidence.client_faults = sum(fault.client is not None for fault in run.faults)
     evidence.leases, evidence.expired_leases = len(run.leases), sum(lease.expired for lease in run.leases)
     warnings = [] if violations else evidence.ignored_names if errors else list(evidence.warnings())
@@ -118,7 +119,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
         low_confidence_label="warning",
         ended_early=has_ended_early,
         witnesses=lambda: _with_story(violations, history, run),
-        page_sections=lambda page: history_sections(page, run),
+        page_sections=lambda page: workload_sections(page, history, run),
     )
     return FileCheck(**vars(check), evidence=evidence), run
 
@@ -176,45 +177,7 @@ def _figures(history: History, run: Run) -> Iterator[tuple[str, object]]:
 
 
 def _with_story(violations: list[Witness], history: History, run: Run) -> list[Witness]:
-    if not violations:
-        return []
-    if run.violations:
-        headline, steps = "The operations contradict the model", story(run, run.violations[0])
-    else:
-        headline, steps = "An assertion failed", assertion_story(run, failures(history, "assertion")[0].time)
-    return [violations[0]._replace(headline=headline, story=steps), *violations[1:]]
-
-
-def _find_faults(history: History) -> Iterator[Fault]:
-    starts = {(event.node, event.time): event for event in history.faults if event.type == "invoke"}
-    for period in find_reported_faults(history):
-        if period.kind in FAULTS_BY_STEP_OF_CLIENT:
-            label, start = FAULTS_BY_STEP_OF_CLIENT[period.kind], starts[period.target, period.start_ns]
-            yield Fault(label, period.start_ns, period.end_ns, start.client, start.note or "")
-        else:
-            yield Fault(period.label, period.start_ns, period.end_ns)
-    for event in history.faults:
-        if event.type == "info" and event.note:  # The simulator's own faults have only a description.
-            yield Fault(event.note, event.time, event.time)
-
-
-def _find_leases(history: History) -> Iterator[Lease]:
-    """Yield each hold of a lock. It has expired if it was given up later than one TTL after its last renewal."""
-    kills = [event for event in history.faults if (event.f, event.type) == (ClientFault.KILL.step_of_client, "invoke")]
-    open_holds: dict[tuple[int, int], Event] = {}
-    for event in sorted([*events(history, "hold"), *kills], key=lambda event: event.index):
-        if event.f != "hold":
-            for key in [key for key in open_holds if key[0] == event.client]:
-                grant = open_holds.pop(key)
-                if event.lock is not None and event.lock.lease == key[1]:
-                    yield Lease(grant.client, event.lock.name, grant.time, event.lock.until_ns, expired=True)
-                elif grant.lock is not None:  # Its last renewal is not known.
-                    yield Lease(grant.client, grant.lock.name, grant.time, event.time, expired=False)
-        elif event.lock is not None and event.type == "invoke":
-            open_holds[event.client, event.lock.lease] = event
-        elif event.lock is not None and (start := open_holds.pop((event.client, event.lock.lease), None)):
-            end_ns = max(start.time, min(event.time, event.lock.until_ns))
-            yield Lease(event.client, event.lock.name, start.time, end_ns, expired=event.lock.until_ns < event.time)
-    for grant in open_holds.values():
-        assert grant.lock is not None
-        yield Lease(grant.client, grant.lock.name, grant.time, history.end_ns, expired=False)
+    story = tell_story(history, run)
+    if story is None:
+        return violations
+    return [violations[0]._replace(headline=story.headline, story=story.sentences), *violations[1:]]

@@ -17,8 +17,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from types import FrameType, ModuleType
 
+from tenfold.chaos.selftest.history import AssertionFacts
 from tenfold.chaos.selftest.models.check import require_model
-from tenfold.chaos.selftest.workloads.user.assertions import quote_statement
+from tenfold.chaos.selftest.workloads.user.assertions import inspect_assertion, quote_statement
 from tenfold.chaos.selftest.workloads.user.rewriting import HOOKS, Hooks, Rewriter
 from tenfold.chaos.selftest.workloads.user.values import to_one_line
 from tenfold.cluster.errors import TenfoldError, invalid
@@ -88,6 +89,11 @@ class WorkloadFile:
     def locate(self, error: BaseException) -> str:
         """Return the innermost of the user's lines through which an exception has passed, or ""."""
         return self.find_line(reversed([*traceback.walk_tb(error.__traceback__)]))
+
+    def inspect(self, error: BaseException) -> AssertionFacts:
+        """Return what the innermost of the user's statements in an exception refers to now."""
+        frames = [(frame, line) for frame, line in traceback.walk_tb(error.__traceback__) if self._name_file(frame)]
+        return inspect_assertion(*frames[-1]) if frames else AssertionFacts()
 
     def describe(self, error: BaseException) -> str:
         """Return an exception in one line, which begins with the user's line."""

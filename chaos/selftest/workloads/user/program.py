@@ -7,7 +7,7 @@ Besides the user's operations, it records these events of the process `PROGRAM`,
 | step, check | ok | the function returned. `assertions` counts the assertions that held in it |
 | step | info | an expected error ended it |
 | cancelled | info | a step was still running `STOP_GRACE_S` after the faults had ended |
-| assertion | fail | an assertion failed; `note` describes it |
+| assertion | fail | an assertion failed at `occurred_ns`; `note` and `assertion` describe it |
 | assert | invoke | no assertion has run yet at the line `note` when `setup` ends |
 | assert | ok, fail, info | for the first time in its process, one has held, failed, or been caught |
 | raise | info | an undeclared error ended the operation `key`, in the step that began at `occurred_ns` |
@@ -80,14 +80,14 @@ class Program:
         self._idle_processes: list[LogicalProcess] = []
         self._requests_of_step = 0
         self._assertions_recorded = 0
-        self._assertions = AssertionWatch(file, self._record, workload.recorder.now_ns, self._report)
+        self.calls = CallLog(file, self._record, workload.recorder.now_ns)
+        self._assertions = AssertionWatch(file, self._record, self.calls, self._report)
         file.set_hooks(self._assertions)
         self._step_began_ns = workload.recorder.now_ns()
         self._holds: dict[int, Callable[[], LockFacts]] = {}
         self._hold_numbers = itertools.count(1)
         self._history_start_s = client._context.clock.monotonic() - workload.recorder.now_ns() / 1e9
         client._context = replace(client._context, observer=self)  # `Client` has no public argument for this.
-        self.calls = CallLog(file, self._record, workload.recorder.now_ns)
         intercept_calls(client, self.calls)
 
     # -- the user's functions ------------------------------------------------------------------------------------------
@@ -191,14 +191,17 @@ class Program:
         if isinstance(error, BaseExceptionGroup):
             unexpected = (member for member in error.exceptions if not self._is_expected(member))
             self._report(next(unexpected, error.exceptions[0]))
+        elif is_users_assertion(error):
+            failed = self._assertions.snapshot(error)
+            self.fail("assertion", failed.description, assertion=failed.facts, occurred_ns=failed.time_ns)
         else:
-            self.fail("assertion" if is_users_assertion(error) else "error", self.file.describe(error))
+            self.fail("error", self.file.describe(error))
 
-    def fail(self, f: str, description: str) -> None:
+    def fail(self, f: str, description: str, **fields: Json) -> None:
         """Record a failed "assertion" or an "error", and end the run. Later ones would only be its consequences."""
         if not self._has_failed and not self.is_muted:
             self._has_failed = True
-            self._record("fail", f, note=description)
+            self._record("fail", f, note=description, **fields)
             self._on_failure()
 
     # -- the history ---------------------------------------------------------------------------------------------------

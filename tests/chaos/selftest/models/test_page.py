@@ -1,4 +1,4 @@
-"""The story and the page of a lock holder that was paused beyond its lease."""
+"""The page of a lock holder that was paused beyond its lease."""
 
 import json
 import re
@@ -7,7 +7,7 @@ from tenfold.chaos.base.report.page import Heading
 from tenfold.chaos.selftest.models.builtin import Counter
 from tenfold.chaos.selftest.models.check import check_model
 from tenfold.chaos.selftest.models.operation import Operation
-from tenfold.chaos.selftest.models.page import Fault, Lease, Run, assertion_story, story, write_history_page
+from tenfold.chaos.selftest.models.page import Fault, Lease, Run, write_history_page
 
 S = 10**9
 
@@ -25,31 +25,6 @@ def paused_holder():
         Lease(2, "invoices", 14 * S, 15 * S, expired=False),
     ]
     return Run(operations, check_model(Counter(), operations).violations, faults, leases)
-
-
-def test_the_story_has_the_pause_the_end_of_the_lease_and_both_operations():
-    run = paused_holder()
-    assert story(run, run.violations[0]) == [
-        "At 11.000 s, client 1 acquires the lock invoices.",
-        "At 12.000 s, client 1 is paused for 3.5 s.",
-        "At 13.000 s, the lease of client 1 on invoices runs out.",
-        "At 14.000 s, client 2 acquires the lock invoices.",
-        "At 15.000 s, add(1) by client 2 returns 1.",
-        "At 15.500 s, client 1 resumes.",
-        "At 16.000 s, add(1) by client 1 returns 1.",
-    ]
-    assert assertion_story(run, 20 * S)[-8:-1] == story(run, run.violations[0])
-
-
-def test_the_story_of_an_assertion_has_the_last_faults_before_it():
-    faults = [Fault("kill n2", S, 3 * S), Fault("kill", 2 * S, 3 * S, 1, "before the request at a.py:7")]
-    assert assertion_story(Run([], faults=[*faults, Fault("pause", 5 * S, 6 * S, 2)]), 4 * S) == [
-        "At 1.000 s, a fault hits the cluster for 2.0 s: kill n2.",
-        "At 2.000 s, client 1 is killed before the request at a.py:7.",
-        "At 4.000 s, the assertion fails.",
-    ]
-    many = [Fault("kill n2", number * S, number * S) for number in range(7)]
-    assert assertion_story(Run([], faults=many), 9 * S)[0] == "This leaves out 2 earlier faults."
 
 
 def test_the_chart_shows_the_lease_ending_within_the_pause(tmp_path):

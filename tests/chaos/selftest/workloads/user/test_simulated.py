@@ -1,5 +1,6 @@
 """Workload files in the simulator, in this process."""
 
+import re
 import sys
 import time
 from pathlib import Path
@@ -7,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tenfold.chaos.selftest.history import parse_history
+from tenfold.chaos.selftest.report.summary import story_lines
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.run import Options, run_seed
 from tenfold.chaos.selftest.workloads.user.checker import check_and_draw
@@ -49,6 +51,8 @@ def test_a_classic_bug_needs_its_fault_and_its_fix_passes(simulate, source, faul
     results = (simulate(source, faults, seed=seed, duration_s=8) for seed in range(10))
     broken = next(result for result in results if result.verdict != "ok")
     assert broken.verdict == "violation" and reason in broken.reasons[0]
+    story = " ".join(story_lines(check_and_draw(history_of(broken), Path("history"))[0]))
+    assert re.search("is killed" if fault == "kill:client" else "is paused .* the lease .* runs out.* resumes", story)
     assert simulate(source, duration_s=2).verdict == "ok"
     fixed = simulate(source, [*faults, "partition:client"], fixed=True, duration_s=10)
     assert (fixed.verdict, fixed.reasons) == ("ok", [])

@@ -1,0 +1,245 @@
+"""Chooses the few actions and faults that a story shows. Each round adds to the earlier ones, while there is room:
+
+1. the *subjects*: the operations of a proof, the end of the failing step, and what the assertion names
+2. the last write before each of their reads
+3. the *suspects*: steps on the same objects that a fault hit, or else that lost a race between a read and a write
+4. what other clients wrote to the objects of all these steps while they ran, or did next after a fault
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Sequence
+
+from tenfold.chaos.nemesis.faults.clients import ClientFault
+from tenfold.chaos.selftest.history import Access
+from tenfold.chaos.selftest.models.page import Fault
+from tenfold.chaos.selftest.workloads.user.story.clues import Clue
+from tenfold.chaos.selftest.workloads.user.story.trace import NEVER, Action, Moment, Trace, to_object
+
+ACTIONS_MAX = 36
+SUBJECTS_MAX = 22
+"""The subjects and their contexts leave the rest of the room to the later rounds."""
+MATCHES_MAX = 12
+"""A clue that is in more writes and operations identifies none of them."""
+CHECK_REQUESTS_MAX = 4
+SUSPECTS_MAX = 2
+RECENT_READS = 8
+NODE_FAULTS_MAX = 3
+SLOW_NS = 300_000_000
+
+
+class Selection:
+    """`operations` are those that the violation names. `client` is the one whose assertion failed, if one did."""
+
+    def __init__(self, trace: Trace, operations: Sequence[Action], client: int | None, clues: Sequence[Clue]) -> None:
+        self._trace = trace
+        self._clues = clues
+        self._room = SUBJECTS_MAX
+        self.actions: dict[Action, None] = dict.fromkeys(operations)
+        self._add_contexts(reversed(operations))
+        if client:
+            self._add_end_of_step(client)
+        is_named = bool(operations) or self._add_named()
+        self._room = ACTIONS_MAX
+        self._add_sources(with_contexts=not self._faults_of_clients())
+        if client == 0:
+            self._add_requests_of_check(is_named)
+        self._add_suspects(is_named)
+        self._add_concurrent_writes()
+        if not self._of_clients():
+            self._add_last_steps()
+        self._add_sources(with_contexts=False)
+
+    def faults(self) -> list[Fault]:
+        """Return the faults that hit the chosen steps, and those of nodes that may have."""
+        of_clients, actions = self._faults_of_clients(), self._of_clients()
+        clients = {action.client for action in actions}
+        clocks = [fault for fault in self._trace.faults if fault.label == ClientFault.CLOCK and fault.client in clients]
+        of_nodes = [fault for fault in self._trace.faults if fault.client is None]
+        if of_clients:
+            hit = {self._trace.hits.get(fault) for fault in of_clients}
+            troubled = [action for action in actions if action not in hit and _was_in_trouble(action)]
+            of_nodes = [fault for fault in of_nodes if any(_is_during(fault, [action]) for action in troubled)]
+        elif actions and len(of_nodes) > NODE_FAULTS_MAX:
+            of_nodes = [fault for fault in of_nodes if _is_during(fault, actions)]
+        return [*of_clients, *clocks, *of_nodes[-NODE_FAULTS_MAX:]]
+
+    def _add(self, actions: Iterable[Action]) -> None:
+        for action in actions:
+            if len(self.actions) < self._room:
+                self.actions[action] = None
+
+    def _add_contexts(self, anchors: Iterable[Action]) -> None:
+        for anchor in anchors:
+            context = self._trace.context(anchor) if anchor.client else [anchor]
+            self._add(sorted(context, key=lambda action: abs(context.index(action) - context.index(anchor))))
+
+    def _of_clients(self) -> list[Action]:
+        return [action for action in self.actions if action.client]
+
+    def _objects(self) -> set[Access]:
+        return {to_object(access) for action in self.actions for access in action.accesses}
+
+    def _steps(self) -> list[list[Action]]:
+        steps: dict[tuple[int, int], list[Action]] = defaultdict(list)
+        for action in self._of_clients():
+            steps[action.client, action.step].append(action)
+        return list(steps.values())
+
+    def _faults_of_clients(self) -> list[Fault]:
+        def is_of_chosen(fault: Fault) -> bool:
+            own = (action for action in self.actions if action.client == fault.client)
+            if fault.label == ClientFault.PARTITION and any(_is_during(fault, [action]) for action in own):
+                return True
+            return self._trace.hits.get(fault) in self.actions
+
+        return list(filter(is_of_chosen, self._trace.faults))
+
+    # -- subjects ------------------------------------------------------------------------------------------------------
+
+    def _add_end_of_step(self, client: int) -> None:
+        """Add the failing step, and its last request's previous result, which the client may have remembered."""
+        own = [action for action in self._trace.actions if action.client == client]
+        ended = [action for action in own if action.end <= self._trace.failure] or own
+        if ended:
+            last = max(ended, key=lambda action: action.last_seen)
+            self._add_contexts([last])
+            if not last.writes and not last.operation:
+                self._add([action for action in ended if action.site == last.site][-2:])
+
+    def _add_named(self) -> bool:
+        """Add the actions of the first clue that identifies a few, and return whether there is one."""
+        effective = [a for a in self._trace.actions if a.client and (a.writes or a.operation) and a.outcome != "failed"]
+        for clue in sorted(self._clues, key=lambda clue: clue.may_be_count):
+            matches = list(filter(clue.is_in, effective))
+            is_repeated = len({action.site for action in matches}) < len(matches)
+            is_identifier = not clue.may_be_count or is_repeated or any(map(clue.is_in_name, matches))
+            if is_identifier and 0 < len(matches) <= MATCHES_MAX:
+                self._add(matches)
+                self._add_contexts(sorted(matches, key=lambda action: action not in self._trace.hits.values()))
+                return not clue.may_be_count
+        return False
+
+    def _add_requests_of_check(self, is_named: bool) -> None:
+        """Add the last requests of `check`, or of `setup` if that failed. In a loop, prefer those on chosen objects."""
+        step, objects = self._trace.step_number(0, self._trace.failure[1]), self._objects()
+        own = [action for action in self._trace.actions if (action.client, action.step) == (0, step)]
+        related = [action for action in own if action.touches(objects)]
+        last = [*{action.site: action for action in own}.values()] if len(own) > CHECK_REQUESTS_MAX else own
+        requests = (related if is_named and related else last)[-CHECK_REQUESTS_MAX:]
+        self._add(requests)
+        reads = [(action, access) for action in requests for access in action.accesses if not access.is_prefix]
+        if len(reads) > 1 and not is_named:  # It compares objects, which different steps may have written last.
+            for action, access in reads[-SUSPECTS_MAX:]:
+                self._add_contexts(self._trace.writes(access, end=action.start)[-1:])
+
+    def _add_sources(self, *, with_contexts: bool) -> None:
+        for action in self._of_clients():
+            for access in action.accesses:
+                is_read = not access.writes or access.delivery or access.found is not None
+                if action.end != NEVER and (is_read or action.outcome == "failed" or with_contexts):
+                    last_write = self._trace.writes(access, end=action.moment)[-1:]
+                    (self._add_contexts if with_contexts and is_read else self._add)(last_write)
+
+    def _add_last_steps(self) -> None:
+        actions, objects = [action for action in self._trace.actions if action.client], self._objects()
+        related = [action for action in actions if action.writes and action.touches(objects)]
+        last_of_steps = {(action.client, action.step): action for action in related or actions}
+        self._add_contexts([*last_of_steps.values()][-SUSPECTS_MAX:])
+
+    # -- suspects ------------------------------------------------------------------------------------------------------
+
+    def _add_suspects(self, is_named: bool) -> None:
+        trace, objects = self._trace, self._objects()
+        hits = list(dict.fromkeys(trace.hits.values()))
+        related = [hit for hit in hits if any(action.touches(objects) for action in trace.context(hit))]
+        if not related and not self._of_clients():
+            related = hits
+        if len(hits) > SUSPECTS_MAX:  # Shrinking leaves only faults that the failure needs, but a real run has many.
+            if is_named and any(self._harm(hit) for hit in hits if hit in self.actions):
+                return
+            related = list(filter(self._harm, related))
+        related.sort(key=lambda hit: (self._has_clue(hit), self._harm(hit), hit.start), reverse=True)
+        self._add_contexts(related[:SUSPECTS_MAX])
+        if not any(map(self._harm, related)):
+            races = [write for write in self._find_lost_races() if not objects or write.touches(objects)]
+            if not any(write in self.actions for write in races):
+                self._add_contexts(races[-1:])
+
+    def _has_clue(self, hit: Action) -> bool:
+        context = self._trace.context(hit)
+        return any(clue.is_in(action) for clue in self._clues if not clue.may_be_count for action in context)
+
+    def _harm(self, hit: Action) -> int:
+        """Rank what a fault did to its step, from 0 for nothing that the history shows."""
+        context = self._trace.context(hit)
+        requests = [action for action in context if not action.operation]
+        if not requests:  # The file uses another client.
+            return 1
+        has_written = any(action.writes and action.outcome == "ok" and action.start <= hit.start for action in requests)
+        is_killed = self._trace.is_killed_at(hit)
+        is_half_done = has_written and (is_killed or hit.outcome != "ok")
+        is_in_doubt = not is_killed and hit.outcome == "unknown" and bool(hit.writes)
+        later = [action for action in requests if action.start >= hit.start and action.outcome == "ok"]
+        earlier = [action for action in requests if later and action.start < later[-1].start]
+        is_overtaken = any(
+            write.client != hit.client
+            for action in earlier
+            for access in action.accesses
+            if not access.writes or access.ttl_s or access.delivery or access.space == "lock"
+            for write in self._trace.writes(access, max(action.moment, hit.start), later[-1].moment)
+        )
+        writes_on = any(access.space != "lock" for action in later for access in action.writes)
+        return 2 * is_half_done + (is_in_doubt or is_overtaken) * (3 if writes_on else 1)
+
+    def _find_lost_races(self) -> Iterator[Action]:
+        """Yield the writes to objects that another client has written since their own step read them."""
+        reads: dict[tuple[int, int], deque[tuple[Action, Access]]] = defaultdict(lambda: deque(maxlen=RECENT_READS))
+        for action in self._trace.actions:
+            if action.outcome != "ok" or not action.client:
+                continue
+            recent = reads[action.client, action.step]
+            for read, access in [pair for pair in recent if action.writes and action.touches([pair[1]])][-1:]:
+                if any(other.client != action.client for other in self._trace.writes(access, read.end, action.end)):
+                    yield action
+            recent.extend((action, access) for access in action.accesses if not access.writes)
+
+    def _add_concurrent_writes(self) -> None:
+        hits = {self._trace.hits.get(fault) for fault in self._faults_of_clients()}
+        for step in [step for step in self._steps() if not hits or not hits.isdisjoint(step)]:
+            is_killed = any(map(self._trace.is_killed_at, step))
+            end = min(max(action.last_seen for action in step), self._trace.failure)
+            for action in step:
+                for access in action.accesses:
+                    if hits and _is_claim(action, access):
+                        self._add_writes_of_others(action, access, self._trace.failure)
+                    elif not is_killed and action.name not in ("queue.send", "stream.produce"):
+                        self._add_writes_of_others(action, access, end)
+
+    def _add_writes_of_others(self, action: Action, access: Access, end: Moment) -> None:
+        """Add the first one since an action's call, and the one that the action itself replaces."""
+        writes = self._trace.writes(access, action.start, end)
+        others = [write for write in writes if (write.client, write.step) != (action.client, action.step)]
+        if access.space == "lock":  # Those before the grant only made it wait.
+            others = [write for write in others if write.moment > action.moment and action.takes_lock]
+        replaced = [write for write in others if access.writes and write.moment < action.moment][-1:]
+        self._add_contexts(others[:1])
+        self._add(replaced)
+
+
+def _is_claim(action: Action, access: Access) -> bool:
+    """Return whether a request has taken something that passes to another client if this one is gone for long."""
+    is_created_with_ttl = bool(access.ttl_s) and access.found is False
+    is_delivery = bool(access.delivery) or action.name.startswith("stream.consume")
+    return is_created_with_ttl or is_delivery or access.space == "lock"
+
+
+def _was_in_trouble(action: Action) -> bool:
+    is_slow = action.last_seen[0] - action.start[0] > SLOW_NS and not action.name.startswith("lock")
+    return not action.operation and (action.outcome == "unknown" or is_slow)
+
+
+def _is_during(fault: Fault, actions: Sequence[Action]) -> bool:
+    start, end = min(action.start for action in actions), max(action.last_seen for action in actions)
+    return fault.start_ns <= end[0] and start[0] <= fault.end_ns
