@@ -110,9 +110,11 @@ def _narrate(headline: str, trace: Trace, selection: Selection, named: Sequence[
             entries += _describe_request(trace, action, actions)
     entries = sorted(entry for entry in entries if entry.moment <= trace.failure)
     entries = [*sorted([*entries, *_describe_omissions(trace, actions, entries)]), ending]
-    shown, total = (sum(not action.operation for action in some) for some in (actions, trace.actions))
+    requests = [action for action in trace.actions if not action.operation]  # Other clients' are not recorded.
+    counted, noun = (requests, "request") if requests else (trace.actions, "operation")
+    shown = sum(action in actions for action in counted)
     of_faults = f" and {len(faults)} of {format_count(len(trace.faults), 'fault')}" if trace.faults else ""
-    extent = f"This shows {shown} of {format_count(total, 'request')}{of_faults} until then."
+    extent = f"This shows {shown} of {format_count(len(counted), noun)}{of_faults} until then."
     return Story(headline, entries, faults, extent if trace.faults else f"{extent} No fault was recorded.")
 
 

@@ -17,8 +17,8 @@ NEARBY_LINES = 30
 LINE_CHARACTERS_MAX = 300
 TONES = {"write": "0", "error": "warning", "operation": "1", "fault": "warning", "expiry": "2", "failure": "bad"}
 INTRODUCTION = (
-    "Time runs downwards, and is not to scale. A request appears when it returns, and takes effect between its call "
-    "and then. Writes are blue, and a client's column is hatched during its fault."
+    "Time runs downwards, and is not to scale. A request appears when it returns, so it may have taken effect earlier. "
+    "Writes are blue, and a client's column is hatched during its fault."
 )
 
 
