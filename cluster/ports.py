@@ -260,7 +260,7 @@ class Channel(Protocol):
     """
 
     async def call(self, service: str, method: str, request: Any, *, timeout_s: float) -> Any:
-        """Make a unary call. Raises ChannelBroken or TimeoutError."""
+        """Make a unary call. Raises ChannelBroken or TimeoutError. `CallRequest.transfer_ms` can extend the timeout."""
 
     def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
         """Make a server-streaming call without a deadline. Raises ChannelBroken."""

@@ -15,7 +15,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Iterable
 from functools import partial
 
 from tenfold.client.blob.chunk_download import ChunkDownload
-from tenfold.client.blob.chunk_stores import ChunkStores
+from tenfold.client.blob.chunk_stores import ChunkStores, UploadProgress
 from tenfold.client.blob.chunk_upload import ChunkUpload, TooFewNodes
 from tenfold.client.blob.coding import ErasureCode, apply_cipher
 from tenfold.client.core.context import ClientContext
@@ -199,8 +199,8 @@ class Bodies:
         targets = [(node, name) for name in names for node in self.stores.holders(name)]
         avoided = [] if code else [node for node, _ in targets if self.stores.is_avoided(node)]
 
-        async def write_file(node: str, name: str, blocks: AsyncIterator[bytes]) -> None:
-            await self.stores.for_node(node).write_file(name, blocks)
+        async def write_file(node: str, name: str, blocks: AsyncIterator[bytes], progress: UploadProgress) -> None:
+            await self.stores.for_node(node, progress).write_file(name, blocks)
 
         writers = [(node, partial(write_file, node, name)) for node, name in targets]
         return ChunkUpload(writers, self._context.tasks, code, previous, avoided)

@@ -3,22 +3,29 @@
 A chunk is a piece of an object's data. It is stored either as one file that is replicated on several nodes, or as
 several erasure-coded files, called fragments. Files are streamed in blocks. A node that has just failed to respond is
 *avoided* for a while, which means that it is tried last.
+
+A late block may be the fault of its node or of the client's own link. Its read therefore continues, and another node is
+asked for just that block: a *hedge*. If the late read still wins, the link is slow, and later blocks get more time.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Container, Iterator
+from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple
 
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, ChunkStores
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.chunks import BLOCK_BYTES
 
 BLOCK_TIMEOUTS_S = (1.0, 30.0)
 """How long to wait for a block before trying another node.
 
 All nodes are tried with the short timeout first. The long one then gives a chance to nodes that are only slow."""
+PATIENCE_FACTOR = 3
+"""After a late block has won, the next ones may take this many times as long as it did."""
 
 
 class Location(NamedTuple):
@@ -34,6 +41,14 @@ class Source(NamedTuple):
     name: str
     node: str
     timeout_s: float
+
+
+class _Read(NamedTuple):
+    """The read of one block. Its task returns an error instead of raising it."""
+
+    source: Source
+    task: asyncio.Task[bytes | Exception]
+    began_at: float
 
 
 class ChunkDownload:
@@ -61,7 +76,11 @@ class ChunkDownload:
         self._offset = start
         self._end = end
         self._excluded_nodes = excluded_nodes
-        self._streams: dict[Source, AsyncIterator[bytes]] = {}
+        self._streams: dict[Source, AsyncIterator[bytes] | None] = {}  # None until it is opened
+        self._reads: dict[Location, _Read] = {}  # of the current block, unfinished
+        self._winners: list[Source] = []  # those that have delivered the current block
+        self._read_ended = asyncio.Event()
+        self._patience_s = 0.0
         self._failure_by_node: dict[str, str] = {}
 
     async def blocks(self) -> AsyncIterator[list[bytes]]:
@@ -83,27 +102,80 @@ class ChunkDownload:
         Return the blocks of `required` different files. Raises Unavailable if the sources run out before that.
         """
         block_by_name: dict[str, bytes] = {}
-        for source in chain(list(self._streams), untried):
-            if source.name in block_by_name:
-                continue
-            try:
-                block_by_name[source.name] = await self._read_block(source)
-            except CHUNK_STORE_ERRORS as error:
-                self._record_failure(source, error)
-            if len(block_by_name) == self._required:
-                return list(block_by_name.values())
+        try:
+            for source in chain(list(self._streams), untried):
+                if source.name not in block_by_name:
+                    await self._wait_for_block(source, block_by_name)
+                if len(block_by_name) == self._required:
+                    return list(block_by_name.values())
+            for read in self._reads.values():
+                self._record_failure(read.source, TimeoutError())
+        finally:
+            for read in self._reads.values():
+                read.task.cancel()
+            self._reads.clear()
+            # Any other stream is now behind, or was interrupted.
+            self._streams = {source: self._streams.get(source) for source in self._winners}
+            self._winners.clear()
         if len(self._names) > 1:
             problem = f"too few erasure-coded fragments of {self._names[0]} are readable"
         else:
             problem = f"no intact replica of {self._names[0]} is readable"
         raise TenfoldError(Code.UNAVAILABLE, f"{problem}: {', '.join(self._failure_by_node.values())}")
 
-    async def _read_block(self, source: Source) -> bytes:
+    async def _wait_for_block(self, source: Source, block_by_name: dict[str, bytes]) -> None:
+        """Read from `source` until that ends, is late or is no longer needed. Collect the blocks of all reads."""
+        location = Location(source.name, source.node)
+        if location not in self._reads:
+            task = asyncio.create_task(self._read_block(source, is_hedge=bool(self._reads)))
+            task.add_done_callback(lambda _: self._read_ended.set())
+            self._reads[location] = _Read(source, task, asyncio.get_running_loop().time())
+        with suppress(TimeoutError):
+            async with asyncio.timeout(max(source.timeout_s, self._patience_s)):
+                while location in self._reads and self._needs(source, block_by_name):
+                    await self._read_ended.wait()
+                    self._read_ended.clear()
+                    self._collect_reads(block_by_name)
+
+    def _needs(self, source: Source, block_by_name: dict[str, bytes]) -> bool:
+        return source.name not in block_by_name and len(block_by_name) < self._required
+
+    def _collect_reads(self, block_by_name: dict[str, bytes]) -> None:
+        """Take the results of the reads that have ended, and avoid the nodes that a later read has overtaken."""
+        earlier: list[Source] = []
+        for location, read in list(self._reads.items()):
+            if not read.task.done():
+                earlier.append(read.source)
+                continue
+            del self._reads[location]
+            result = read.task.result()
+            if isinstance(result, Exception):
+                self._record_failure(read.source, result)
+            elif self._needs(read.source, block_by_name):
+                block_by_name[location.name] = result
+                self._winners.append(read.source)
+                read_s = asyncio.get_running_loop().time() - read.began_at
+                if read_s >= read.source.timeout_s:
+                    self._patience_s = PATIENCE_FACTOR * read_s
+                else:
+                    for source in earlier:
+                        self._stores.avoid(source.node)
+
+    async def _read_block(self, source: Source, *, is_hedge: bool) -> bytes | Exception:
         """Return the next block from `source`, opening a stream if necessary. Return b"" at its end."""
-        if source not in self._streams:
-            self._streams[source] = self._stores.for_node(source.node).read_range(source.name, self._offset, self._end)
-        async with asyncio.timeout(source.timeout_s):
-            return await anext(self._streams[source], b"")
+        try:
+            stream = self._streams.get(source)
+            if stream is None and self._streams and self._offset >= self._end:  # A hedge has read the last block.
+                return b""
+            if stream is None:
+                store = self._stores.for_node(source.node)
+                if is_hedge:
+                    block_end = min(self._end, (self._offset // BLOCK_BYTES + 1) * BLOCK_BYTES)
+                    return b"".join([block async for block in store.read_range(source.name, self._offset, block_end)])
+                stream = self._streams[source] = store.read_range(source.name, self._offset, self._end)
+            return await anext(stream, b"")
+        except CHUNK_STORE_ERRORS as error:
+            return error
 
     def _record_failure(self, source: Source, error: Exception) -> None:
         """Discard a failed stream, remember why it failed, and avoid its node if that did not respond."""

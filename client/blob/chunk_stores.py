@@ -8,14 +8,16 @@ The file's name and the shard map determine where it belongs, so no object's met
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterable, Sequence
+import asyncio
+import math
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
 from tenfold.client.core.context import ClientContext
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import PADDING, fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState
-from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.cluster.ports import Channel, ChannelBroken, Stream
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.proto.gen.blob_pb2 import Block, Chunks, Key, KeyRequest, ListChunks, ReadChunk
 
@@ -48,26 +50,75 @@ class ChunkStore(Protocol):
         """
 
 
-class RemoteChunkStore:
-    """A ChunkStore that calls the `Chunk` RPC service of a node."""
+class UploadProgress:
+    """What the receipts of one node say about the transfer of one file. Times are on the event loop's clock."""
 
-    def __init__(self, channel: Channel) -> None:
+    def __init__(self, on_receipt: Callable[[], None] = lambda: None) -> None:
+        self.heard_at = math.inf
+        """The last sign of life. It stays infinite for a store in this process, which gives none."""
+        self.advanced_at = -math.inf
+        """Since when the next block has been awaited."""
+        self.block_s: float | None = None
+        """How long the last block took to arrive, once that is known."""
+        self.sent = 0
+        self._received = 0
+        self._on_receipt = on_receipt
+
+    def note_sending(self) -> None:
+        self.heard_at = asyncio.get_running_loop().time()
+        if self.sent == self._received:
+            self.advanced_at = self.heard_at
+        self.sent += 1
+
+    def note_receipt(self, received: int) -> None:
+        self.heard_at = asyncio.get_running_loop().time()
+        if received > self._received:
+            self.block_s = (self.heard_at - self.advanced_at) / (received - self._received)
+            self.advanced_at = self.heard_at
+            self._received = received
+        self._on_receipt()
+
+
+class RemoteChunkStore:
+    """A ChunkStore that calls the `Chunk` RPC service of a node. `progress` follows the file that it writes."""
+
+    def __init__(self, channel: Channel, progress: UploadProgress | None = None) -> None:
+        self._progress = progress or UploadProgress()
         self._channel = channel
 
     async def write_file(self, name: str, blocks: AsyncIterator[bytes]) -> None:
         """Stream a file to the node, and return once the node confirms that it is durable."""
         stream = self._channel.stream("Chunk", "Write")
-        name_to_send = name  # only the first message carries it
+        confirmation: asyncio.Task[Exception | None] | None = None
         try:
             async for block in blocks:
                 # The node ignores the padding. It makes copying `data` much faster on some processors.
-                await stream.write(Block(chunk=name_to_send, data=block, padding=PADDING))
-                name_to_send = ""
+                message = Block(data=block, padding=PADDING)
+                if confirmation is None:
+                    message.chunk = name
+                    message.wants_receipts = True
+                self._progress.note_sending()
+                await stream.write(message)
+                confirmation = confirmation or asyncio.create_task(self._read_receipts(stream, name))
             await stream.write(Block(last=True))
-            if await stream.read() is None:
-                raise ChannelBroken(f"the node did not confirm the write of {name}")
+            if error := await (confirmation or self._read_receipts(stream, name)):
+                raise error
         finally:
+            if confirmation is not None:
+                confirmation.cancel()
             stream.cancel()  # After an error, this makes the node discard the incomplete file.
+
+    async def _read_receipts(self, stream: Stream, name: str) -> Exception | None:
+        """Read until the file is durable. Return an error instead of raising it, as the writer may meet it first."""
+        try:
+            while (reply := await stream.read()) is not None:
+                if not reply.HasField("blocks_received"):
+                    self._progress.note_receipt(self._progress.sent)
+                    return None
+                self._progress.note_receipt(reply.blocks_received)
+        except CHUNK_STORE_ERRORS as error:
+            return error
+        return ChannelBroken(f"the node did not confirm the write of {name}")
 
     async def read_range(self, name: str, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes of a file from `start` up to but excluding `end`, as the node streams them."""
@@ -119,9 +170,9 @@ class ChunkStores:
         """Return all nodes, the local one first."""
         return self._local_first(self._router.placement.addresses)
 
-    def for_node(self, node: str) -> ChunkStore:
+    def for_node(self, node: str, progress: UploadProgress | None = None) -> ChunkStore:
         """Return the chunk store of a node. Raises ChannelBroken if the node has left the cluster."""
-        return self.local.get(node) or RemoteChunkStore(self._router.bulk_channel(node))
+        return self.local.get(node) or RemoteChunkStore(self._router.bulk_channel(node), progress)
 
     def holders(self, name: str) -> list[str]:
         """Return the nodes that should have a file, the local one first. A fragment has exactly one.

@@ -4,7 +4,8 @@ A chunk is a piece of a *body*, the data of one upload. Its files are either ful
 Data arrives in blocks or, for a coded chunk, in *stripes*, each of which is encoded into one block per fragment.
 
 Invariants: at most QUEUED_BLOCKS_MAX blocks are buffered per file. A node that hangs is abandoned after a grace period,
-provided that the other nodes suffice.
+provided that the other nodes suffice. If all transfers are slow, the client's own link is, and a node only has to keep
+pace with the others.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterable
 from contextlib import suppress
 
-from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
+from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, UploadProgress
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.core.tasks import Tasks
 from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, Unauthenticated
@@ -23,10 +24,16 @@ GRACE_S = 5.0
 """How long an upload waits in total for nodes that are slower than the others."""
 GRACE_REFILL_S = 1.0
 """How much of the grace period each new chunk restores."""
+SILENCE_S = 2.0
+"""A node that sends no receipt for this long, while others do, is frozen or cut off, and gets no more grace."""
+SLOW_BLOCK_S = 0.5
+"""The link is slow if a block takes this long to the faster nodes. Receipts cannot measure much less."""
+PACE_FACTOR = 4
+"""On a slow link, a block may take this many times as long as to those nodes, because TCP shares a link unevenly."""
 PROGRESS_TIMEOUT_S = 60.0
 """How long an upload waits while too few nodes make progress."""
 
-WriteFile = Callable[[AsyncIterator[bytes]], Awaitable[None]]
+WriteFile = Callable[[AsyncIterator[bytes], UploadProgress], Awaitable[None]]
 """Stores blocks as one file on one node, and returns when it is durable."""
 
 
@@ -47,6 +54,7 @@ class FileUpload:
         """Why the transfer has failed, or "" if it has not."""
         self.refusal: TenfoldError | None = None
         """The node's error if the client lacks a right, which no retry would change."""
+        self.receipts = UploadProgress(progress.set)
         self._write_file = write_file
         self._progress = progress
         self._queue: asyncio.Queue[bytes | None] = asyncio.Queue()
@@ -55,7 +63,7 @@ class FileUpload:
     async def _run(self) -> None:
         """Write the file, and record the outcome in `is_durable` or `failure`."""
         try:
-            await self._write_file(self._queued_blocks())
+            await self._write_file(self._queued_blocks(), self.receipts)
             self.is_durable = True
         except CHUNK_STORE_ERRORS as error:
             self.failure = str(error) or type(error).__name__
@@ -86,6 +94,16 @@ class FileUpload:
         if not self.is_durable:
             self.failure = self.failure or "too slow"
             self._task.cancel()
+
+
+def _give_up_at(file: FileUpload, faster: list[FileUpload], grace_ends_at: float) -> float:
+    """Return the time at which to abandon a file that lags behind the `faster` ones."""
+    blocks_s = [other.receipts.block_s for other in faster if other.receipts.block_s is not None]
+    if not blocks_s:
+        return grace_ends_at
+    if min(blocks_s) >= SLOW_BLOCK_S:
+        return max(grace_ends_at, file.receipts.advanced_at + PACE_FACTOR * max(blocks_s))
+    return min(grace_ends_at, file.receipts.heard_at + SILENCE_S)
 
 
 class ChunkUpload:
@@ -160,7 +178,7 @@ class ChunkUpload:
         spent on them is deducted from the grace period.
         """
         clock = asyncio.get_running_loop().time
-        deadline = clock() + PROGRESS_TIMEOUT_S
+        began_at = clock()
         quorum_reached_at: float | None = None
         # A file that was done can still fail, so every pass checks the quorum again.
         while True:
@@ -168,15 +186,18 @@ class ChunkUpload:
             pending = [file for file in alive if not is_done(file)]
             has_quorum = len(alive) - len(pending) >= self._quorum
             if not has_quorum:
-                await self._wait_for_quorum_progress(deadline - clock())
+                advanced_at = max([began_at, *(file.receipts.advanced_at for file in pending)])
+                await self._wait_for_quorum_progress(advanced_at + PROGRESS_TIMEOUT_S - clock())
             elif pending and wait_for_all:
                 if quorum_reached_at is None:
                     quorum_reached_at = clock()
-                await self._wait_for_slow_files(pending, quorum_reached_at + self._grace_s - clock())
+                faster = [file for file in alive if is_done(file)]
+                give_up_at = max(_give_up_at(file, faster, quorum_reached_at + self._grace_s) for file in pending)
+                await self._wait_for_slow_files(pending, give_up_at - clock())
             else:
                 break
         if quorum_reached_at is not None:
-            self._grace_s -= clock() - quorum_reached_at
+            self._grace_s = max(0.0, self._grace_s - (clock() - quorum_reached_at))
 
     async def _wait_for_quorum_progress(self, remaining_s: float) -> None:
         """Wait for any progress while too few files are done. Raises TooFewNodes if no time remains."""

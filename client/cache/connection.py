@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import fcntl
+import sys
+import termios
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
@@ -18,7 +21,7 @@ DEFAULT_PORT = 6379
 READ_BYTES = 1 << 16
 """The most that one read from the socket returns."""
 REPLY_TIMEOUT_S = 10.0
-"""A connection fails if the replies to one pipeline take longer than this."""
+"""A connection fails if neither a pipeline nor its replies have moved for this long."""
 RETRY_PAUSE_S = 0.02
 """The pause before a request is sent again on another connection."""
 NOT_SERVED = ("CLUSTERDOWN", "TRYAGAIN")
@@ -49,22 +52,42 @@ class Connection:
         Raises OSError if the node does not answer, and InvalidArgument if any reply is an error. For a caller that
         `can_retry`, the errors of NOT_SERVED count as no answer.
         """
-        self.writer.write(b"".join(map(pack, commands)))
+        pipeline = b"".join(map(pack, commands))
+        self.writer.write(pipeline)
         replies: list[RedisReply] = []
-        async with asyncio.timeout(REPLY_TIMEOUT_S):
-            while len(replies) < len(commands):
-                if (reply := self.parser.gets()) is not False:  # False means that the reply is incomplete.
-                    replies.append(reply)
-                elif data := await self.reader.read(READ_BYTES):
-                    self.parser.feed(data)
-                else:
-                    raise ConnectionError("the node closed the connection")
+        while len(replies) < len(commands):
+            if (reply := self.parser.gets()) is not False:  # False means that the reply is incomplete.
+                replies.append(reply)
+            elif data := await self._read(len(pipeline)):
+                self.parser.feed(data)
+            else:
+                raise ConnectionError("the node closed the connection")
         for reply in replies:
             if isinstance(reply, ReplyError):
                 if can_retry and str(reply).startswith(NOT_SERVED):
                     raise ConnectionError(str(reply))
                 raise invalid("cache", str(reply))
         return replies
+
+    async def _read(self, pipeline_bytes: int) -> bytes:
+        """Return the next bytes of the replies. Raises TimeoutError, unless a large pipeline is still being sent."""
+        undelivered = self._undelivered_bytes() if pipeline_bytes > READ_BYTES else 0
+        while True:
+            try:
+                async with asyncio.timeout(REPLY_TIMEOUT_S):
+                    return await self.reader.read(READ_BYTES)
+            except TimeoutError:
+                if not undelivered or (remaining := self._undelivered_bytes()) >= undelivered:
+                    raise
+                undelivered = remaining
+
+    def _undelivered_bytes(self) -> int:
+        """Return how much of what was written the node's host has not acknowledged (SIOCOUTQ in tcp(7))."""
+        connection = self.writer.get_extra_info("socket")
+        if connection is None or self.writer.is_closing():
+            return 0
+        in_kernel = int.from_bytes(fcntl.ioctl(connection.fileno(), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+        return in_kernel + self.writer.transport.get_write_buffer_size()
 
     # Deprecated alias: the name that this method had in the first release.
     ask = execute

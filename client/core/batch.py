@@ -9,7 +9,8 @@ often it is resent. session.py has the sessions.
 
 A sub-request is retried until its deadline if its attempt has timed out, or if cluster/errors.py lists its error as
 retriable, as it does NOT_LEADER and UNAVAILABLE (retry.py). The queue's `Breaker` times the retry: usually at once if
-the reply has named the leader, and otherwise after a backoff.
+the reply has named the leader, and otherwise after a backoff. An attempt does not time out while a large request or
+reply still moves (cluster/wire/multiplexer.py), and renewals of leases do not wait for it (renewals.py).
 
 gRPC's cost is per call, not per operation. So a request waits only while a call to its node is in flight, never for a
 timer, and everything queued in one iteration of the event loop is sent together.
@@ -31,6 +32,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from tenfold.client.core.breaker import Breaker
+from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.router import Router
 from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue
@@ -126,6 +128,7 @@ class Batcher:
         self._sweep_at = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
         router.on_moved = self._on_shards_moved
+        self.renewals = Renewals(router, tasks, self._group_renewals, lambda: self.principal)
         self.closed = False
         self.calls = 0  # RPCs sent so far
         self.requests = 0  # sub-requests sent so far
@@ -162,6 +165,8 @@ class Batcher:
             queue.commands.append(request)
         else:
             queue.queries.append(request)
+        if self.renewals.open_blocks:
+            self.renewals.watch(queue, request)
 
         if request.deadline < self._sweep_at:
             self._schedule_sweep(request.deadline)
@@ -255,6 +260,15 @@ class Batcher:
             groups += self._group_requests(queue.shard, queue.queries, None, len(queue.queries), budget)
         queue.begin_call(groups)
         return groups
+
+    def _group_renewals(self, queue: ShardQueue, waiting: deque[Request]) -> list[RequestGroup]:
+        """Group commands, or queries, for a call of their own."""
+        budget = CallBudget(self._limits)
+        if waiting[0].kind.mode == node_pb2.QUERY:
+            return self._group_requests(queue.shard, waiting, None, len(waiting), budget)
+        session = queue.session
+        free_sequences = session.low_water + self._limits.session_window - session.issued if session else 0
+        return self._group_requests(queue.shard, waiting, session, free_sequences, budget)
 
     def _group_requests(
         self, shard: int, waiting: deque[Request], session: Session | None, groups_allowed: int, budget: CallBudget
@@ -429,6 +443,8 @@ class Batcher:
             if attempt == 1 and timeout_s > router.first_attempt_s:
                 timeout_s = router.first_attempt_s
             request.deadline_ms = max(1, int(timeout_s * 1000))
+            if deadline > started_at:
+                request.transfer_ms = int((deadline - started_at) * 1000)
             reply = await router.channel(node).call("Node", "Call", request, timeout_s=timeout_s + REPLY_GRACE_S)
             if len(reply.replies) != len(contents):
                 message = f"{node} sent {len(reply.replies)} replies to {len(contents)} requests"

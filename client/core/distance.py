@@ -15,6 +15,7 @@ from typing import Any
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Channel, Stream
+from tenfold.proto.gen.blob_pb2 import Stored
 
 ZONE_VARIABLE = "TENFOLD_ZONE"
 MESSAGES_IN_FLIGHT_MAX = 64
@@ -95,7 +96,7 @@ class _InboundMessages:
 
 
 class _DistantStream:
-    """The upload of a chunk, which is many writes and then one reply. The reply pays the whole round trip."""
+    """The upload of a chunk, which is many writes and few replies. The final reply pays the whole round trip."""
 
     def __init__(self, stream: Stream, round_trip_s: Callable[[], float]) -> None:
         self._stream = stream
@@ -109,7 +110,9 @@ class _DistantStream:
 
     async def read(self) -> Any | None:
         reply = await self._stream.read()
-        await _sleep(self._round_trip_s())
+        is_receipt = isinstance(reply, Stored) and reply.HasField("blocks_received")
+        if not is_receipt:
+            await _sleep(self._round_trip_s())
         return reply
 
     def cancel(self) -> None:

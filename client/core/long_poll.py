@@ -47,7 +47,8 @@ async def poll_leader(context: ClientContext, shard: int, service: str, body: by
     Returns None after a retriable error such as a leader change, and pauses first if the node is overloaded. The caller
     should then read the state again, because it may have changed. Other errors are raised.
     """
-    result = await query_once(context, shard, RequestKind(service, node_pb2.QUERY), body, wait_s)
+    transfer_s = wait_s + context.limits.deadline_ms_max / 1000  # Asking again would only start the same reply again.
+    result = await query_once(context, shard, RequestKind(service, node_pb2.QUERY), body, wait_s, transfer_s=transfer_s)
     if not isinstance(result, TenfoldError):
         return result.body
     if not result.retriable:
@@ -72,7 +73,7 @@ async def query_unbatched(
         attempt += 1
         remaining_s = max(TIMER_RESOLUTION_S, deadline - clock.monotonic())
         timeout_s = min(remaining_s, attempt_timeout_s(attempt, context.limits))
-        result = await query_once(context, shard, kind, body, timeout_s)
+        result = await query_once(context, shard, kind, body, timeout_s, transfer_s=remaining_s)
         if not isinstance(result, TenfoldError):
             return result
         pause_s = backoff_s(attempt, context.limits, context.random)
@@ -87,12 +88,19 @@ async def query_unbatched(
 
 
 async def query_once(
-    context: ClientContext, shard: int, kind: RequestKind, body: bytes, wait_s: float, node: str = ""
+    context: ClientContext,
+    shard: int,
+    kind: RequestKind,
+    body: bytes,
+    wait_s: float,
+    node: str = "",
+    transfer_s: float = 0.0,
 ) -> node_pb2.SubReply | TenfoldError:
     """Send a query once, to `node` or the presumed leader. Return an error instead of raising it.
 
     `body` is the encoded query, and `kind` gives its service and consistency level. The node has `wait_s` seconds to
-    answer. An error also updates the routing state, so a retry may go elsewhere.
+    answer, and a reply that keeps arriving has `transfer_s`. An error also updates the routing state, so a retry may go
+    elsewhere.
     """
     router = context.router
     node = node or router.leader(shard)
@@ -100,6 +108,7 @@ async def query_once(
         cluster_id=router.cluster_id,
         principal=context.batcher.principal,
         deadline_ms=int((wait_s + REPLY_GRACE_S) * 1000),
+        transfer_ms=int(transfer_s * 1000),
     )
     request.requests.add(
         shard=shard,

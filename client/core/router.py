@@ -79,6 +79,7 @@ class Router:
         self._channels: dict[str, Channel] = {}  # by node
         self._bulk_channels: dict[str, Channel] = {}  # by node
         self._seed_channels: dict[NodeAddress, Channel] = {}  # to whichever node of the cluster is at the address
+        self._renewal_channels: dict[str, Channel] = {}  # by node
         self._avoid_until: dict[str, float] = {}  # by node
         choose = partial(self._choose_cluster, dial, addresses)
         self._map = MapFollower(addresses, choose, self._channel_to, self._on_new_map, tasks, clock, random, limits)
@@ -105,7 +106,9 @@ class Router:
         """Close all connections."""
         self.relays.close()
         channels = [*self._channels.values(), *self._bulk_channels.values(), *self._seed_channels.values()]
+        channels += self._renewal_channels.values()
         self._channels = {}
+        self._renewal_channels = {}
         self._bulk_channels = {}
         self._seed_channels = {}
         for channel in channels:
@@ -181,6 +184,14 @@ class Router:
             self._bulk_channels[node] = self._dial(self._address(node))
         return self._bulk_channels[node]
 
+    def renewal_channel(self, node: str) -> Channel:
+        """Return a third connection to `node`, or to its relay, on which no large transfer delays a renewal."""
+        first_hop = self.relays.in_use.get(node, node)
+        if first_hop not in self._renewal_channels:
+            self._renewal_channels[first_hop] = self._dial(self._address(first_hop))
+        channel = self._renewal_channels[first_hop]
+        return channel if first_hop == node else RelayedChannel(node, self._direct_channel(node), channel)
+
     def _address(self, node: str) -> NodeAddress:
         """Return the host:port of a node. Raises ChannelBroken if the node has left the cluster."""
         address = self.placement.addresses.get(node)
@@ -218,7 +229,7 @@ class Router:
 
     def _disconnect(self, node: str) -> None:
         """Close the connections to a node in the background."""
-        for channels in (self._channels, self._bulk_channels):
+        for channels in (self._channels, self._bulk_channels, self._renewal_channels):
             if (channel := channels.pop(node, None)) is not None:
                 self._tasks(channel.close(), f"close {node}")
 

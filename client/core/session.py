@@ -106,7 +106,7 @@ class RequestGroup:
         """
         kind = self.kind
         session = self.session
-        if not self.attempts and self.requests:
+        if not self.body and self.requests:
             self.body = kind.body(self.requests)
         self.attempts += 1
         sub_request = call.requests.add(
@@ -124,6 +124,12 @@ class RequestGroup:
             sub_request.low_water = session.low_water
             if self.requests[0].fences:
                 sub_request.fences.extend(self.requests[0].fences)
+
+    def add_copy(self, call: node_pb2.CallRequest, shard_version: int) -> None:
+        """Append this sub-request to a call whose failure nobody handles, and which lengthens no later attempt."""
+        self.add_attempt(call, shard_version)
+        self.attempts -= 1
+        self.in_doubt = True
 
     def close(self) -> None:
         """Record that this group will not be sent again."""
@@ -211,6 +217,12 @@ class ShardQueue:
         if len(outcomes) < len(group.requests):  # The shard served only the first requests.
             self._requeue(group.requests[len(outcomes) :])
         return True
+
+    def handle_reply_to_copy(self, group: RequestGroup, reply: node_pb2.SubReply) -> None:
+        """Finish the requests that a copy has served (renewals.py). An original in flight still gets its own reply."""
+        for request, outcome in zip(group.requests, group.kind.outcomes(group.requests, reply), strict=False):
+            self._finish(request, outcome)
+        self._drop_finished()
 
     def handle_failure(
         self,

@@ -287,7 +287,8 @@ class Lease:
         If the leader is silent for half of the time, the other replicas are asked too, in case one has replaced it.
         """
         fields = {"lease": self.id, "ttl_ms": self.ttl_ms}
-        first = self.calls.send(shard, "renew", fields, deadline_s).future
+        with self.context.batcher.renewals.due_within(deadline_s):
+            first = self.calls.send(shard, "renew", fields, deadline_s).future
         requests = [first]
         outcome: asyncio.Future[Reply | TenfoldError] = self.context.future()
 

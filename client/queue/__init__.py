@@ -424,7 +424,8 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
     ) -> bool:
         """Keep a message hidden for `seconds` from now. Return False if its visibility timeout had already expired."""
         delay_ms = to_milliseconds(seconds, "seconds", low_ms=1)
-        return await self._requests.change_visibility(message, delay_ms, deadline_s, extend=True)
+        with self._transactions.renewals.due_within(delay_ms / 1000 / 2):
+            return await self._requests.change_visibility(message, delay_ms, deadline_s, extend=True)
 
     async def release(
         self, message: Message, *, delay: float | None = None, tried: bool = True, deadline_s: float | None = None

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import AbstractContextManager, asynccontextmanager, suppress
 from math import inf
 from typing import Any, NamedTuple
 
@@ -188,21 +188,26 @@ class Member:
         session_timeout_s = self._session_timeout_ms / 1000
         subscriptions: list[GroupTopic] = []
         while True:
-            with suppress(TenfoldError):  # keep the previous partition counts
-                subscriptions = await self._fetch_subscriptions()
-            sent_at = loop.time()
-            result = await retry_forever(
-                self._groups.do,
-                self._group,
-                kind=GroupOp.BEAT,
-                member=self._id,
-                silent_ms=self._session_timeout_ms,
-                topics=subscriptions,
-            )
+            with self._heartbeat_is_waiting():
+                with suppress(TenfoldError):  # keep the previous partition counts
+                    subscriptions = await self._fetch_subscriptions()
+                sent_at = loop.time()
+                result = await retry_forever(
+                    self._groups.do,
+                    self._group,
+                    kind=GroupOp.BEAT,
+                    member=self._id,
+                    silent_ms=self._session_timeout_ms,
+                    topics=subscriptions,
+                )
             await self._apply_assignment(result.parts)
             self._session_valid_until = sent_at + session_timeout_s
             self._session_renewed.set()
             await asyncio.sleep(min(HEARTBEAT_INTERVAL_S, session_timeout_s / HEARTBEATS_PER_SESSION_MIN))
+
+    def _heartbeat_is_waiting(self) -> AbstractContextManager[None]:
+        """Mark the requests of a block as renewals. Up to three follow each other between two heartbeats."""
+        return self._context.batcher.renewals.due_within(self._session_timeout_ms / 1000 / 3)
 
     async def _fetch_subscriptions(self) -> list[GroupTopic]:
         """Return the member's topics that exist, with their partition counts.
@@ -252,7 +257,8 @@ class Member:
             for partition, part in assigned.items()
             if partition not in self._shares and part.epoch > self._lost_epochs.get(partition, 0)
         ]
-        offsets = await self._committed_offsets() if added else {}
+        with self._heartbeat_is_waiting():
+            offsets = await self._committed_offsets() if added else {}
         now = asyncio.get_running_loop().time()
         self._joined_at = min(self._joined_at, now)
         self._awaits_transaction = False

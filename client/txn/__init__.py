@@ -25,6 +25,7 @@ from typing import NamedTuple
 
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.long_poll import poll_leader
+from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.request import Request, RequestKind, raise_if_error
 from tenfold.client.core.tasks import Tasks, await_shielded
 from tenfold.client.old_names import add_old_names
@@ -81,6 +82,11 @@ class Transactions(Coordinator):
     def tasks(self) -> Tasks:
         """The client's background tasks."""
         return self._context.tasks
+
+    @property
+    def renewals(self) -> Renewals:
+        """Marks the requests on which a lease depends."""
+        return self._context.batcher.renewals
 
     @property
     def shards(self) -> int:

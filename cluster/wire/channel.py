@@ -2,7 +2,7 @@
 
 Unary calls are multiplexed over one long-lived stream where the protocol has one (see `CARRIERS`). gRPC's cost is per
 call, and two stream messages cost a third of a call. Multiplexed calls are independent, except that they lose their
-connection together. The server side is `node/transport/calls.py`.
+connection together. See multiplexer.py.
 
 grpc.aio binds a channel to the running event loop and supports one loop per process. Create channels inside a running
 loop, never at import time or before a fork. Each channel has its own subchannel pool, so two channels to one address
@@ -29,9 +29,9 @@ from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.credentials import LOCAL_USER, Credentials
 from tenfold.cluster.wire.frames import ClientFrameStream
 from tenfold.cluster.wire.local import LARGE_MESSAGE_METHODS, SMALL_MESSAGE_METHODS, LocalStream, Pipe, connect_local
-from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, method
-from tenfold.cluster.wire.status import error_of, from_rpc_error
-from tenfold.proto.gen.node_pb2 import CallFrame
+from tenfold.cluster.wire.multiplexer import CallMultiplexer, current_task_is_cancelled
+from tenfold.cluster.wire.services import CARRIERS, METHODS, method
+from tenfold.cluster.wire.status import from_rpc_error
 
 if TYPE_CHECKING:
     import grpc.aio
@@ -43,16 +43,22 @@ CONNECT_MS = 1000
 """The timeout of one connection attempt. A busy machine can take several hundred milliseconds to accept."""
 CONNECT_TLS_MS = 3000
 """The same with TLS, which takes four round trips to a host that may be far away."""
+CONNECT_PEER_MS = 5000
+"""The same between nodes, which may be busy. With more, TCP's backoff would delay recovery from a partition."""
+CONNECT_UPLOAD_MS = 10_000
+"""The same for an upload, whose transfers to other nodes may already fill the link."""
 RESOLVE_AGAIN_MS = 500
 """How soon a host name is looked up again after a failure. A restarted container has a new IP address."""
-STREAM_REFUSALS = (Code.OVERLOADED, Code.MAP_BEHIND, Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
-"""The errors with which a node refuses a stream before it has read from it."""
 FRAME_BYTES = 64  # the most that a CallFrame without an error adds to its body
 CLIENT_KEEPALIVE_MS = 800
 """The keepalive interval of clients, which can detect a hung node only through their connection.
 
 Nodes also receive each other's heartbeats, so they ping less often.
 """
+UPLOAD_METHODS = frozenset((("Chunk", "Write"), ("Peer", "Snapshot")))
+"""These streams share a further connection. Their senders notice by themselves when the receiver makes no progress."""
+UPLOAD_KEEPALIVE_MS = 10_000
+"""A ping waits behind an upload's data. gRPC's proposal A8 advises at least this interval, and twice it as timeout."""
 
 
 def options(limits: Limits, connect_ms: int = CONNECT_MS) -> list[tuple[str, int]]:
@@ -114,16 +120,10 @@ def _translate_error(error: BaseException) -> BaseException:
     if isinstance(error, _grpc().AioRpcError):
         return from_rpc_error(error)
     if isinstance(error, asyncio.CancelledError):
-        if _current_task_is_cancelled():
+        if current_task_is_cancelled():
             return error
         return ChannelBroken("the call was cancelled, or its channel was closed")
     return ChannelBroken(str(error))
-
-
-def _current_task_is_cancelled() -> bool:
-    """Return whether the running task itself is being cancelled, and not only something that it awaits."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0
 
 
 class GrpcStream:
@@ -193,7 +193,7 @@ class GrpcStream:
         try:
             await waiting
         except asyncio.CancelledError:
-            if _current_task_is_cancelled():
+            if current_task_is_cancelled():
                 raise
             raise asyncio.InvalidStateError("the stream has already ended") from None
         if (local_stream := self._open_local()) is not None:
@@ -214,133 +214,6 @@ class GrpcStream:
         self._call.cancel()
 
 
-class CallMultiplexer:
-    """Carries the unary calls of one method over one stream, matching replies to calls by number.
-
-    A writer task and a reader task are added to `tasks`. Callers never wait in a write themselves, because cancelling a
-    write ends the stream for every call.
-    """
-
-    def __init__(self, stream: Stream, method: Method, tasks: set[asyncio.Task[None]]) -> None:
-        self.ended = False
-        self._stream = stream
-        self._method = method
-        self._tasks = tasks
-        self._reply_futures: dict[int, asyncio.Future[Any]] = {}
-        self._unsent: dict[int, CallFrame] = {}
-        self._has_unsent = asyncio.Event()
-        self._last_number = 0
-        self._highest_sent = 0  # the highest call number that may have been sent, or 0 before the first write
-        self._start_task(self._write_loop())
-
-    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
-        """Run `work` in a task that the channel awaits when it closes."""
-        task = asyncio.create_task(work, name="calls")
-        self._tasks.add(task)
-        task.add_done_callback(self._on_task_done)
-
-    def _on_task_done(self, task: asyncio.Task[None]) -> None:
-        """End the multiplexer if its reader or writer has stopped unexpectedly."""
-        self._tasks.discard(task)
-        if not self.ended:  # a program that cancels all its tasks also cancels these
-            self._end(ChannelBroken("the stream was cancelled"))
-
-    async def call(self, body: bytes, timeout_s: float) -> Any:
-        """Send a serialized request and return the parsed reply.
-
-        Raises TimeoutError, ChannelBroken or the handler's TenfoldError. This is the hot path of every request, so it
-        stays in one function.
-        """
-        self._last_number += 1
-        number = self._last_number
-        loop = asyncio.get_running_loop()
-        frame = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=body)
-        # The first frame always goes through the writer task, which then starts the reader.
-        if self._highest_sent and not self._unsent and self._stream.write_now(frame):
-            # Written directly, as the writer task would run after all tasks that the last reply woke.
-            self._highest_sent = number
-        else:
-            self._unsent[number] = frame
-            self._has_unsent.set()
-        reply_future = self._reply_futures[number] = loop.create_future()
-        timer = loop.call_later(timeout_s, reply_future.cancel)
-        try:
-            outcome = await reply_future
-        except asyncio.CancelledError:
-            if self._unsent.pop(number, None) is None and not self.ended:
-                # A frame without a timeout cancels the call on the node.
-                self._unsent[number] = CallFrame(number=number)
-                self._has_unsent.set()
-            if _current_task_is_cancelled():
-                raise
-            raise TimeoutError("no response within the deadline") from None
-        finally:
-            timer.cancel()
-            del self._reply_futures[number]
-        if not isinstance(outcome, CallFrame):  # the exception with which `_end` failed this call
-            raise outcome
-        if outcome.code:
-            raise error_of(outcome.code, outcome.message, outcome.details)
-        return self._method.reply.FromString(outcome.body)
-
-    async def _write_loop(self) -> None:
-        """Write queued frames in order. Start the reader after the first write."""
-        try:
-            while not self.ended:
-                if not self._unsent:
-                    self._has_unsent.clear()
-                    await self._has_unsent.wait()
-                    continue
-                number = next(iter(self._unsent))
-                frame = self._unsent.pop(number)
-                is_first_write = not self._highest_sent
-                self._highest_sent = max(self._highest_sent, number)
-                await self._stream.write(frame)
-                if is_first_write:
-                    self._start_task(self._read_loop())
-        except Exception as error:  # after any failure, no caller may be left waiting
-            self._end(error)
-
-    async def _read_loop(self) -> None:
-        """Hand each reply to the call that waits for it. Over a Unix socket, that does not wake this task."""
-        if isinstance(self._stream, ClientFrameStream):
-            self._stream.intercept = self._deliver
-        try:
-            while (frame := await self._stream.read()) is not None:
-                self._deliver(frame)
-            self._end(ChannelBroken("the stream has ended"))
-        except (Exception, asyncio.CancelledError) as error:
-            self._end(error)
-
-    def _deliver(self, frame: CallFrame) -> bool:
-        """Give a reply to its call, unless that has ended. Returns True, by which an interceptor consumes a message."""
-        reply_future = self._reply_futures.get(frame.number)
-        if reply_future is not None and not reply_future.done():
-            reply_future.set_result(frame)
-        return True
-
-    def _end(self, error: BaseException) -> None:
-        """Close the stream and fail all pending calls.
-
-        Their outcome is unknown, unless the call was never sent or the node refused the whole stream.
-        """
-        self.ended = True
-        self._stream.cancel()
-        self._unsent.clear()
-        self._has_unsent.set()
-        was_rejected = isinstance(error, WrongNode) or (
-            isinstance(error, TenfoldError) and error.code in STREAM_REFUSALS
-        )
-        for number, reply_future in self._reply_futures.items():
-            if reply_future.done():
-                continue
-            if was_rejected:
-                reply_future.set_result(error)
-            else:  # A ChannelBroken has `sent` False if the stream never connected.
-                may_have_been_sent = number <= self._highest_sent and getattr(error, "sent", True)
-                reply_future.set_result(ChannelBroken(str(error), sent=may_have_been_sent))
-
-
 class GrpcChannel:
     """A long-lived connection to one address that reconnects automatically. See `ports.Channel`.
 
@@ -348,13 +221,22 @@ class GrpcChannel:
     channel before its event loop ends.
     """
 
-    def __init__(self, address: str, limits: Limits = DEFAULT, credentials: Credentials = LOCAL_USER) -> None:
+    def __init__(
+        self,
+        address: str,
+        limits: Limits = DEFAULT,
+        credentials: Credentials = LOCAL_USER,
+        *,
+        connect_ms: int = CONNECT_MS,
+    ) -> None:
         asyncio.get_running_loop()  # raises RuntimeError outside a running loop
         engine.require_same_process()
         self.address = address
         self._channel: Any = None  # gRPC's channel, once a call has needed it
         self._presented_key_pair: KeyPair | None = None  # the certificate with which that channel was created
         self._limits = limits
+        self._connect_ms = connect_ms
+        self._uploads: GrpcChannel | None = None
         self._credentials = credentials
         self._login = credentials.metadata() or ()
         self._redial: asyncio.TimerHandle | None = None
@@ -373,14 +255,17 @@ class GrpcChannel:
         engine.ensure_started()
         tls = self._credentials.tls
         if tls is None:
-            return grpc.aio.insecure_channel(self.address, options=options(self._limits))
+            return grpc.aio.insecure_channel(self.address, options=options(self._limits, self._connect_ms))
         key_pair = self._presented_key_pair = tls.key_pair
         key = key_pair.key if key_pair else None  # A client presents no certificate.
         certificate = key_pair.certificate if key_pair else None
         return grpc.aio.secure_channel(
             f"dns:///{self.address}",  # Without the scheme, a host called `unix` or `dns` would be taken for one.
             grpc.ssl_channel_credentials(tls.ca_pem, key, certificate),
-            options=[*options(self._limits, CONNECT_TLS_MS), ("grpc.ssl_target_name_override", tls.server_name)],
+            options=[
+                *options(self._limits, max(self._connect_ms, CONNECT_TLS_MS)),
+                ("grpc.ssl_target_name_override", tls.server_name),
+            ],
         )
 
     def _drop_channel_if_certificate_renewed(self) -> None:
@@ -432,9 +317,9 @@ class GrpcChannel:
             carrier = CARRIERS[service, method]
             stream = self.stream(carrier.service, carrier.name)
             multiplexer = self._multiplexers[service, method] = CallMultiplexer(
-                stream, METHODS[service, method], self._tasks
+                stream, METHODS[service, method], self._tasks, self._body_bytes_max
             )
-        return multiplexer.call(body, timeout_s)
+        return multiplexer.call(body, timeout_s, request.transfer_ms / 1000)
 
     async def call_directly(self, service: str, method: str, request: Any, timeout_s: float) -> Any:
         """Make a unary call as a gRPC call of its own."""
@@ -483,6 +368,14 @@ class GrpcChannel:
 
     def stream(self, service: str, method: str) -> Stream:
         """Open a bidirectional stream, over a Unix socket if possible."""
+        if (service, method) not in UPLOAD_METHODS or self._closed:
+            return self._open_stream(service, method)
+        if self._uploads is None:
+            limits = replace(self._limits, keepalive_ms=UPLOAD_KEEPALIVE_MS)
+            self._uploads = GrpcChannel(self.address, limits, self._credentials, connect_ms=CONNECT_UPLOAD_MS)
+        return self._uploads._open_stream(service, method)
+
+    def _open_stream(self, service: str, method: str) -> Stream:
         open_local = partial(self._open_local_stream, service, method)
         return open_local() or GrpcStream(
             self._multicallable(service, method)(metadata=self._metadata), open_local, self._note_failure
@@ -494,6 +387,8 @@ class GrpcChannel:
             self._closed = True
             for stream in self._local_streams:
                 stream.end()
+            if self._uploads is not None:
+                await self._uploads.close()
             if self._channel is not None:
                 await self._channel.close()
             if self._tasks:  # the tasks of the multiplexers, whose streams have now ended

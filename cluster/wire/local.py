@@ -159,6 +159,8 @@ class LocalStream:
     def __init__(self, pipe: Pipe, method: Method) -> None:
         self._pipe = pipe
         self._method = method
+        self._read_lock = asyncio.Lock()  # A write that fails reads too.
+        self._error: TenfoldError | None = None
         self.cancel = pipe.close
         self.end = pipe.end
 
@@ -167,7 +169,8 @@ class LocalStream:
         try:
             await self._pipe.send(MESSAGE, message.SerializeToString())
         except ChannelBroken:
-            await self.read()  # raises the node's error, if it sent one
+            while await self.read() is not None:  # raises the node's error, if it sent one
+                pass
             raise
 
     def write_now(self, message: Any) -> bool:
@@ -176,9 +179,13 @@ class LocalStream:
 
     async def read(self) -> Any | None:
         """Return the next reply, or None at the end. Raises ChannelBroken or the node's TenfoldError."""
-        kind, body = await self._pipe.receive()
-        if kind == ERROR:
-            raise decode_error(body)
+        async with self._read_lock:
+            if self._error is not None:
+                raise self._error
+            kind, body = await self._pipe.receive()
+            if kind == ERROR:
+                self._error = decode_error(body)
+                raise self._error
         return self._method.reply.FromString(body) if kind == MESSAGE else None
 
 

@@ -1,8 +1,8 @@
-"""The server side of multiplexed calls (see `cluster/wire/channel.py` for the client side).
+"""The server side of multiplexed calls (see `cluster/wire/multiplexer.py` for the client side).
 
 A client can send many unary calls over one long-lived stream, which *carries* them. Each request and each reply is a
 `CallFrame`, and the frame's `number` matches a reply to its request. The calls that arrive on one stream are served
-concurrently, and each is answered as soon as it completes.
+concurrently, and each is answered as soon as it completes. `cluster/wire/pieces.py` describes large bodies.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.wire.channel import FRAME_BYTES
+from tenfold.cluster.wire.pieces import PIECE_BYTES, RECEIPT_INTERVAL_S, PartialBody, split_frame
 from tenfold.cluster.wire.services import Method
 from tenfold.cluster.wire.status import MESSAGE_CHARACTERS_MAX, encode_details
 from tenfold.node.faults.ticket import Origin
@@ -76,6 +77,11 @@ class CallMultiplexer:
         # The call whose reply is being written. It must not be cancelled, because that would end the stream. Clients
         # number their calls from 1, so 0 means that no reply is being written.
         self._number_being_written = 0
+        self._cancelled_in_write = 0  # the last call that was cancelled at such a time
+        self._large_reply_lock = asyncio.Lock()
+        self._partial_request = PartialBody(self._body_bytes_max)
+        self._pieces_received = 0
+        self._receipts: asyncio.Task[None] | None = None
 
     async def run(self, stopping: Callable[[], bool]) -> None:
         """Serve calls until the client ends the stream, then cancel those still running.
@@ -95,6 +101,8 @@ class CallMultiplexer:
                 # No task may outlive the stream, even if a second cancellation has interrupted that wait.
                 for task in (reader, *self._tasks.values()):
                     task.cancel()
+                if self._receipts is not None:
+                    self._receipts.cancel()
 
     async def _read_loop(self) -> None:
         """Start a task for each call, until the stream ends. Reading pauses while `calls_max` calls are unanswered.
@@ -105,8 +113,14 @@ class CallMultiplexer:
         while (frame := await self._stream.read()) is not None:
             number = frame.number
             running = self._tasks.get(number)
+            if frame.is_piece or number == self._partial_request.number:
+                self._receive_piece(frame)
+            if frame.is_piece:
+                continue
             if not frame.timeout_ms:
-                if running is not None and number != self._number_being_written:
+                if number == self._number_being_written:
+                    self._cancelled_in_write = number
+                elif running is not None:
                     running.cancel()
             elif running is not None:
                 raise TenfoldError(Code.INVALID_ARGUMENT, f"number: {number} is still being served")
@@ -115,13 +129,31 @@ class CallMultiplexer:
             while len(self._tasks) >= self._calls_max:
                 await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
 
+    def _receive_piece(self, frame: CallFrame) -> None:
+        """Keep a piece of a request, or complete the frame that ends or cancels it."""
+        self._pieces_received += 1
+        if frame.is_piece:
+            self._partial_request.add(frame)
+        else:
+            self._partial_request.complete(frame)
+        if self._receipts is None or self._receipts.done():
+            self._receipts = asyncio.create_task(self._send_receipts())
+
+    async def _send_receipts(self) -> None:
+        """Send receipts until no request is incomplete and every piece has been reported."""
+        reported = 0
+        while self._partial_request.number is not None or reported < self._pieces_received:
+            reported = self._pieces_received
+            await self._write(CallFrame(pieces_received=reported))
+            await asyncio.sleep(RECEIPT_INTERVAL_S)
+
     def start_at_once(self, frame: CallFrame) -> bool:
         """Start a call as its frame arrives, two iterations of the event loop before `_read_loop` could.
 
         Returns False, and leaves the frame to that loop, unless it is a call and no other is running. So a client that
         sends many calls at once cannot keep the event loop to itself.
         """
-        if self._tasks or not frame.timeout_ms:
+        if self._tasks or not frame.timeout_ms or frame.takes_pieces:
             return False
         self._add_task(frame.number, start_task(self._serve_call(frame), self._loop))
         return True
@@ -134,21 +166,35 @@ class CallMultiplexer:
         del self._tasks[number]
 
     async def _serve_call(self, frame: CallFrame) -> None:
-        """Run one call and write its reply. A call that misses its deadline gets no reply.
-
-        The deadline covers the wait for the write lock, but not the write, whose cancellation would end the stream.
-        """
+        """Run one call and write its reply. The deadline covers the handler, but not a slow link."""
         timeout_s = frame.timeout_ms / 1000
         context = MultiplexedContext(self._loop.time() + timeout_s, self._identity, self._origin)
         try:
             async with asyncio.timeout(timeout_s):
                 reply_frame = await self._run_handler(frame, context)
-                await self._write_lock.acquire()
         except TimeoutError:
-            return  # the caller has timed out too
+            if not frame.takes_pieces:
+                return  # the caller has timed out too
+            reply_frame = CallFrame(number=frame.number, has_timed_out=True)
+        reply_frame.takes_pieces = frame.takes_pieces
+        if frame.takes_pieces and len(reply_frame.body) > PIECE_BYTES:
+            await self._write_in_pieces(reply_frame)
+        else:
+            await self._write(reply_frame)
+
+    async def _write_in_pieces(self, frame: CallFrame) -> None:
+        async with self._large_reply_lock:
+            for piece in split_frame(frame):
+                await self._write(piece)
+                if self._cancelled_in_write == frame.number:
+                    return
+
+    async def _write(self, frame: CallFrame) -> None:
+        """Write a frame after those that already wait."""
+        await self._write_lock.acquire()
         self._number_being_written = frame.number
         try:
-            await self._stream.write(reply_frame)
+            await self._stream.write(frame)
         except (grpc.aio.BaseError, ChannelBroken):
             pass  # the caller is gone, and `run` will notice
         finally:

@@ -1311,6 +1311,7 @@ class Block(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
     PADDING_FIELD_NUMBER: _builtins.int
+    WANTS_RECEIPTS_FIELD_NUMBER: _builtins.int
     chunk: _builtins.str
     """in the first message only"""
     data: _builtins.bytes
@@ -1320,6 +1321,8 @@ class Block(_message.Message):
     """Ignored. Without it, `data` is copied between buffers at nearly the same offset within their memory pages, which
     takes ten times as long on AMD processors.
     """
+    wants_receipts: _builtins.bool
+    """in the first message only; releases up to 0.8.0 ignore it"""
     def __init__(
         self,
         *,
@@ -1327,10 +1330,11 @@ class Block(_message.Message):
         data: _builtins.bytes = ...,
         last: _builtins.bool = ...,
         padding: _builtins.bytes = ...,
+        wants_receipts: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "data", b"data", "last", b"last", "padding", b"padding"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["chunk", b"chunk", "data", b"data", "last", b"last", "padding", b"padding", "wants_receipts", b"wants_receipts"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1338,16 +1342,25 @@ Global___Block: _TypeAlias = Block  # noqa: Y015
 
 @_typing.final
 class Stored(_message.Message):
+    """The file is durable, unless this is a receipt. Those come four times a second until then."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
+    BLOCKS_RECEIVED_FIELD_NUMBER: _builtins.int
+    blocks_received: _builtins.int
+    """only in a receipt"""
     def __init__(
         self,
+        *,
+        blocks_received: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_blocks_received", b"_blocks_received", "blocks_received", b"blocks_received"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_blocks_received", b"_blocks_received", "blocks_received", b"blocks_received"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__blocks_received: _TypeAlias = _typing.Literal["blocks_received"]  # noqa: Y015
+    _WhichOneofArgType__blocks_received: _TypeAlias = _typing.Literal["_blocks_received", b"_blocks_received"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__blocks_received) -> _WhichOneofReturnType__blocks_received | None: ...
 
 Global___Stored: _TypeAlias = Stored  # noqa: Y015
 

@@ -120,6 +120,7 @@ class CallRequest(_message.Message):
     DEADLINE_MS_FIELD_NUMBER: _builtins.int
     REQUESTS_FIELD_NUMBER: _builtins.int
     RELAY_TO_FIELD_NUMBER: _builtins.int
+    TRANSFER_MS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     principal: _builtins.str
     deadline_ms: _builtins.int
@@ -128,6 +129,8 @@ class CallRequest(_message.Message):
     """The node that is to answer, if the client cannot reach it directly. With this field, a call without requests is a
     probe of that node. Releases up to 0.7.0 ignore the field.
     """
+    transfer_ms: _builtins.int
+    """How long the caller waits in all, beyond the call's timeout, while large messages keep moving on its connection."""
     @_builtins.property
     def requests(self) -> _containers.RepeatedCompositeFieldContainer[Global___SubRequest]: ...
     def __init__(
@@ -138,10 +141,11 @@ class CallRequest(_message.Message):
         deadline_ms: _builtins.int = ...,
         requests: _abc.Iterable[Global___SubRequest] | None = ...,
         relay_to: _builtins.str = ...,
+        transfer_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "deadline_ms", b"deadline_ms", "principal", b"principal", "relay_to", b"relay_to", "requests", b"requests"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "deadline_ms", b"deadline_ms", "principal", b"principal", "relay_to", b"relay_to", "requests", b"requests", "transfer_ms", b"transfer_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -961,6 +965,10 @@ class CallFrame(_message.Message):
     CODE_FIELD_NUMBER: _builtins.int
     MESSAGE_FIELD_NUMBER: _builtins.int
     DETAILS_FIELD_NUMBER: _builtins.int
+    TAKES_PIECES_FIELD_NUMBER: _builtins.int
+    IS_PIECE_FIELD_NUMBER: _builtins.int
+    PIECES_RECEIVED_FIELD_NUMBER: _builtins.int
+    HAS_TIMED_OUT_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """a unique id chosen by the caller and repeated in the reply"""
     timeout_ms: _builtins.int
@@ -972,6 +980,16 @@ class CallFrame(_message.Message):
     message: _builtins.str
     details: _builtins.bytes
     """JSON"""
+    takes_pieces: _builtins.bool
+    """Large bodies travel in pieces (cluster/wire/pieces.py). Releases up to 0.8.0 know none of the following fields.
+    the sender knows them; a node sets this only in reply to a frame that has it
+    """
+    is_piece: _builtins.bool
+    """`body` continues in the next frame with this number"""
+    pieces_received: _builtins.int
+    """in a receipt, which has no number: on this stream so far"""
+    has_timed_out: _builtins.bool
+    """in place of a reply"""
     def __init__(
         self,
         *,
@@ -981,10 +999,14 @@ class CallFrame(_message.Message):
         code: _builtins.int = ...,
         message: _builtins.str = ...,
         details: _builtins.bytes = ...,
+        takes_pieces: _builtins.bool = ...,
+        is_piece: _builtins.bool = ...,
+        pieces_received: _builtins.int = ...,
+        has_timed_out: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "details", b"details", "message", b"message", "number", b"number", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "details", b"details", "has_timed_out", b"has_timed_out", "is_piece", b"is_piece", "message", b"message", "number", b"number", "pieces_received", b"pieces_received", "takes_pieces", b"takes_pieces", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -336,6 +336,7 @@ class Frame(_message.Message):
     SYNCED_ROUND_FIELD_NUMBER: _builtins.int
     HEARTBEAT_PAUSE_MS_FIELD_NUMBER: _builtins.int
     WALL_MS_FIELD_NUMBER: _builtins.int
+    PADDING_FIELD_NUMBER: _builtins.int
     sent_us: _builtins.int
     """With a heartbeat, to measure round trips (node/metrics/round_trips.py). 0 means none.
     the sender's monotonic clock
@@ -350,6 +351,8 @@ class Frame(_message.Message):
     """With a heartbeat to a distant peer: the next one may take this long (node/transport/distant_peers.py)."""
     wall_ms: _builtins.int
     """with a heartbeat: the sender's Unix time (node/transport/cluster_clock.py)"""
+    padding: _builtins.bytes
+    """ignored; it tests that the path carries full packets (node/transport/link.py)"""
     @_builtins.property
     def hello(self) -> Global___Hello: ...
     @_builtins.property
@@ -368,10 +371,11 @@ class Frame(_message.Message):
         synced_round: _builtins.int = ...,
         heartbeat_pause_ms: _builtins.int = ...,
         wall_ms: _builtins.int = ...,
+        padding: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["heartbeat", b"heartbeat", "hello", b"hello"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "heartbeat_pause_ms", b"heartbeat_pause_ms", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "sent_us", b"sent_us", "synced_round", b"synced_round", "wall_ms", b"wall_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["echo_us", b"echo_us", "heartbeat", b"heartbeat", "heartbeat_pause_ms", b"heartbeat_pause_ms", "hello", b"hello", "large_frame_follows", b"large_frame_follows", "messages", b"messages", "padding", b"padding", "sent_us", b"sent_us", "synced_round", b"synced_round", "wall_ms", b"wall_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
