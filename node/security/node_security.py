@@ -28,7 +28,7 @@ from tenfold.cluster.protocols import USER, ProtocolSettings
 from tenfold.cluster.security.host_directory import Secrets, TrustFiles
 from tenfold.cluster.security.identity import OWNER, SECRET, Identity, Kind
 from tenfold.cluster.security.token import Token, prove_certificate
-from tenfold.cluster.wire.channel import GrpcChannel, client_limits
+from tenfold.cluster.wire.channel import CONNECT_PEER_MS, GrpcChannel, client_limits
 from tenfold.cluster.wire.credentials import BEARER, Credentials
 from tenfold.cluster.wire.services import Method
 from tenfold.node.security.policy import Level, level_of
@@ -106,7 +106,7 @@ class NodeSecurity:
 
     def peer_dial(self, address: str) -> Channel:
         """Open a channel to another node, for Raft and placement."""
-        return GrpcChannel(address, DEFAULT, self._peer_credentials)
+        return GrpcChannel(address, DEFAULT, self._peer_credentials, connect_ms=CONNECT_PEER_MS)
 
     def client_dial(self, address: str) -> Channel:
         """Open a channel to a node for the Python client through which this node's own endpoints reach the data."""

@@ -22,6 +22,7 @@ HANDSHAKES_MAX = 1
 """How many handshakes a node of a large cluster starts at a time."""
 HANDSHAKE_TIMEOUT_FACTOR = 10
 """How many times longer a handshake may take there. An unreachable peer fails sooner, when its connection does."""
+TIMEOUT_DOUBLINGS_MAX = 4
 
 
 class Rank(NamedTuple):
@@ -47,6 +48,10 @@ class ConnectPacer:
     @property
     def handshake_timeout_s(self) -> float:
         return self._handshake_timeout_s * (HANDSHAKE_TIMEOUT_FACTOR if is_large(self._peer_count()) else 1)
+
+    def timeout_after_s(self, timeouts: int) -> float:
+        """Return the time limit of a handshake after so many have timed out. A fixed one would shut out a slow peer."""
+        return max(self.handshake_timeout_s, self._handshake_timeout_s * (1 << min(timeouts, TIMEOUT_DOUBLINGS_MAX)))
 
     def draw_phase(self) -> float:
         """Return a number in [0, 1), by which a link's periodic work is spread over its period."""

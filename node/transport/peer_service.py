@@ -14,6 +14,7 @@ from typing import TypeVar
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.transport.context import Context
+from tenfold.node.transport.link import PADDING
 from tenfold.node.transport.peers import Peers
 from tenfold.node.transport.sighting import Sighting
 from tenfold.proto.gen import peer_pb2
@@ -61,7 +62,7 @@ class PeerService:
                 node = frame.hello.node
                 _replace_stream(self._streams, node, context)
                 context.set_interceptor(partial(self._intercept_frame, node, sighting))
-                yield peer_pb2.Frame(hello=self._peers.identity.hello())
+                yield peer_pb2.Frame(hello=self._peers.identity.hello(), padding=PADDING)
         finally:
             # The end of a stream that has been replaced does not mean that the peer is down.
             if node and self._streams.get(node) is context:

@@ -15,8 +15,9 @@ import asyncio
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeVar
+from weakref import WeakKeyDictionary
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -81,6 +82,9 @@ class SnapshotCounters:
 
     bytes: int = 0
     resumed: int = 0
+    steps: int = 0
+    """Signs of progress: chunks sent for the first time, and acknowledgements, which continue during installation."""
+    furthest_chunks: WeakKeyDictionary[ChunkSource, int] = field(default_factory=WeakKeyDictionary)
 
 
 class _SentChunk(NamedTuple):
@@ -131,6 +135,9 @@ class SendAttempt:
                 if reply.done:
                     return reply
             await self._send_chunk(chunk)
+            if chunk.number > self._counters.furthest_chunks.get(source, 0):
+                self._counters.furthest_chunks[source] = chunk.number
+                self._counters.steps += 1
             if chunk.last:
                 return await self._read_final_reply(source)
 
@@ -162,6 +169,7 @@ class SendAttempt:
     async def _read_acknowledgement(self, source: ChunkSource) -> peer_pb2.SnapshotReply:
         """Read one reply, advance the window, and let `source` release the chunks that the receiver has."""
         reply = await self._read()
+        self._counters.steps += not reply.done
         while self._unacknowledged and self._unacknowledged[0].number < reply.next:
             self._unacknowledged_bytes -= self._unacknowledged.popleft().size
         source.settle(min(reply.next, source.number))
