@@ -78,10 +78,12 @@ class Assignment:
     """The placement as it will be after the moves in progress and those planned so far.
 
     `holders` maps shard to node to replica id, in preference order. `eligible` lists the members that may hold
-    replicas, in the order in which they joined.
+    replicas, in the order in which they joined. `avoided` lists those to which moves have failed, the latest last.
     """
 
-    def __init__(self, shard_map: ShardMap, eligible: Sequence[str], preference: RingPreference) -> None:
+    def __init__(
+        self, shard_map: ShardMap, eligible: Sequence[str], preference: RingPreference, avoided: Sequence[str] = ()
+    ) -> None:
         self.eligible = list(eligible)
         self.holders: dict[int, dict[str, int]] = {}
         for row in shard_map.shards:
@@ -92,6 +94,8 @@ class Assignment:
         zones = zones_of(shard_map)
         self._zone = {member.node: failure_domain(member.node, zones) for member in shard_map.members}
         self._up = {member.node for member in shard_map.members if state_of(member) is MemberState.UP}
+        self._down = {member.node for member in shard_map.members if state_of(member) is MemberState.DOWN}
+        self._avoidance = {node: rank for rank, node in enumerate(avoided, start=1)}
         self._max_load = load_bound(max(1, len(self.eligible)), len(self.data_shards), shard_map.replication_factor)
         self._join_order = {node: position for position, node in enumerate(self.eligible)}
 
@@ -144,7 +148,7 @@ class Assignment:
         return min(
             candidates,
             key=lambda node: (  # The criteria in order of importance. Lower is better, and False is below True.
-                zone_counts[self._zone[node]],
+                self.rank_target(node, source, zone_counts[self._zone[node]]),
                 node not in self._up,
                 self.load[node] >= self._max_load,
                 self.load[node],
@@ -153,6 +157,15 @@ class Assignment:
             ),
             default="",
         )
+
+    def rank_target(self, node: str, source: str, zone_crowding: int) -> tuple[int, int]:
+        """Return a sort key for a node that could take over from `source`. Lower is better.
+
+        A copy in a crowded zone is better than a missing one, but must not replace a working copy in a better zone.
+        """
+        avoidance = self._avoidance.get(node, 0)
+        is_copy_missing = not source or source in self._down
+        return (avoidance, zone_crowding) if is_copy_missing else (zone_crowding, avoidance)
 
     def zone_gain(self, shard: int, source: str, to: str) -> int:
         """Return how many more of the shard's other replicas are in the zone of `source` than in the zone of `to`.

@@ -4,7 +4,7 @@ A replica moves only for a `MoveReason`, so a repair or a drain moves nothing el
 replicas that bring all loads within one of each other, and the hash ring decides which ones. Spreading over zones takes
 priority over balance.
 
-The same map gives the same plan on every node, and the plan may be recomputed at any time. Halfway through a rebalance,
+The same input always gives the same plan, and the plan may be recomputed at any time. Halfway through a rebalance,
 a new plan has as many moves as were left (rarely one more or fewer, if zones, repairs or drains interfere). They need
 not be the same moves, because with several nodes to fill, the first moves decide which replicas remain to choose from.
 To find out what has moved, read the map and not a plan.
@@ -16,7 +16,7 @@ is a reason why a needed move is impossible.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
@@ -116,22 +116,29 @@ class Planner:
         self._preference: RingPreference | None = None
 
     def plan(
-        self, shard_map: ShardMap, quarantined: Collection[ReplicaKey] = (), *, rebalance: bool | None = None
+        self,
+        shard_map: ShardMap,
+        quarantined: Collection[ReplicaKey] = (),
+        *,
+        rebalance: bool | None = None,
+        avoided: Sequence[str] = (),
     ) -> Plan:
         """Return the remaining work, assuming that the moves in progress succeed.
 
-        `rebalance` overrides the map's `rebalancing` flag.
+        `rebalance` overrides the map's `rebalancing` flag. Repairs and drains choose the `avoided` nodes last.
         """
         should_rebalance = shard_map.rebalancing if rebalance is None else rebalance
-        return self._builder(shard_map, quarantined).run(rebalance=should_rebalance)
+        return self._builder(shard_map, quarantined, avoided).run(rebalance=should_rebalance)
 
-    def _builder(self, shard_map: ShardMap, quarantined: Collection[ReplicaKey]) -> _PlanBuilder:
+    def _builder(
+        self, shard_map: ShardMap, quarantined: Collection[ReplicaKey], avoided: Sequence[str] = ()
+    ) -> _PlanBuilder:
         """Return a builder for one plan, reusing the cached ring if possible."""
         eligible = [member.node for member in shard_map.members if state_of(member) in ELIGIBLE_STATES]
         key = (eligible, data_shards(shard_map), shard_map.replication_factor)
         if self._preference is None or self._preference.cache_key != key:
             self._preference = RingPreference(*key, virtual_nodes=self._virtual_nodes)
-        return _PlanBuilder(shard_map, quarantined, Assignment(shard_map, eligible, self._preference))
+        return _PlanBuilder(shard_map, quarantined, Assignment(shard_map, eligible, self._preference, avoided))
 
 
 def moves_in_progress(shard_map: ShardMap) -> list[Move]:
@@ -238,16 +245,16 @@ class _PlanBuilder:
         """
         assignment = self.assignment
 
-        def rank(node: str) -> tuple[int, bool]:
+        def rank(node: str) -> tuple[int, ...]:
             gain = (
                 assignment.zone_gain(META_SHARD, source, node)
                 if source
                 else -assignment.replicas_in_zone(META_SHARD, node)
             )
-            return gain, self._states[node] is MemberState.UP
+            return (*assignment.rank_target(node, source, -gain), self._states[node] is not MemberState.UP)
 
         candidates = [node for node in assignment.eligible if node not in assignment.holders[META_SHARD]]
-        return max(candidates, key=rank, default="")
+        return min(candidates, key=rank, default="")
 
     def _nodes_in_state(self, holders: Collection[str], state: MemberState) -> list[str]:
         return [node for node in holders if self._states[node] is state]

@@ -26,8 +26,10 @@ from tenfold.cluster.ring.shard_map import is_changing
 from tenfold.cluster.telemetry.events import MOVE_STARTED, Category
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
+from tenfold.node.placement.membership import is_unreachable
 from tenfold.node.placement.meta_leader import MetaLeader
 from tenfold.node.placement.planner import ClusterStatus, Decision, decide
+from tenfold.node.placement.stalled_moves import StalledMoves
 from tenfold.node.transport.peers import Peers
 from tenfold.proto.gen import meta_pb2, node_pb2, peer_pb2
 
@@ -43,7 +45,7 @@ log = structlog.get_logger("driver")
 class _CachedPlan(NamedTuple):
     """The latest plan, and the inputs that it was computed from."""
 
-    inputs: object  # The map's epoch, whether to rebalance, and the quarantined replicas.
+    inputs: object  # The map's epoch, whether to rebalance, the quarantined replicas and the avoided nodes.
     plan: Plan
 
 
@@ -87,6 +89,7 @@ class PlacementDriver:
         self._cached_plan: _CachedPlan | None = None
         self._quarantined: Collection[ReplicaKey] = frozenset()  # As of the last round.
         self._stuck = ""
+        self._stalled = StalledMoves(limits)
         self._quiet_rounds = 0
         self._woken = asyncio.Event()
         self._channels: dict[str, _OpenChannel] = {}  # By node.
@@ -101,9 +104,11 @@ class PlacementDriver:
         `rebalance` overrides the map's `rebalancing` flag.
         """
         should_rebalance = shard_map.rebalancing if rebalance is None else rebalance
-        inputs = (shard_map.epoch, should_rebalance, self._quarantined)
+        inputs = (shard_map.epoch, should_rebalance, self._quarantined, self._stalled.avoided)
         if self._cached_plan is None or self._cached_plan.inputs != inputs:
-            plan = self._planner.plan(shard_map, self._quarantined, rebalance=should_rebalance)
+            plan = self._planner.plan(
+                shard_map, self._quarantined, rebalance=should_rebalance, avoided=self._stalled.avoided
+            )
             self._cached_plan = _CachedPlan(inputs, plan)
         return self._cached_plan.plan
 
@@ -116,13 +121,15 @@ class PlacementDriver:
 
         These files are the chunks of stored objects. A leaving member is removed only when it has none left.
 
-        Raises MEMBER_BUSY if the member is reachable but does not reply.
+        Raises MEMBER_BUSY if the member is reachable but does not reply, until it counts as unresponsive.
         """
         if node == self._shards.node:
             return self._local_status().files
         if not self._is_reachable(node):
             return 0
         reply = await self._fetch_status(node, self._map.addresses()[node])
+        if reply is None and self._stalled.is_unresponsive(node, self._clock.monotonic()):
+            return 0
         if reply is None:
             raise TenfoldError(
                 Code.MEMBER_BUSY, f"{node} has not reported whether it stores files that other nodes need; try again"
@@ -136,6 +143,7 @@ class PlacementDriver:
             while True:
                 if not self._meta.term:  # This node is not the metadata leader.
                     self._stuck = ""
+                    self._stalled = StalledMoves(self._limits)
                     await self._close_channels_except(())
                     await self._meta.changed()
                     continue
@@ -169,7 +177,11 @@ class PlacementDriver:
         shard_map = self._meta.map  # The map and the leadership may have changed during the poll.
         if shard_map is None or not self._meta.term:
             return self._limits.driver_ms
-        status = ClusterStatus(shard_map, replies)
+        avoided_before = self._stalled.avoided
+        self._stalled.observe(shard_map, replies, self._clock.monotonic())
+        for node in sorted(set(self._stalled.avoided) - set(avoided_before)):
+            log.warning("replicas cannot be moved to this member; other members are preferred", member=node)
+        status = ClusterStatus(shard_map, replies, self._stalled.learners)
         self._quarantined = frozenset(status.quarantined)
         decision = decide(shard_map, self.plan(shard_map), status, self._limits)
         self._stuck = decision.stuck
@@ -235,17 +247,21 @@ class PlacementDriver:
         return [self._local_status(), *(reply for reply in replies if reply is not None)]
 
     def _is_reachable(self, node: str) -> bool:
-        """Return whether `node` was heard from within `suspect_after_ms`."""
+        """Return whether `node` was heard from within `suspect_after_ms`, and some member can connect to it."""
+        if is_unreachable(node, self._peers, self._heartbeats):
+            return False
         return self._peers.last_contact_at(node) >= self._clock.monotonic() - self._limits.suspect_after_ms / 1000
 
     async def _fetch_status(self, node: str, address: str) -> node_pb2.StatusReply | None:
         """Call a node's Status RPC. Return None if the call fails."""
         channel = await self._channel_to(node, address)
-        timeout_s = self._limits.peer_hello_ms / 1000
+        timeout_s = max(self._limits.peer_hello_ms / 1000, self._peers.connect_time_s(address))
         try:
             reply = await channel.call("Node", "Status", node_pb2.StatusRequest(), timeout_s=timeout_s)
         except (ChannelBroken, TenfoldError, TimeoutError):
+            self._stalled.note_poll(node, self._clock.monotonic(), was_answered=False)
             return None
+        self._stalled.note_poll(node, self._clock.monotonic(), was_answered=True)
         assert isinstance(reply, node_pb2.StatusReply)
         return reply if reply.node == node else None  # Another node may have taken over the address.
 

@@ -5,6 +5,8 @@ report (cluster/membership/health.py has the rules). It is in one of these condi
 
 - *Slow*: its storage, its network or its process has been much slower than a majority's for a while. The reconciler
   hands its leaderships over, and it gets none back.
+- *Stuck*: one of its leaders could not commit, although the other voters can (stuck_leaders.py). That one steps down,
+  because a transfer would need its entries, and the node counts as slow for a while.
 - *Stalled*: its ready loop has waited for the disk, which hangs or is full, for an election timeout.
   A transfer would need the ready loop, so the leaders that other nodes can replace just step down, which also ends
   their watches and long polls.
@@ -34,11 +36,13 @@ from tenfold.cluster.membership.health import (
 )
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.raft.quorum import majority
+from tenfold.cluster.raft.state import CONGESTED_TIMEOUTS
 from tenfold.cluster.telemetry.events import Category
 from tenfold.cluster.topology import round_trips_from
 from tenfold.node.metrics.round_trips import MICROSECONDS_PER_S, RoundTrips
 from tenfold.node.placement.local_shards import LocalShards
 from tenfold.node.placement.peer_events import PeerEvents
+from tenfold.node.placement.stuck_leaders import StuckLeaders
 from tenfold.node.replication.ready_loop import ReadyLoop
 from tenfold.node.replication.replica import Replica
 from tenfold.node.transport.peers import Peers
@@ -58,6 +62,8 @@ LAG_FACTOR = 8
 """A sync or a round trip waits for a few iterations of the event loop, and a timer for half of one."""
 PROBE_GAP_FACTOR = 10
 """A probe holds up all shards. A node that some depend on waits this many syncs or election timeouts between two."""
+STUCK_FOR_TIMEOUTS = 30
+"""For how many election timeouts a stuck node wants no leadership. Only leading again can show its recovery."""
 DISK_FULL = "its disk is full; it resumes when space is freed"
 
 log = structlog.get_logger("health")
@@ -82,7 +88,7 @@ class HealthMonitor:
         """What the heartbeats say. It is replaced, never changed."""
         self.is_stalled = False
         self.has_withdrawn = False
-        self.resignations = 0  # How many leaderships it has given up because it was stalled.
+        self.resignations = 0  # How many leaderships it has given up because it was stalled or stuck.
         self._is_giving_way = False  # It is stalled, and other nodes can take over at least one shard.
         self._disk_used_at = clock.monotonic()
         self._shards = shards
@@ -99,6 +105,8 @@ class HealthMonitor:
         self._slow_storage = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._slow_network = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
         self._slow_process = Debounced(SLOW_AFTER_TIMEOUTS * self._timeout_s, self._timeout_s)
+        self._stuck_leaders = StuckLeaders(self._timeout_s)
+        self._stuck = Debounced(0.0, STUCK_FOR_TIMEOUTS * self._timeout_s)
         self._backoffs: dict[str, FlapBackoff] = {}
         self._slowest_peer_s = 0.0  # The longest storage delay among the peers, at the last sample.
         self._slowness = ""  # The last outlier, in words.
@@ -113,7 +121,7 @@ class HealthMonitor:
 
     @property
     def is_slow(self) -> bool:
-        return self._slow_storage.is_set or self._slow_network.is_set or self._slow_process.is_set
+        return self._slow_storage.is_set or self._slow_network.is_set or self._slow_process.is_set or self._stuck.is_set
 
     @property
     def should_not_lead(self) -> bool:
@@ -220,6 +228,7 @@ class HealthMonitor:
 
     def _sample(self, now: float) -> None:
         """Measure this node's delays, compare them with its peers', and renew its report."""
+        running_s = min(now - self._sampled_at, self._sample_interval_s)
         self._sampled_at = now
         lag_s = sum(self._lags_s) / len(self._lags_s) if self._lags_s else 0.0
         standstill_s = self._measure_standstill_s()
@@ -230,6 +239,7 @@ class HealthMonitor:
         self._judge_standstill(comparable, standstill_s, now)
         storage_s = self._sample_storage(comparable, lag_s, now)
         round_trip_s = self._sample_network(comparable, lag_s, now)
+        self._check_commits(comparable, running_s, now)
         connected = self._peers.up()
         self.report = HealthReport(
             withdrawn=self.has_withdrawn,
@@ -240,6 +250,24 @@ class HealthMonitor:
             unheard=sorted(set(self._peers.members()) - (reports.keys() & connected)),
         )
         self._update_backoffs(reports, now)
+
+    def _check_commits(self, reports: dict[str, HealthReport], running_s: float, now: float) -> None:
+        """Give up each leadership that is stuck."""
+        prompt_us = self._timeout_s * MICROSECONDS_PER_S
+        healthy = {
+            peer: report for peer, report in reports.items() if not report.slow and report.storage_us < prompt_us
+        }
+        stuck = self._stuck_leaders.find(self._shards.led_replicas(), healthy, running_s)
+        for replica in stuck:
+            self._stuck.is_set = True
+            self._slowness = (
+                f"its entries of shard {replica.shard} did not reach a majority, although its heartbeats did"
+            )
+            self.resignations += 1
+            replica.resign(self._slowness, now)
+            # With the longest log it would win again, so it lets the others campaign first.
+            replica.core.note_congestion(CONGESTED_TIMEOUTS * self._limits.election_ticks_min)
+        self._stuck.observe(bool(stuck), now)
 
     def _measure_standstill_s(self) -> float:
         """Return the lag since the last sample that the process's load does not explain."""

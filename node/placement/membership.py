@@ -1,7 +1,7 @@
 """Run the failure detector on the metadata leader and record the members' states in the shard map.
 
 The metadata leader marks a silent member as suspect and later as down, and the placement driver (`driver.py`) then
-rebuilds that member's replicas elsewhere.
+rebuilds that member's replicas elsewhere. A member to which nobody can connect counts as silent.
 
 Each leadership term starts with a new detector (cluster/membership), which runs only once the leader may act for the
 cluster (see `meta_leader.py`). This node always counts as reachable.
@@ -9,7 +9,7 @@ cluster (see `meta_leader.py`). This node always counts as reachable.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 import structlog
 
@@ -27,6 +27,13 @@ from tenfold.node.transport.peers import Peers
 from tenfold.proto.gen import meta_pb2, peer_pb2
 
 log = structlog.get_logger("members")
+
+
+def is_unreachable(node: str, peers: Peers, heartbeats: Mapping[str, peer_pb2.NodeHeartbeat]) -> bool:
+    """Return whether no member has a link to `node`. Behind a firewall, it may still send heartbeats."""
+    connected = peers.up()
+    witnesses = (heartbeats[peer] for peer in connected if peer in heartbeats)
+    return node not in connected and all(node in heartbeat.health.unheard for heartbeat in witnesses)
 
 
 class MemberMonitor:
@@ -90,7 +97,9 @@ class MemberMonitor:
                 states[node] is MemberState.UP and self._may_still_be_connecting(node, now)
             ):
                 detector.record_contact(node, now)
-            elif heartbeat is not None and not heartbeat.lost:
+            elif (
+                heartbeat is not None and not heartbeat.lost and not is_unreachable(node, self._peers, self._heartbeats)
+            ):
                 # `lost` means that the node lost its disk and has not rejoined yet. It must not become up, because all
                 # replicas that are placed on it before it rejoins count as lost too.
                 detector.record_contact(node, self._peers.last_contact_at(node))

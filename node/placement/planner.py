@@ -18,7 +18,7 @@ The plan (cluster/ring/placement.py) lists the moves that the map needs. This mo
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from tenfold.cluster.limits import Limits
@@ -51,9 +51,13 @@ class ClusterStatus:
 
     `nodes` holds the nodes that replied. `lost` holds those of them that lost their disk and have not rejoined yet, so
     a replica placed there would count as lost too. Each reported replica is either `healthy` or `quarantined`.
+    `stalled` holds the learners that make no progress (stalled_moves.py).
     """
 
-    def __init__(self, shard_map: ShardMap, replies: Iterable[StatusReply]) -> None:
+    def __init__(
+        self, shard_map: ShardMap, replies: Iterable[StatusReply], stalled: Collection[ReplicaKey] = ()
+    ) -> None:
+        self.stalled = stalled
         self.nodes: set[str] = set()
         self.lost: set[str] = set()
         self.healthy: set[ReplicaKey] = set()
@@ -183,12 +187,13 @@ class _DecisionBuilder:
             self._abandon_failed_learner(shard, learner, leader)
 
     def _abandon_failed_learner(self, shard: Shard, learner: Replica, leader: ReplicaStatus) -> None:
-        """Retire a learner if its node is down or leaving, or if it is quarantined."""
+        """Retire a learner if its node is down or leaving, or if it is quarantined or stalled."""
         if learner.given_up or learner.id in leader.voters:  # It is already abandoned, or already promoted.
             return
         if (
             self._states[learner.node] in DEPARTING_STATES
             or ReplicaKey(shard.id, learner.id) in self._status.quarantined
+            or ReplicaKey(shard.id, learner.id) in self._status.stalled
         ):
             retire = RetireReplica(shard=shard.id, version=shard.version, replica=learner.id)
             self.commands.append(MetaCommand(retire_replica=retire))

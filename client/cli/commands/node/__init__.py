@@ -136,8 +136,8 @@ async def remove(
     except TenfoldError as error:
         if error.code is not Code.MEMBER_BUSY:
             raise
-        advice = f"run `tenfold node remove {node} --drain` to move its replicas first"
-        fail(Exit.FAILED, f"{error_name(error.code)}: {error.message}; {advice}")
+        advice = "" if drain else f"; run `tenfold node remove {node} --drain` to move its replicas first"
+        fail(Exit.FAILED, f"{error_name(error.code)}: {error.message}{advice}")
     data_outcome = " and deleted its data" if cluster.is_local else "; delete its directory on its host"
     output.result({"removed": node, "moved": moved}, f"removed {node}{data_outcome}")
 
