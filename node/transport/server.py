@@ -53,6 +53,7 @@ STREAMS_PER_PEER = 4  # the open streams allowed for each other node
 
 def options(limits: Limits) -> list[tuple[str, int]]:
     """Return the gRPC server arguments. Port reuse is off, so that two nodes can never share a port."""
+    second_ms = 1000 * limits.keepalive_ms // DEFAULT.keepalive_ms  # A lower limit shortens the pings in proportion.
     return [
         ("grpc.so_reuseport", 0),
         ("grpc.max_allowed_incoming_connections", max_connections_for(limits.callers_max)),
@@ -62,9 +63,9 @@ def options(limits: Limits) -> list[tuple[str, int]]:
         ("grpc.http2.bdp_probe", 0),
         ("grpc.http2.lookahead_bytes", limits.frame_bytes_max),
         # Pings detect dead connections. Neither end is limited in how many it may send without data.
-        ("grpc.keepalive_time_ms", 1000 * PROBE_AFTER_S),
-        ("grpc.keepalive_timeout_ms", 1000 * PROBE_TIMEOUT_S),
-        ("grpc.http2.ping_timeout_ms", 1000 * PROBE_TIMEOUT_S),
+        ("grpc.keepalive_time_ms", second_ms * PROBE_AFTER_S),
+        ("grpc.keepalive_timeout_ms", second_ms * PROBE_TIMEOUT_S),
+        ("grpc.http2.ping_timeout_ms", second_ms * PROBE_TIMEOUT_S),
         ("grpc.keepalive_permit_without_calls", 1),
         ("grpc.http2.max_pings_without_data", 0),
         ("grpc.http2.min_ping_interval_without_data_ms", limits.keepalive_ms // 2),

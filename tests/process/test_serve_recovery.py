@@ -11,8 +11,6 @@ import redis
 from tests.process.command import LIMIT_S, run_failing, run_json, run_text, tenfold
 from tests.process.served_hosts import CHOSEN_TOKEN, DEADLINE_S, client_of, three_hosts
 
-pytestmark = pytest.mark.long
-
 LARGE = random.Random(1).randbytes(300_000)
 BUCKETS = {"plain": {}, "encrypted": {"encrypted": True}, "coded": {"coding": "2+1"}}
 
@@ -58,7 +56,7 @@ def fill(host):
     return token
 
 
-def check(host, old_fencing_token):
+def check(host, old_fencing_token, has_sql):
     with client_of(host, run_text(host.directory, "token")) as client:
         assert client.kv.get("key").value == b"value"
         assert client.blob.get("plain", "large") == client.blob.get("encrypted", "large") == LARGE
@@ -70,10 +68,12 @@ def check(host, old_fencing_token):
         with client.lock.hold("other") as held:
             assert held.token > old_fencing_token
     assert cache(host, "GET", "session") == b"open"
-    assert sql(host, "update notes set text = text returning text") == [("kept",)]
+    assert not has_sql or sql(host, "update notes set text = text returning text") == [("kept",)]
 
 
-def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_path, monkeypatch):
+@pytest.mark.long
+@pytest.mark.parametrize("has_sql", [False, pytest.param(True, marks=pytest.mark.extended)])
+def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_path, monkeypatch, has_sql):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     with three_hosts(tmp_path) as (first, survivor, third):
         first.start("--init", "--expect", 3, "--shards", 1, "--protocols", "redis,sql", token=CHOSEN_TOKEN)
@@ -85,10 +85,12 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
             host.wait_until_ready()
         fencing_token = fill(first)
         survivor.wait_for(lambda: len(chunk_files(survivor)) == 3, "a chunk file is missing")
-        wait_for_standbys(first)
+        if has_sql:
+            wait_for_standbys(first)
         third.stop()  # The next writes, and so all earlier ones, must reach the survivor.
         cache(survivor, "SET", "last", "write")
-        sql(survivor, "create table notes as select 'kept' as text")
+        if has_sql:
+            sql(survivor, "create table notes as select 'kept' as text")
         survivor.stop()
         assert "every shard has a majority on n1, n2" in run_failing(survivor.directory, "recover", "--yes")
         first.stop()
@@ -96,14 +98,14 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
         preview = run_text(survivor.directory, "recover", expect=1)
         assert "--yes declares the silent hosts dead" in preview and "'coded/large'" in preview
         result = run_json(survivor.directory, "recover", "--yes")
-        assert (result["silent"], result["postgres"]) == (["n1", "n3"], ["n2"])
+        assert (result["silent"], result["postgres"]) == (["n1", "n3"], ["n2"] if has_sql else [])
         assert [(lost["bucket"], lost["key"]) for lost in result["lost_objects"]] == [("coded", "large")]
 
         first.start()  # One old host is back before the new cluster starts, and the other afterwards.
         first.wait_for(first.status, "the old host did not start")
         assert "stop `tenfold serve` first" in run_failing(first.directory, "recover", "--yes")
         survivor.start("--join", first.address, token=old_token)
-        check(survivor, fencing_token)
+        check(survivor, fencing_token, has_sql)
         third.start("--join", survivor.address, token=CHOSEN_TOKEN)
         for host in (first, third):
             host.process.wait(LIMIT_S)
@@ -116,6 +118,7 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
         for host in (first, third):
             host.wait_until_ready()
             host.wait_for(lambda host=host: host.votes_in_all_shards() and len(chunk_files(host)) >= 2, "no copies")
-        wait_for_standbys(survivor)
+        if has_sql:
+            wait_for_standbys(survivor)
         survivor.stop()
-        check(first, fencing_token)
+        check(first, fencing_token, has_sql)
