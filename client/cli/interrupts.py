@@ -9,14 +9,14 @@ from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
 from typing import TypeVar
 
-from tenfold.client.cli.output import note
+from tenfold.client.cli.output import discard_output, note, on_broken_stderr
 
 R = TypeVar("R")
 INTERRUPT_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 async def run_interruptible(work: Awaitable[R], message: str) -> R:
-    """Await `work`. The first SIGTERM, SIGINT or SIGHUP cancels it and prints `message`.
+    """Await `work`. The first SIGTERM, SIGINT or SIGHUP cancels it and prints `message`. A broken stderr does too.
 
     Further signals are ignored, so they cannot cut the clean-up short. Raises KeyboardInterrupt after the clean-up.
     """
@@ -34,11 +34,13 @@ async def run_interruptible(work: Awaitable[R], message: str) -> R:
     signals = INTERRUPT_SIGNALS if is_under_nohup else (*INTERRUPT_SIGNALS, signal.SIGHUP)
     for signal_number in signals:
         loop.add_signal_handler(signal_number, interrupt)
+    token = on_broken_stderr.set(lambda: loop.call_soon_threadsafe(interrupt))
     try:
         return await work
     except asyncio.CancelledError:
         raise KeyboardInterrupt from None
     finally:
+        on_broken_stderr.reset(token)
         for signal_number in signals:
             loop.remove_signal_handler(signal_number)
 
@@ -49,8 +51,7 @@ def _discard_output_if_hung_up() -> None:
         try:
             os.write(descriptor, b"")
         except OSError:
-            with open(os.devnull, "wb") as null:
-                os.dup2(null.fileno(), descriptor)
+            discard_output(descriptor)
 
 
 def clear_cancellation() -> None:

@@ -14,7 +14,8 @@ import json
 import os
 import sys
 import traceback
-from collections.abc import Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextvars import ContextVar
 from enum import IntEnum
 from typing import Any, NoReturn, TypeVar
 
@@ -72,9 +73,23 @@ def fail(code: int, message: str) -> NoReturn:
     raise Failure(code, message)
 
 
+on_broken_stderr: ContextVar[Callable[[], object] | None] = ContextVar("on_broken_stderr", default=None)
+"""Ends the running command in good order. An exception from `note` could instead cut its clean-up short."""
+
+
 def note(message: str) -> None:
-    """Print a progress message or a warning to stderr."""
-    print(message, file=sys.stderr, flush=True)
+    """Print a progress message or a warning to stderr.
+
+    If stderr is a broken pipe, call `on_broken_stderr` or else raise BrokenPipeError, and discard all later messages.
+    """
+    try:
+        print(message, file=sys.stderr, flush=True)
+    except BrokenPipeError:
+        discard_output(sys.stderr.fileno())
+        end_command = on_broken_stderr.get()
+        if end_command is None:
+            raise
+        end_command()
 
 
 class Output:
@@ -199,13 +214,13 @@ def report_error(error: BaseException) -> int:
     if os.environ.get("TENFOLD_TRACEBACK") == "1":
         traceback.print_exception(error, file=sys.stderr)
     if isinstance(error, BrokenPipeError):
-        _discard_stdout()
+        discard_output(sys.stdout.fileno())
         return code
     try:
         if sys.stdout is not None:
             sys.stdout.flush()
     except OSError:
-        _discard_stdout()
+        discard_output(sys.stdout.fileno())
     note("error: " + " ".join(error_message(error).split()))
     return code
 
@@ -246,9 +261,9 @@ def _usage_hint(error: typer.TyperException, context: typer.Context | None) -> s
     return ""
 
 
-def _discard_stdout() -> None:
-    """Redirect an unwritable stdout to /dev/null, so that Python's flush at exit does not print another error."""
-    os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+def discard_output(descriptor: int) -> None:
+    """Redirect an unwritable stream to /dev/null, so that neither a later write nor Python's flush at exit fails."""
+    os.dup2(os.open(os.devnull, os.O_WRONLY), descriptor)
 
 
 def run_command(work: Coroutine[Any, Any, R]) -> R:
