@@ -6,6 +6,7 @@ from types import MappingProxyType
 
 import typer
 
+from tenfold.bench.harness.report import DEFAULT_OUT
 from tenfold.bench.internal import costs, dashboard, fixture, lock, move, simulator
 from tenfold.bench.internal.explore import command as explore
 from tenfold.bench.internal.hops import command as hops
@@ -13,7 +14,7 @@ from tenfold.bench.internal.paired import command as paired
 from tenfold.bench.internal.space import growth, soak
 from tenfold.bench.internal.suite import command as suite
 from tenfold.bench.studies.compare import command as compare
-from tenfold.bench.studies.diff import command as runs
+from tenfold.bench.studies.diff import command as diff
 from tenfold.bench.studies.failover import command as failover
 from tenfold.bench.studies.load import command as load
 from tenfold.bench.studies.quorums import command as quorums
@@ -21,32 +22,29 @@ from tenfold.bench.studies.replication import command as replication
 from tenfold.bench.studies.scale import command as scale
 from tenfold.client.cli.typer_classes import SectionedGroup
 
-USERS_BENCHMARKS = ("load", "replication", "quorums", "scale", "failover", "compare", "diff")
-"""These answer a question about system design. The others guard Tenfold's own performance."""
+STUDIES = (load, scale, replication, failover, quorums, compare, diff)
+INTERNAL = (costs, dashboard, explore, fixture, growth, hops, lock, move, paired, simulator, soak, suite)
+"""The maintainers' commands. CONTRIBUTING.md lists them instead of the help."""
 
 
 class BenchGroup(SectionedGroup):
-    sections = MappingProxyType({"Explore a design": USERS_BENCHMARKS})
-    last_heading = "For work on Tenfold itself"
+    sections = MappingProxyType(
+        {
+            "Capacity": ("load", "scale"),
+            "Replication and faults": ("replication", "failover", "quorums"),
+            "Comparisons": ("compare", "diff"),
+        }
+    )
 
 
-app = typer.Typer(cls=BenchGroup)
-app.add_typer(failover.app)
-app.add_typer(explore.app)
-app.add_typer(suite.app)
-app.add_typer(fixture.app)
-app.add_typer(lock.app)
-app.add_typer(move.app)
-app.add_typer(compare.app)
-app.add_typer(load.app)
-app.add_typer(replication.app)
-app.add_typer(runs.app)
-app.add_typer(quorums.app)
-app.add_typer(scale.app)
-app.add_typer(dashboard.app)
-app.add_typer(soak.app)
-app.add_typer(growth.app)
-app.add_typer(paired.app)
-app.add_typer(hops.app)
-app.add_typer(simulator.app)
-app.add_typer(costs.app)
+app = typer.Typer(
+    cls=BenchGroup,
+    epilog=f"Start with `tenfold bench load`. Each benchmark starts its own clusters, "
+    f"and writes its report to {DEFAULT_OUT}.",
+)
+for study in STUDIES:
+    app.add_typer(study.app)
+for benchmark in INTERNAL:
+    for registered in benchmark.app.registered_commands:
+        registered.hidden = True
+    app.add_typer(benchmark.app)

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from statistics import median
 
-from tenfold.bench.harness.labels import label_of
 from tenfold.bench.harness.load import Figures
 from tenfold.client.cli.output import render_table
 
@@ -16,6 +15,7 @@ class Target:
     """One target and its measurement. The figure must be below the bound, or reach it if `at_least` is set."""
 
     name: str
+    """Programs find a target in `--json` by its name, so a released one never changes."""
     unit: str
     bound: float
     at_least: bool
@@ -26,6 +26,12 @@ class Target:
     """Why nothing was measured, such as a system to compare with that is not installed."""
     spread: tuple[float, float] | None = None
     """The lowest and the highest round, if the figure is a median of rounds."""
+    label: str = ""
+    """What people read instead of the name: the service, the quantity, and the baseline by which it is divided."""
+
+    @property
+    def title(self) -> str:
+        return self.label or self.name
 
     @property
     def met(self) -> bool | None:
@@ -45,7 +51,7 @@ class Target:
         """Return the target, its measurement and whether it is met, for the JSON report."""
         return {
             "name": self.name,
-            "label": label_of(self.name),
+            "label": self.title,
             "unit": self.unit,
             "figure": None if self.figure is None else round(self.figure, 3),
             "spread": None if self.spread is None else [round(value, 3) for value in self.spread],
@@ -60,17 +66,23 @@ class Target:
         """Return the cells of a table row: the name, the figure, its unit, the bound and the verdict."""
         figure = "-" if self.figure is None else f"{self.figure:.2f}"
         comparison = ">=" if self.at_least else "<"
-        return [label_of(self.name), figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
+        return [self.title, figure, self.unit, f"{comparison} {self.bound:g}", self.verdict]
 
 
 def ratio_at_least(
-    name: str, bound: float, numerator: str, denominator: str, rounds: list[Figures], skip_reason: str = ""
+    name: str,
+    bound: float,
+    numerator: str,
+    denominator: str,
+    rounds: list[Figures],
+    skip_reason: str = "",
+    label: str = "",
 ) -> Target:
     """Return the target that the ratio of two named figures, as a median over the rounds, is at least `bound`.
 
     If `skip_reason` is not empty, the target has no figure and counts as skipped.
     """
-    target = Target(name, "times", bound, at_least=True, rounds=rounds, skip_reason=skip_reason)
+    target = Target(name, "times", bound, at_least=True, rounds=rounds, skip_reason=skip_reason, label=label)
     if skip_reason:
         return target
     ratios = [figures[numerator] / figures[denominator] for figures in rounds]
@@ -83,5 +95,5 @@ def render_targets(targets: Sequence[Target]) -> str:
 
 def describe_missed(targets: Sequence[Target]) -> str:
     """Return a message naming the targets that were neither met nor skipped, or "" if there are none."""
-    names = [label_of(target.name) for target in targets if not target.met and not target.skip_reason]
+    names = [target.title for target in targets if not target.met and not target.skip_reason]
     return f"targets not met: {'; '.join(names)}" if names else ""

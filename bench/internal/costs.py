@@ -12,7 +12,15 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.peers.redis import describe_missing
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report, RoundsOption, SecondsOption
+from tenfold.bench.harness.report import (
+    DEFAULT_OUT,
+    INTERRUPTED,
+    Document,
+    OutOption,
+    Report,
+    RoundsOption,
+    SecondsOption,
+)
 from tenfold.bench.internal import overhead, redis_writes, report_size, tls, wal
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.client.cli.command import command
@@ -29,14 +37,14 @@ def _render_figures(figures: Document, indent: str = "") -> str:
     )
 
 
-@command(app, "overhead")
+@command(app, "overhead", interrupted=INTERRUPTED)
 async def measure_overhead(output: Output, out: OutOption = DEFAULT_OUT, seconds: SecondsOption = 60) -> None:
     """Measure what the metrics and the request hook cost under four loads, while no fault is active."""
     figures = await overhead.measure_overhead(seconds)
     Report("overhead", figures, [_render_figures(figures)]).publish(output, out)
 
 
-@command(app, "redis-writes")
+@command(app, "redis-writes", interrupted=INTERRUPTED)
 async def measure_redis_writes(
     output: Output, out: OutOption = DEFAULT_OUT, seconds: SecondsOption = redis_writes.WINDOW_S
 ) -> None:
@@ -60,7 +68,7 @@ def measure_report_size(
     report.publish(output, out)
 
 
-@command(app, "tls")
+@command(app, "tls", interrupted=INTERRUPTED)
 async def measure_tls(
     output: Output, out: OutOption = DEFAULT_OUT, rounds: RoundsOption = 7, seconds: SecondsOption = 1
 ) -> None:
@@ -69,7 +77,7 @@ async def measure_tls(
     Report("tls", {"workloads": figures}, [_render_figures(figures)]).publish(output, out)
 
 
-@command(app, "wal")
+@command(app, "wal", interrupted=INTERRUPTED)
 async def measure_wal(output: Output, out: OutOption = DEFAULT_OUT, seconds: SecondsOption = 5) -> None:
     """Measure the write-ahead log alone, on the disk that holds --out."""
     out.mkdir(parents=True, exist_ok=True)

@@ -15,7 +15,7 @@ import typer
 
 from tenfold.bench.harness.cluster import BenchCluster
 from tenfold.bench.harness.load import ProcessUsage
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.harness.text import Column, render_rows
 from tenfold.client.cli.command import command
@@ -116,7 +116,7 @@ async def measure_views(seconds: float) -> list[Row]:
     return rows
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def dashboard(
     output: Output,
     out: OutOption = DEFAULT_OUT,

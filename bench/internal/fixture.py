@@ -110,10 +110,16 @@ def fixture(
     for _ in range(rounds):
         for name, round_ms in measure_round().items():
             durations_ms[name] += round_ms
-    limits_ms = {"fixture, first test": START_MS_MAX, "reset after light use": RESET_MS_MAX}
+
+    def median_below(step: str, limit_ms: float, label: str) -> Target:
+        figure = median(durations_ms[step])
+        return Target(f"{step}, median", "ms", limit_ms, at_least=False, figure=figure, label=f"Fixture: {label}")
+
     targets = [
-        Target(f"{name}, median", "ms", limit_ms, at_least=False, figure=median(durations_ms[name]))
-        for name, limit_ms in limits_ms.items()
+        median_below(
+            "fixture, first test", START_MS_MAX, "median set-up time of the first test, which starts the cluster"
+        ),
+        median_below("reset after light use", RESET_MS_MAX, "median time of a reset after 40 writes"),
     ]
     rows = [[name, round(min(times)), round(median(times)), round(max(times))] for name, times in durations_ms.items()]
     table = render_table(("step", "min ms", "median ms", "max ms"), rows)

@@ -31,7 +31,7 @@ from tenfold.bench.harness.load import (
     measure_window,
 )
 from tenfold.bench.harness.peers import zookeeper
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, Report
 from tenfold.bench.harness.targets import Target, ratio_at_least
 from tenfold.bench.harness.text import Column, render_rows
 from tenfold.chaos.base.statistics import quantiles
@@ -170,18 +170,39 @@ def build_targets(results: list[Figures], expiries: Sequence[Expiry], skip_reaso
     worst_delay_ms = max(expiry.late_ms for expiry in expiries)
     early_count = float(sum(expiry.is_early for expiry in expiries))
     return [
-        ratio_at_least(sharded_name, ZOOKEEPER_RATIO_MIN, TENFOLD, ZOOKEEPER, results, skip_reason),
-        ratio_at_least(unsharded_name, ONE_SHARD_RATIO_MIN, ONE_SHARD, ZOOKEEPER, results, skip_reason),
-        # Programs find a target in `--json` by its name, so the released names stay.
+        ratio_at_least(
+            sharded_name,
+            ZOOKEEPER_RATIO_MIN,
+            TENFOLD,
+            ZOOKEEPER,
+            results,
+            skip_reason,
+            label="Locks: free locks acquired and released a second ÷ znodes that ZooKeeper creates and deletes",
+        ),
+        ratio_at_least(
+            unsharded_name,
+            ONE_SHARD_RATIO_MIN,
+            ONE_SHARD,
+            ZOOKEEPER,
+            results,
+            skip_reason,
+            label="Locks: the same with all locks in one shard, since ZooKeeper also has one log",
+        ),
         Target(
             "expired leases, the last of them freed after their end",
             "ms",
             LATE_MS_MAX,
             at_least=False,
             figure=worst_delay_ms,
+            label="Locks: longest time from the end of a lease until a waiter has the lock",
         ),
         Target(
-            "expired leases freed before their end", "leases", EARLY_LEASES_BOUND, at_least=False, figure=early_count
+            "expired leases freed before their end",
+            "leases",
+            EARLY_LEASES_BOUND,
+            at_least=False,
+            figure=early_count,
+            label="Locks: leases that ended too early",
         ),
     ]
 
@@ -208,7 +229,7 @@ def build_rows(results: list[Figures]) -> list[Document]:
     return rows
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def lock(
     output: Output,
     out: OutOption = DEFAULT_OUT,

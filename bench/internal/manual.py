@@ -15,9 +15,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from tenfold.bench.harness.labels import LABELS, label_of
 from tenfold.bench.harness.report import Document
-from tenfold.bench.studies.replication.findings import TOLERANCE
 
 TARGET_COLUMNS = ("what was measured", "result", "lowest and highest round", "better if")
 BETTER_BY_BOUND = {"at least": "higher", "below": "lower"}
@@ -70,11 +68,12 @@ def _merge_replication(old_text: str, report: Document) -> str:
 def _render_introduction(report: Document) -> str:
     """Return the machine's description, and how many latencies of the replication report were as expected."""
     machine = report["machine"]
+    tolerance = report.get("tolerance", "the tolerance")
     within_count = sum(check["within"] for check in report["checks"])
     return (
         f"These figures are from {machine['cpus']} cores, Python {machine['python']}, and a disk that syncs in "
         f"{report['disk_fsync_ms']:.2f} ms. The lowest and the highest round are in parentheses.\n"
-        f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within {TOLERANCE} of "
+        f"Of {len(report['checks'])} commit latencies with injected delay, {within_count} were within {tolerance} of "
         "the theoretical minimum plus the latency without delay."
     )
 
@@ -95,7 +94,7 @@ def _render_answer(section: Document) -> str:
 
 
 def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
-    """Return `old_table` with the row of each measured target replaced, or added in the order of `LABELS`."""
+    """Return `old_table` with the row of each measured target replaced, or added at the end."""
     old_rows = old_table.splitlines()[TABLE_HEADER_LINES:]
     rows = {_first_cell(row): row for row in old_rows}
     for target in targets:
@@ -103,10 +102,9 @@ def _merge_targets(old_table: str, targets: Sequence[Document]) -> str:
             unit = target["unit"]
             spread = " to ".join(map(_format_number, target.get("spread") or ())) or "-"
             result = f"{_format_number(target['figure'])} {unit}".rstrip()
-            label = label_of(target["name"])
+            label = target.get("label", target["name"])
             rows[label] = _render_row([label, result, spread, BETTER_BY_BOUND[target["bound_is"]]])
-    ordered_labels = dict.fromkeys([*LABELS.values(), *rows])
-    return _render_table(TARGET_COLUMNS, [rows[label] for label in ordered_labels if label in rows])
+    return _render_table(TARGET_COLUMNS, list(rows.values()))
 
 
 def _format_number(value: float) -> str:

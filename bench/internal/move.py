@@ -16,7 +16,7 @@ import typer
 from tenfold.bench.harness.cluster import BenchCluster, Pair, RandomData
 from tenfold.bench.harness.load import LoadGenerator, Operation, Phase
 from tenfold.bench.harness.points import Rows, every_field
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, QuickOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, QuickOption, Report
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.harness.text import Column, render_rows
 from tenfold.client.cli.command import command
@@ -136,7 +136,7 @@ def _mixed_operation(cluster: BenchCluster, pairs: list[Pair]) -> Operation:
     return operation
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def move(output: Output, out: OutOption = DEFAULT_OUT, quick: QuickOption = False) -> None:
     """Measure how rebalancing affects p99 latency.
 

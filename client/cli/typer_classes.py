@@ -70,10 +70,9 @@ class Group(TyperGroup):
 
 
 class SectionedGroup(Group):
-    """A group whose help lists the commands under the headings of `sections`, and any others under `last_heading`."""
+    """A group whose help lists the commands under the headings of `sections`."""
 
     sections: ClassVar[Mapping[str, Sequence[str]]]
-    last_heading: ClassVar[str | None] = None
 
     def list_commands(self, ctx: Any) -> list[str]:
         in_sections = [name for names in self.sections.values() for name in names if name in self.commands]
@@ -83,7 +82,7 @@ class SectionedGroup(Group):
         headings = {name: heading for heading, names in self.sections.items() for name in names}
         for name, command in self.commands.items():
             if isinstance(command, TyperCommand | TyperGroup):
-                command.rich_help_panel = headings.get(name, self.last_heading)
+                command.rich_help_panel = headings.get(name)
         super().format_help(ctx, formatter)
 
 

@@ -1,6 +1,8 @@
 """The commands of `tenfold bench` that can be tried without a cluster."""
 
 import json
+import runpy
+import sys
 from itertools import count
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -58,7 +60,22 @@ def test_an_invalid_option_is_named(bench, line, capsys):
 
 
 def test_the_terminal_names_a_comparison_in_the_manuals_words():
-    target = Target("stream, those of a Kafka client against three files", "times", 1, at_least=True, figure=0.5)
+    target = Target(
+        "stream, those of a Kafka client against three files",
+        "times",
+        1,
+        at_least=True,
+        figure=0.5,
+        label="Streams: records a second of one Kafka producer",
+    )
     entries = [target.to_document() | {"verdict": Verdict.REGRESSION}]
     for text in (compare.render_results(entries), compare.describe_regressions(entries), render_targets([target])):
         assert "Streams: records a second of one Kafka producer" in text and target.name not in text
+
+
+@pytest.mark.parametrize("name", ["bounds", "manual", "overhead", "paired", "report_size", "tls", "wal"])
+def test_a_released_module_still_runs_under_its_old_name(name, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "argv", [name] if name == "bounds" else [name, "--help"])
+    with pytest.raises(SystemExit) as ended:
+        runpy.run_module(f"tenfold.bench.{name}", run_name="__main__")
+    assert f"python -m tenfold.bench.{name}" in f"{ended.value} {capsys.readouterr().out}"

@@ -15,7 +15,7 @@ from tenfold.bench.harness.peers.etcd import EtcdClient, EtcdCluster
 from tenfold.bench.harness.peers.plain_client import PlainClient
 from tenfold.bench.internal import lock, move
 from tenfold.bench.studies.compare import command as compare
-from tenfold.bench.studies.compare.comparisons import edge, kv, requests, stream
+from tenfold.bench.studies.compare.comparisons import edge, kv, requests, separate_clients, stream
 from tenfold.bench.studies.replication.cases import Case, Followers, Setup, Work
 from tenfold.bench.studies.replication.counts import count_per_write
 from tenfold.bench.studies.replication.follower_faults import FollowerFault, measure_follower_faults
@@ -159,7 +159,7 @@ async def test_etcd_takes_our_transactions(tmp_path):
         phase = await measure_window(operation, 2, ProcessUsage(cluster.pids), 0.2)
     assert phase.operations > 0 and phase.nodes_cpu_us > 0
     async with asyncio.timeout(3 * LIMIT_S):
-        comparisons = await kv.compare_with_etcd(1, 0.2)
+        comparisons = await kv.compare_with_etcd(1, 0.2) + await separate_clients.compare_with_etcd(1, 0.2)
     assert all(result.ratios or result.skip_reason == h2load.describe_missing() != "" for result in comparisons)
 
 

@@ -62,6 +62,8 @@ VIOLATIONS = [
         "import tenfold.chaos.programs.explore",
         "tenfold.chaos.programs.explore",
     ),
+    ("bench", "bench/harness/load.py", "import tenfold.bench.studies", "tenfold.bench.studies"),
+    ("benchmarks", "bench/studies/scale/results.py", "import tenfold.bench.studies.diff", "tenfold.bench.studies.diff"),
     ("grpc", "client/__init__.py", "import grpc.aio", "grpc"),
     ("grpc", "node/replication/ready_loop.py", "from grpc import aio", "grpc"),
 ]

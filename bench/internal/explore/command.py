@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.points import Rows
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.internal.explore.compiled import BuildError, build
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Output, note, render_table
@@ -134,7 +134,7 @@ def summarize(trials: list[Trial]) -> list[str]:
     return [*lines, f"Tenfold's own time: {own_cost_s:.2f} s a run"]
 
 
-@command(app, "explore", interrupted="interrupted")
+@command(app, "explore", interrupted=INTERRUPTED)
 async def bench_explore(
     output: Output,
     names: Annotated[list[str] | None, typer.Argument(help="Explore only these programs. Default: all.")] = None,

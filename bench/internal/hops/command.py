@@ -20,7 +20,7 @@ import typer
 from tenfold.bench.harness.cluster import VALUE_BYTES
 from tenfold.bench.harness.instrumented_cluster import instrumented_cluster
 from tenfold.bench.harness.redis_connections import OK_REPLY, RedisConnections
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, Report
 from tenfold.bench.internal.hops.timeline import ARRIVAL, LEADER, SPANS_FILE, Row, Span, typical_rows
 from tenfold.client.cache import pack
 from tenfold.client.cli.command import command
@@ -60,7 +60,7 @@ REDIS_EXCHANGES = MappingProxyType(
 """The command and the reply of each request that goes to the durable Redis database of one node."""
 
 
-@command(app, "hops")
+@command(app, "hops", interrupted=INTERRUPTED)
 async def measure_hops(
     output: Output,
     request: Annotated[

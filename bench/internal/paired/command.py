@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from tenfold.bench.harness.options import parse_names
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report, RoundsOption, SecondsOption
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report, RoundsOption, SecondsOption
 from tenfold.bench.internal.paired.sides import PairedRun, Results, Side
 from tenfold.bench.internal.paired.table import SEARCHED_EXAMPLES, render_markdown_table
 from tenfold.client.cli.command import command
@@ -58,7 +58,7 @@ async def measure(sides: Sequence[Side], parts: Iterable[str], rounds: int, seco
     return run.results
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def paired(
     output: Output,
     out: OutOption = DEFAULT_OUT,

@@ -18,7 +18,7 @@ from tenfold.bench.harness.drivers import datasets
 from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys
 from tenfold.bench.harness.load import ProcessUsage
 from tenfold.bench.harness.points import Rows, every_field
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, QuickOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption, Report
 from tenfold.bench.harness.targets import Target, describe_missed, render_targets
 from tenfold.bench.internal.space.backup_memory import measure_backup_memory
 from tenfold.bench.internal.space.cassandra_rows import CassandraRows
@@ -234,7 +234,7 @@ def _select(only: str) -> list[str]:
     return list(dict.fromkeys(selected))
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def growth(
     output: Output,
     out: OutOption = DEFAULT_OUT,

@@ -23,7 +23,7 @@ import typer
 from tenfold.bench.harness.drivers import datasets
 from tenfold.bench.harness.drivers.datasets import Dataset, RedisKeys, WrongDataError
 from tenfold.bench.harness.faults import injected
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.internal.space.usage import MIB, cpu_seconds_by_pid, disk_mib_by_folder, memory_mib
 from tenfold.chaos.base.report.plots import COLOURS, finish, pyplot
@@ -308,7 +308,7 @@ def plot(path: Path, samples: Sequence[Sample]) -> bool:
     return True
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def soak(
     output: Output,
     out: OutOption = DEFAULT_OUT,

@@ -15,9 +15,8 @@ from typing import Annotated
 
 import typer
 
-from tenfold.bench.harness.labels import label_of
 from tenfold.bench.harness.options import parse_names
-from tenfold.bench.harness.report import DEFAULT_OUT, Document, OutOption, QuickOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, Document, OutOption, QuickOption, Report
 from tenfold.bench.studies.compare.bounds import read_bounds
 from tenfold.bench.studies.compare.comparisons import (
     blob,
@@ -31,6 +30,7 @@ from tenfold.bench.studies.compare.comparisons import (
     requests,
     resources,
     search,
+    separate_clients,
     sql,
     stream,
     zookeeper,
@@ -60,6 +60,7 @@ COMPARISONS: dict[str, Part] = {
     "cache": cache.compare_with_redis,
     "edge": edge.compare_with_nginx,
     "etcd": kv.compare_with_etcd,
+    "clients": separate_clients.compare_with_etcd,
     "items": items.compare_with_puts,
     "queue": queue.compare_with_rabbitmq,
     "full": queue.compare_backlogs,
@@ -86,7 +87,7 @@ def render_results(entries: Sequence[Document]) -> str:
         verdict = f"skipped: {entry['skipped']}" if entry["skipped"] else entry["verdict"]
         if verdict == Verdict.REGRESSION:
             verdict = verdict.upper()
-        rows.append([label_of(entry["name"]), figure, spread, entry["unit"], guard, verdict])
+        rows.append([entry["label"], figure, spread, entry["unit"], guard, verdict])
     table = render_table(("measurement", "result", "spread", "unit", "guard", "verdict"), rows)
     if any(entry["verdict"] == Verdict.OPEN for entry in entries):
         return f"{table}\n\n{OPEN_ADVICE}"
@@ -95,7 +96,7 @@ def render_results(entries: Sequence[Document]) -> str:
 
 def describe_regressions(entries: Sequence[Document]) -> str:
     """Return a message naming the results that are worse than their guards, or "" if there are none."""
-    names = [label_of(entry["name"]) for entry in entries if entry["verdict"] == Verdict.REGRESSION]
+    names = [entry["label"] for entry in entries if entry["verdict"] == Verdict.REGRESSION]
     return f"worse than the guard against regression: {'; '.join(names)}" if names else ""
 
 
@@ -107,7 +108,7 @@ async def measure_guards(part: Part, rounds: int, window_s: float) -> list[Guard
     """
     bounds = read_bounds()
     guards = [Guard(comparison, bounds[comparison.name]) for comparison in await part(rounds, window_s)]
-    suspects = [label_of(guard.comparison.name) for guard in guards if guard.is_suspect]
+    suspects = [guard.comparison.label for guard in guards if guard.is_suspect]
     if not suspects:
         return guards
     further_rounds = max(FURTHER_ROUNDS_MIN, DECIDING_ROUNDS_MIN - rounds)
@@ -125,8 +126,8 @@ async def _run_part(name: str, rounds: int, window_s: float) -> list[Document]:
     return [entry for guard in guards for entry in guard.to_documents()]
 
 
-@command(app)
-@command(app, "peers", hidden=True)
+@command(app, interrupted=INTERRUPTED)
+@command(app, "peers", hidden=True, interrupted=INTERRUPTED)
 async def compare(
     output: Output,
     context: typer.Context,
@@ -147,7 +148,7 @@ async def compare(
         typer.Option("--seconds", min=1, max=60, help="Measure for this many seconds at a time. Default: 4."),
     ] = None,
 ) -> None:
-    """Compare Tenfold with other systems on this host.
+    """Compare Tenfold with etcd, Redis and other systems on this host.
 
     The baselines are the bare disk, etcd, RabbitMQ, NATS, Redis, Memcached, MongoDB, ZooKeeper, nginx, Postgres and a
     plain client. Their runs alternate with Tenfold's. Each result is a ratio with its spread over the rounds. The
@@ -157,6 +158,8 @@ async def compare(
     parts = list(PARTS)
     if only:
         parts = parse_names("--only", only, parts)
+        if "etcd" in parts and "clients" not in parts:  # Alone, the rows of one batching client flatter Tenfold.
+            parts.insert(parts.index("etcd") + 1, "clients")
         if memory and "memory" not in parts:
             parts = [*parts, "memory"]
     elif not memory:

@@ -42,6 +42,7 @@ class Absolute(NamedTuple):
     name: str
     unit: str
     figure: str
+    label: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,8 @@ class Comparison:
     """Tenfold's figures and the baseline's, one pair for each round. With `at_least`, a higher ratio is better."""
 
     name: str
+    label: str
+    """See `Target` for both."""
     at_least: bool
     values: Sequence[float]
     baselines: Sequence[float]
@@ -70,8 +73,8 @@ class Comparison:
             return Ratio(median(ratios), min(ratios), max(ratios), len(ratios))
         return paired_ratio(self.values, self.baselines)
 
-    def with_absolute(self, name: str, unit: str, figure: str) -> Comparison:
-        return replace(self, absolute=Absolute(name, unit, figure))
+    def with_absolute(self, name: str, unit: str, figure: str, *, label: str) -> Comparison:
+        return replace(self, absolute=Absolute(name, unit, figure, label))
 
     def joined_with(self, later: Comparison) -> Comparison:
         """Return this comparison with the rounds of a later run of it."""
@@ -81,17 +84,21 @@ class Comparison:
         return replace(self, values=values, baselines=baselines, rounds=self.rounds + later.rounds)
 
 
-def higher_is_better(name: str, figure: str, baseline: str, rounds: list[Figures], skip_reason: str = "") -> Comparison:
+def higher_is_better(
+    name: str, figure: str, baseline: str, rounds: list[Figures], skip_reason: str = "", *, label: str
+) -> Comparison:
     """Return the comparison of two rates. `figure` and `baseline` are their keys in each round."""
-    return replace(lower_is_better(name, figure, baseline, rounds, skip_reason), at_least=True)
+    return replace(lower_is_better(name, figure, baseline, rounds, skip_reason, label=label), at_least=True)
 
 
-def lower_is_better(name: str, figure: str, baseline: str, rounds: list[Figures], skip_reason: str = "") -> Comparison:
+def lower_is_better(
+    name: str, figure: str, baseline: str, rounds: list[Figures], skip_reason: str = "", *, label: str
+) -> Comparison:
     """Return the comparison of two latencies or costs. `figure` and `baseline` are their keys in each round."""
     compared_rounds = [] if skip_reason else rounds
     values = [figures[figure] for figures in compared_rounds]
     baselines = [figures[baseline] for figures in compared_rounds]
-    return Comparison(name, False, values, baselines, rounds, skip_reason)
+    return Comparison(name, label, False, values, baselines, rounds, skip_reason)
 
 
 class Guard(NamedTuple):
@@ -122,7 +129,7 @@ class Guard(NamedTuple):
     def to_documents(self) -> list[dict[str, object]]:
         """Return the entries of the JSON report: that of the ratio, and that of the absolute figure if there is one."""
         comparison = self.comparison
-        ratio_document = self._to_document(comparison.name, "times", self.bound, comparison.ratios)
+        ratio_document = self._to_document(comparison, "times", self.bound, comparison.ratios)
         if not comparison.skip_reason:
             medians = {"tenfold": median(comparison.values), "baseline": median(comparison.baselines)}
             ratio_document["medians"] = {side: round(value, 4) for side, value in medians.items()}
@@ -135,15 +142,25 @@ class Guard(NamedTuple):
         """Return the entry of a time or a rate. It has the ratio's verdict, and its bound times the baseline."""
         comparison = self.comparison
         if comparison.skip_reason:
-            return self._to_document(absolute.name, absolute.unit, self.bound, values=())
+            return self._to_document(absolute, absolute.unit, self.bound, values=())
         bound = round(self.bound * median(comparison.baselines), 2)
         values = [figures[absolute.figure] for figures in comparison.rounds]
-        return self._to_document(absolute.name, absolute.unit, bound, values)
+        return self._to_document(absolute, absolute.unit, bound, values)
 
-    def _to_document(self, name: str, unit: str, bound: float, values: Sequence[float]) -> dict[str, object]:
+    def _to_document(
+        self, subject: Comparison | Absolute, unit: str, bound: float, values: Sequence[float]
+    ) -> dict[str, object]:
         """Return an entry with the fields that all benchmarks' targets have, and with this guard's verdict."""
         comparison = self.comparison
-        target = Target(name, unit, bound, comparison.at_least, None, comparison.rounds, comparison.skip_reason)
+        target = Target(
+            subject.name,
+            unit,
+            bound,
+            comparison.at_least,
+            rounds=comparison.rounds,
+            skip_reason=comparison.skip_reason,
+            label=subject.label,
+        )
         if values:
             target = replace(target, figure=median(values), spread=(min(values), max(values)))
         return target.to_document() | {"met": self.verdict.met, "verdict": self.verdict.value}

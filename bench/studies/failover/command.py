@@ -10,7 +10,7 @@ import typer
 
 from tenfold.bench.harness.options import MILLISECONDS, parse_integers
 from tenfold.bench.harness.points import Rows, every_field
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.harness.text import Block
 from tenfold.bench.studies.failover.measurement import Plan, measure
 from tenfold.bench.studies.failover.page import write_page
@@ -34,7 +34,7 @@ LEGEND = (
 )
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def failover(
     output: Output,
     out: OutOption = DEFAULT_OUT,

@@ -11,7 +11,7 @@ import typer
 
 from tenfold.bench.harness.cluster import REPLICAS_MAX, VALUE_BYTES
 from tenfold.bench.harness.options import BYTES, COUNT, MILLISECONDS, parse_integers, parse_names, parse_numbers
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, QuickOption
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption
 from tenfold.bench.studies.replication.cases import BASE_REPLICAS, MIXES, READS, WRITES_BY_SERVICE
 from tenfold.bench.studies.replication.plan import GRID_CALLERS, SELECTABLE_TOPICS, SWEPT_TOPICS, Plan
 from tenfold.bench.studies.replication.report import build_report
@@ -89,7 +89,7 @@ Only = Annotated[
 ]
 
 
-@command(app)
+@command(app, interrupted=INTERRUPTED)
 async def replication(
     output: Output,
     out: OutOption = DEFAULT_OUT,
@@ -108,7 +108,7 @@ async def replication(
     sampling_seconds: SamplingSeconds = None,
     only: Only = "",
 ) -> None:
-    """Measure what replication costs, and write a page that explains it.
+    """Measure what replicas, slow links and slow disks add to a request.
 
     The benchmark varies one setting at a time: replicas, the round trip between nodes, zones, slow and dead followers,
     fsync time, read consistency, YCSB mix, batch size, value size, arrival rate and transport. It shows the results

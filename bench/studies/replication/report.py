@@ -9,6 +9,7 @@ from pathlib import Path
 from tenfold.bench.harness.points import PointIndex, Rows
 from tenfold.bench.harness.report import Document, Report
 from tenfold.bench.harness.text import Column, render_rows
+from tenfold.bench.studies.replication.findings import TOLERANCE
 from tenfold.bench.studies.replication.page import (
     QUICK_CAUTION,
     build_sections,
@@ -72,6 +73,7 @@ def build_report(results: Results, detailed_topics: Collection[str], out: Path) 
         "disk_fsync_ms": round(results.disk_fsync_ms, 3),
         "points": [results.to_row(case) for case in results.rounds],
         "checks": [check.to_document() for check in results.checks()],
+        "tolerance": TOLERANCE,
         "factors": _list_ratios(results, "replicas"),
         "followers": _list_ratios(results, "followers"),
         "transport": _list_ratios(results, "transport"),

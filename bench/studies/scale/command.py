@@ -6,9 +6,10 @@ from typing import Annotated
 
 import typer
 
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, QuickOption
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, QuickOption
 from tenfold.bench.studies.scale.results import build_report
 from tenfold.client.cli.command import command
+from tenfold.client.cli.interrupts import run_interruptible
 from tenfold.client.cli.output import Output, note, run_command
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT
@@ -54,7 +55,7 @@ def scale(
         ),
     ] = None,
 ) -> None:
-    """Show what happens when you add nodes, and name the first limit.
+    """Count the work per write as a cluster grows, and name the first limit.
 
     The nodes share this host's cores, so the report gives the work per write and not the measured throughput. This
     takes about five minutes.
@@ -76,7 +77,8 @@ def scale(
     real, simulated = [], []
     for size in real_sizes:
         note(f"bench: {size} real nodes")
-        real.append(run_command(measure_real(size, shards or max(SHARDS, size), effort)))
+        measurement = measure_real(size, shards or max(SHARDS, size), effort)
+        real.append(run_command(run_interruptible(measurement, INTERRUPTED)))
     for size in simulated_sizes:
         note(f"bench: {size} simulated nodes")
         simulated.append(measure_simulated(size, shards or max(SHARDS, size), effort))

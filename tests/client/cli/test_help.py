@@ -21,6 +21,7 @@ from tenfold.cluster import renamed
 from tenfold.cluster.errors import InvalidArgument
 from tenfold.proto.gen.stream_group_pb2 import GroupPart
 from tests.client.cli.command_tree import COMMANDS, parse
+from tests.tidy import tree
 
 SENTENCES = re.compile(r"[A-Z].*\.", re.DOTALL)
 
@@ -161,8 +162,9 @@ def test_a_misspelled_option_gets_no_old_name_as_a_suggestion(capsys):
     assert "--nodes" in message and "--open" not in message
 
 
-def test_the_help_of_bench_lists_users_benchmarks_first_and_ours_apart(capsys):
-    _, for_users, ours = re.split("Explore a design|For work on Tenfold itself", get_help("tenfold bench", capsys))
-    users_names, our_names = (re.findall(r"^\W ([a-z-]+)  ", part, re.MULTILINE) for part in (for_users, ours))
-    assert users_names == ["load", "replication", "quorums", "scale", "failover", "compare", "diff"]
-    assert {"wal", "report-size"} <= set(our_names) and "peers" not in our_names
+def test_the_help_lists_users_benchmarks_and_the_contributors_guide_all_others(capsys):
+    in_help = re.findall(r"^  ([a-z-]+)  ", get_help("tenfold bench", capsys), re.MULTILINE)
+    assert in_help == ["load", "scale", "replication", "failover", "quorums", "compare", "diff"]
+    section = tree.read("CONTRIBUTING.md").partition("## Benchmarks")[2].partition("\n## ")[0]
+    hidden = set(COMMANDS["tenfold bench"].commands) - {*in_help, "peers"}
+    assert hidden == set(re.findall(r"`([a-z][a-z-]+)`", section))

@@ -50,8 +50,21 @@ async def compare_with_files_and_tcp(rounds: int, seconds: float) -> list[Compar
             log_figures(f"round {number}, MiB/s", figures)
             results.append(figures)
     return [
-        higher_is_better("blob, objects of 64 MiB stored, against three files", "put", "files", results),
-        higher_is_better("blob, objects of 64 MiB read, against plain TCP", "get", "tcp", results),
+        higher_is_better(
+            "blob, objects of 64 MiB stored, against three files",
+            "put",
+            "files",
+            results,
+            label="Blobs: bytes written a second in objects of 64 MiB "
+            "÷ those of appending and syncing them to three files",
+        ),
+        higher_is_better(
+            "blob, objects of 64 MiB read, against plain TCP",
+            "get",
+            "tcp",
+            results,
+            label="Blobs: bytes read a second in objects of 64 MiB ÷ those of a bare TCP connection",
+        ),
     ]
 
 

@@ -79,9 +79,22 @@ async def compare_with_redis(rounds: int, seconds: float) -> list[Comparison]:
     comparisons = []
     for (command, pipeline), results in cpu_results.items():
         name = f"cache, {command.upper()} with -P {pipeline}, CPU against Redis"
-        comparisons.append(lower_is_better(name, "tenfold", "redis", results, skip_reason))
+        pipelined = f" in pipelines of {pipeline}" if pipeline > 1 else ""
+        label = f"Redis in memory: the servers' CPU time for each {command.upper()}{pipelined} ÷ Redis's"
+        comparisons.append(lower_is_better(name, "tenfold", "redis", results, skip_reason, label=label))
     name = "cache, SET on a majority of disks, against Redis with WAIT 1"
-    return [*comparisons, higher_is_better(name, "tenfold", "redis", durable_results, skip_reason)]
+    return [
+        *comparisons,
+        higher_is_better(
+            name,
+            "tenfold",
+            "redis",
+            durable_results,
+            skip_reason,
+            label="Durable Redis: SETs a second in pipelines of 100 "
+            "÷ those of a Redis that syncs and waits for a replica",
+        ),
+    ]
 
 
 async def _measure_cpu_round(

@@ -80,9 +80,22 @@ async def compare_with_nginx(rounds: int, seconds: float) -> list[Comparison]:
     comparisons = []
     for route, results in rates_by_route.items():
         name = f"edge, requests {route} a second and core, against nginx"
-        comparisons.append(higher_is_better(name, "tenfold", "nginx", results, skip_reason))
+        served = "answered from the cache" if route == "cached" else "passed on to a server"
+        label = f"Edge: requests {served} for each second of CPU time ÷ nginx's"
+        comparisons.append(higher_is_better(name, "tenfold", "nginx", results, skip_reason, label=label))
     name = "edge beside the nodes, p99 of puts while it is busy, against a busy nginx"
-    return [*comparisons, lower_is_better(name, "beside", "nginx", put_latencies, skip_reason)]
+    return [
+        *comparisons,
+        lower_is_better(
+            name,
+            "beside",
+            "nginx",
+            put_latencies,
+            skip_reason,
+            label="Edge: p99 latency of puts of keys while a saturated edge shares the host "
+            "÷ the same with a saturated nginx",
+        ),
+    ]
 
 
 async def _measure_route(edge: StandaloneEdge, nginx: Nginx, route: str, seconds: float) -> Figures:

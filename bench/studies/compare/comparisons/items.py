@@ -56,8 +56,21 @@ async def compare_with_puts(rounds: int, seconds: float) -> list[Comparison]:
     rate_name = f"items, single writes by {CALLERS} callers, against puts"
     latency_name = "a transaction over two shards, one caller, against a put (p50)"
     return [
-        higher_is_better(rate_name, "items", "puts", results),
-        lower_is_better(latency_name, "transaction_p50_ms", "put_p50_ms", results),
+        higher_is_better(
+            rate_name,
+            "items",
+            "puts",
+            results,
+            label=f"Items: writes a second of {CALLERS} callers ÷ Tenfold's own puts of keys",
+        ),
+        lower_is_better(
+            latency_name,
+            "transaction_p50_ms",
+            "put_p50_ms",
+            results,
+            label="Items: median latency of one caller's transactions over two shards "
+            "÷ that of Tenfold's own put of a key",
+        ),
     ]
 
 

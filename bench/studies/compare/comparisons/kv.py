@@ -94,9 +94,29 @@ async def compare_batches(rounds: int, seconds: float) -> list[Comparison]:
             results.append({**rates, "nodes_cpu_us": phase.nodes_cpu_us, "client_cpu_us": phase.client_cpu_us})
     native_name = "batches of 100, against etcd's Txn from h2load"
     return [
-        higher_is_better("batches of 100, against the log alone", "tenfold", "log_alone", results),
-        higher_is_better("batches of 100, against etcd's Txn", "tenfold", "etcd", results, skip_reason),
-        higher_is_better(native_name, "tenfold", "etcd_native", results, native_skip_reason),
+        higher_is_better(
+            "batches of 100, against the log alone",
+            "tenfold",
+            "log_alone",
+            results,
+            label="Keys: puts a second in batches of 100 ÷ those of one write-ahead log without a cluster",
+        ),
+        higher_is_better(
+            "batches of 100, against etcd's Txn",
+            "tenfold",
+            "etcd",
+            results,
+            skip_reason,
+            label="Keys: puts a second in batches of 100 ÷ those of etcd's transactions, called from Python",
+        ),
+        higher_is_better(
+            native_name,
+            "tenfold",
+            "etcd_native",
+            results,
+            native_skip_reason,
+            label="Keys: puts a second in batches of 100 ÷ those of etcd's transactions, called from C++",
+        ),
     ]
 
 
@@ -118,7 +138,15 @@ async def compare_with_plain_client(rounds: int, seconds: float) -> list[Compari
                     f"batched {batched.per_second:,.0f}, one RPC per put {plain.per_second:,.0f} puts/s"
                 )
             name = f"single puts, {callers} callers, against one call per put"
-            comparisons.append(higher_is_better(name, "tenfold", "plain", results))
+            comparisons.append(
+                higher_is_better(
+                    name,
+                    "tenfold",
+                    "plain",
+                    results,
+                    label=f"Keys: puts a second of {callers} callers ÷ the same with a client that does not batch them",
+                )
+            )
     return comparisons
 
 
@@ -137,7 +165,14 @@ async def compare_with_etcd(rounds: int, seconds: float) -> list[Comparison]:
             callers, closed_loop_by_callers[callers], skip_reason, native_skip_reason
         )
     name = f"open loop of {OPEN_LOOP_RATE_PER_S:,} puts a second, p99, against etcd's"
-    open_loop = lower_is_better(name, "tenfold_p99_ms", "etcd_p99_ms", results.open_loop, skip_reason)
+    open_loop = lower_is_better(
+        name,
+        "tenfold_p99_ms",
+        "etcd_p99_ms",
+        results.open_loop,
+        skip_reason,
+        label="Keys: p99 latency at 1,000 puts a second ÷ etcd's, called from Python",
+    )
     return [*comparisons, open_loop]
 
 
@@ -145,13 +180,21 @@ def _single_caller_comparisons(rounds: list[Figures], skip_reason: str, native_s
     """Compare the median latency of one caller with etcd from Python, and from h2load."""
     name = "a put of a single caller, p50, against etcd's"
     return [
-        lower_is_better(name, "tenfold_p50_ms", "etcd_p50_ms", rounds, skip_reason),
+        lower_is_better(
+            name,
+            "tenfold_p50_ms",
+            "etcd_p50_ms",
+            rounds,
+            skip_reason,
+            label="Keys: median latency of one caller's puts ÷ etcd's, called from Python",
+        ),
         lower_is_better(
             f"{name} from h2load",
             "tenfold_p50_ms",
             "etcd_native_p50_ms",
             rounds,
             native_skip_reason,
+            label="Keys: median latency of one caller's puts ÷ etcd's, called from C++",
         ),
     ]
 
@@ -161,10 +204,25 @@ def _throughput_comparisons(
 ) -> list[Comparison]:
     """Compare the throughput of `callers` callers: once for each transport, and once against h2load."""
     name = f"single puts, {callers} callers, against etcd"
+    rate = f"Keys: puts a second of {callers} callers that one client batches"
     return [
-        higher_is_better(name, "tenfold", "etcd", rounds, skip_reason),
-        higher_is_better(f"{name}, with --transport socket", "socket", "etcd", rounds, skip_reason),
-        higher_is_better(f"{name} from h2load", "tenfold", "etcd_native", rounds, native_skip_reason),
+        higher_is_better(name, "tenfold", "etcd", rounds, skip_reason, label=f"{rate} ÷ etcd's, called from Python"),
+        higher_is_better(
+            f"{name}, with --transport socket",
+            "socket",
+            "etcd",
+            rounds,
+            skip_reason,
+            label=f"{rate}, with `--transport socket` ÷ etcd's, called from Python",
+        ),
+        higher_is_better(
+            f"{name} from h2load",
+            "tenfold",
+            "etcd_native",
+            rounds,
+            native_skip_reason,
+            label=f"{rate} ÷ etcd's, called from C++",
+        ),
     ]
 
 

@@ -42,7 +42,9 @@ async def compare_with_memcached(rounds: int, seconds: float) -> list[Comparison
     for keys_per_get, figures in results.items():
         reads = "single gets" if keys_per_get == 1 else f"gets of {keys_per_get} keys"
         name = f"memcached, {reads} and sets, against Memcached"
-        comparisons.append(higher_is_better(name, "tenfold", "memcached", figures, skip_reason))
+        keys = "one key" if keys_per_get == 1 else f"{keys_per_get} keys"
+        label = f"Memcached: keys read or written a second, with {keys} in each get ÷ Memcached's"
+        comparisons.append(higher_is_better(name, "tenfold", "memcached", figures, skip_reason, label=label))
     return comparisons
 
 

@@ -33,7 +33,9 @@ async def compare_with_replica_set(rounds: int, seconds: float) -> list[Comparis
     comparisons = []
     for kind, title in TITLES.items():
         name = f"mongodb, {title} by {CALLERS} callers, against a replica set"
-        comparisons.append(higher_is_better(name, "tenfold", "mongodb", results[kind], skip_reason))
+        operations = title.removeprefix("majority ").replace("_id", "`_id`")
+        label = f"MongoDB: {operations} a second of {CALLERS} callers ÷ those of a MongoDB replica set"
+        comparisons.append(higher_is_better(name, "tenfold", "mongodb", results[kind], skip_reason, label=label))
     return comparisons
 
 

@@ -119,7 +119,17 @@ async def compare_with_rabbitmq(rounds: int, seconds: float) -> list[Comparison]
             measurements["rabbitmq"] = partial(measure_window, rabbitmq_cycle(quorum_queue), CALLERS, usage, seconds)
         results = [await measure_round(f"round {number}, cycles/s", measurements) for number in range(1, rounds + 1)]
     name = f"queue, send + receive + delete by {CALLERS} callers, against RabbitMQ's quorum queue"
-    return [higher_is_better(name, "tenfold", "rabbitmq", results, skip_reason)]
+    return [
+        higher_is_better(
+            name,
+            "tenfold",
+            "rabbitmq",
+            results,
+            skip_reason,
+            label="Queues: messages that 64 callers send, receive and delete a second "
+            "÷ those of RabbitMQ's quorum queue",
+        )
+    ]
 
 
 async def compare_backlogs(rounds: int, seconds: float, large_backlog: int = LARGE_BACKLOG) -> list[Comparison]:
@@ -138,7 +148,16 @@ async def compare_backlogs(rounds: int, seconds: float, large_backlog: int = LAR
             measurements[queue_name] = partial(measure_window, cycle, CALLERS, cluster.usage(), seconds)
         results = [await measure_round(f"round {number}, cycles/s", measurements) for number in range(1, rounds + 1)]
     name = f"queue, {large_backlog:,} messages waiting, against {SMALL_BACKLOG:,}"
-    return [higher_is_better(name, long_queue, short_queue, results)]
+    return [
+        higher_is_better(
+            name,
+            long_queue,
+            short_queue,
+            results,
+            label="Queues: messages sent, received and deleted a second while a million wait "
+            "÷ the same while 1,000 wait",
+        )
+    ]
 
 
 async def _fill(queue: Queue, name: str, count: int) -> None:

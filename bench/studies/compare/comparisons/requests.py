@@ -9,6 +9,7 @@ both. For example, if a SET takes a median of 1.0 ms in Tenfold's turns and 0.5 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from enum import StrEnum
@@ -37,6 +38,13 @@ class Request(StrEnum):
 
 
 REDIS_REQUESTS = (Request.SET, Request.EVALSHA, Request.GET)
+PLURALS = {
+    Request.SET: "durable SETs",
+    Request.EVALSHA: "EVALSHAs that write",
+    Request.GET: "GETs",
+    Request.SELECT: "`SELECT 1`",
+    Request.CONNECT: "new connections with one query",
+}
 TURN_S = 0.05
 """Long enough that most requests find their server's caches warm, and short against drifts in the machine's speed."""
 WARMUP_S = 0.2
@@ -65,13 +73,16 @@ async def compare_single_requests(rounds: int, seconds: float) -> list[Compariso
             measure_in_turns(sides, WARMUP_S)
         for number in range(1, rounds + 1):
             for request, sides in senders.items():
+                await asyncio.sleep(0)  # An interrupt can take effect only here.
                 results[request].append(measure_in_turns(sides, seconds))
                 log_figures(f"round {number}, {request}", results[request][-1], ".3f")
     comparisons = []
     for request, figures in results.items():
         name = f"requests, {request} on one node, p50, against the real server"
         skip_reason = redis_skip_reason if request in REDIS_REQUESTS else postgres_skip_reason
-        comparisons.append(lower_is_better(name, "tenfold_p50_ms", "real_p50_ms", figures, skip_reason))
+        baseline = "a Redis that syncs every write" if request in REDIS_REQUESTS else "a plain Postgres"
+        label = f"One node: median latency of one caller's {PLURALS[request]} ÷ that of {baseline}"
+        comparisons.append(lower_is_better(name, "tenfold_p50_ms", "real_p50_ms", figures, skip_reason, label=label))
     return comparisons
 
 

@@ -43,9 +43,19 @@ async def compare_idle_cpu(rounds: int, seconds: float) -> list[Comparison]:
             log_figures(f"round {number}, % of one core", results[-1], ".2f")
     comparisons = []
     for transport in TRANSPORTS:
-        name = "five idle nodes, twelve shards" + ("" if transport == "grpc" else f", with --transport {transport}")
-        comparison = lower_is_better(f"{name}, against an idle process", transport, "idle_process", results)
-        comparisons.append(comparison.with_absolute(name, "% of one core", transport))
+        name = "five idle nodes, twelve shards"
+        label = "Idle cluster: CPU use of five nodes together"
+        ratio_label = (
+            "Idle cluster: CPU use of five nodes ÷ that of one Python process that wakes up 100 times a second"
+        )
+        if transport != "grpc":
+            name += f", with --transport {transport}"
+            label += f", with `--transport {transport}`"
+            ratio_label = f"Idle cluster: the same ratio with `--transport {transport}`"
+        comparison = lower_is_better(
+            f"{name}, against an idle process", transport, "idle_process", results, label=ratio_label
+        )
+        comparisons.append(comparison.with_absolute(name, "% of one core", transport, label=label))
     return comparisons
 
 
@@ -70,4 +80,12 @@ async def measure_memory() -> Target:
     note(f"bench: resident {', '.join(f'{size:.0f}' for size in sizes_mib)} MiB")
     figures = {f"node_{number}_mib": size for number, size in enumerate(sizes_mib, 1)}
     name = f"a node with {MEMORY_KEYS:,} keys"
-    return Target(name, "MiB resident", RSS_MIB_MAX, at_least=False, figure=max(sizes_mib), rounds=[figures])
+    return Target(
+        name,
+        "MiB resident",
+        RSS_MIB_MAX,
+        at_least=False,
+        figure=max(sizes_mib),
+        rounds=[figures],
+        label="Keys: memory of the largest of three nodes that each hold a million keys",
+    )

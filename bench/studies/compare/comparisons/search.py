@@ -151,9 +151,31 @@ async def compare_with_fts5(rounds: int, seconds: float) -> list[Comparison]:
                 log_figures(f"round {number}", results[-1], ",.1f")
     load_name = "search, documents loaded in bulk"
     match_name = "search, a match under load (p99)"
-    load = higher_is_better(f"{load_name}, against FTS5", "load", "fts5_load", results, skip_reason)
-    match = lower_is_better(f"{match_name}, against FTS5", "match_p99_ms", "fts5_p99_ms", results, skip_reason)
-    return [load.with_absolute(load_name, "a second", "load"), match.with_absolute(match_name, "ms", "match_p99_ms")]
+    load = higher_is_better(
+        f"{load_name}, against FTS5",
+        "load",
+        "fts5_load",
+        results,
+        skip_reason,
+        label="Search: documents indexed a second ÷ those of SQLite's FTS5 in the caller's process",
+    )
+    match = lower_is_better(
+        f"{match_name}, against FTS5",
+        "match_p99_ms",
+        "fts5_p99_ms",
+        results,
+        skip_reason,
+        label="Search: p99 latency of a query while 500 documents a second are indexed ÷ that of an idle FTS5",
+    )
+    return [
+        load.with_absolute(load_name, "a second", "load", label="Search: documents indexed, in bulk requests of 1,000"),
+        match.with_absolute(
+            match_name,
+            "ms",
+            "match_p99_ms",
+            label="Search: p99 latency of a query for two words, while 500 documents a second are indexed",
+        ),
+    ]
 
 
 async def _measure_new_indexes(

@@ -20,13 +20,14 @@ class Workload(NamedTuple):
     """A built-in pgbench script, and its title in the report."""
 
     title: str
+    unit: str
     script: str
 
 
 CLIENTS = 8
 SCALE = 10
 """pgbench's scale factor: 100,000 accounts for each unit."""
-WORKLOADS = (Workload("TPC-B", "tpcb-like"), Workload("selects", "select-only"))
+WORKLOADS = (Workload("TPC-B", "TPC-B transactions", "tpcb-like"), Workload("selects", "SELECTs", "select-only"))
 
 
 async def compare_with_postgres(rounds: int, seconds: float) -> list[Comparison]:
@@ -51,7 +52,8 @@ async def compare_with_postgres(rounds: int, seconds: float) -> list[Comparison]
     comparisons = []
     for workload in WORKLOADS:
         name = f"sql, pgbench's {workload.title} by {CLIENTS} clients, against one plain server"
-        comparisons.append(higher_is_better(name, "tenfold", "plain", results[workload], skip_reason))
+        label = f"SQL: {workload.unit} a second of {CLIENTS} clients ÷ those of one Postgres server"
+        comparisons.append(higher_is_better(name, "tenfold", "plain", results[workload], skip_reason, label=label))
     return comparisons
 
 

@@ -116,9 +116,31 @@ async def compare_with_nats(rounds: int, seconds: float) -> list[Comparison]:
     python_name = "stream, records of `client.stream` against NATS JetStream"
     files_name = "stream, those of a Kafka client against three files"
     return [
-        higher_is_better(kafka_name, KAFKA_CLIENT, "jetstream", results, nats_skip_reason),
-        higher_is_better(python_name, PYTHON_CLIENT, "jetstream", results, nats_skip_reason),
-        higher_is_better(files_name, KAFKA_CLIENT, "files", results, kafka_skip_reason),
+        higher_is_better(
+            kafka_name,
+            KAFKA_CLIENT,
+            "jetstream",
+            results,
+            nats_skip_reason,
+            label="Streams: records a second of one Kafka producer ÷ those of NATS JetStream",
+        ),
+        higher_is_better(
+            python_name,
+            PYTHON_CLIENT,
+            "jetstream",
+            results,
+            nats_skip_reason,
+            label="Streams: records a second of Tenfold's Python client ÷ those of NATS JetStream",
+        ),
+        higher_is_better(
+            files_name,
+            KAFKA_CLIENT,
+            "files",
+            results,
+            kafka_skip_reason,
+            label="Streams: records a second of one Kafka producer "
+            "÷ those of writing and syncing its batches to three files",
+        ),
         compare_delivery(delays, kafka_skip_reason),
     ]
 
@@ -233,6 +255,18 @@ def summarize_delays(delays: Sequence[DeliveryDelay]) -> Figures:
 def compare_delivery(rounds: list[Figures], skip_reason: str = "") -> Comparison:
     """Compare the p99 time until a consumer has a record with the p99 time until the producer has its reply."""
     name = "stream, a record at a Kafka client, against its acknowledgement (p99)"
-    delivery = lower_is_better(name, "sent_to_received_p99_ms", "sent_to_acknowledged_p99_ms", rounds, skip_reason)
+    delivery = lower_is_better(
+        name,
+        "sent_to_received_p99_ms",
+        "sent_to_acknowledged_p99_ms",
+        rounds,
+        skip_reason,
+        label="Streams: p99 time from sending a record until a waiting consumer has it ÷ that until it is acknowledged",
+    )
     late_name = "stream, a record at a Kafka client, after its acknowledgement (p99)"
-    return delivery.with_absolute(late_name, "ms", "late_p99_ms")
+    return delivery.with_absolute(
+        late_name,
+        "ms",
+        "late_p99_ms",
+        label="Streams: p99 time from a record's acknowledgement until a waiting Kafka consumer has it",
+    )

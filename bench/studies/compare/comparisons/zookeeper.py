@@ -20,7 +20,16 @@ async def compare_with_zookeeper(rounds: int, seconds: float) -> list[Comparison
     skip_reason = describe_missing()
     results = [] if skip_reason else await _measure_rounds(rounds, seconds)
     name = f"zookeeper, creates and deletes by {CALLERS} callers, against ZooKeeper"
-    return [higher_is_better(name, "tenfold", "zookeeper", results, skip_reason)]
+    return [
+        higher_is_better(
+            name,
+            "tenfold",
+            "zookeeper",
+            results,
+            skip_reason,
+            label=f"ZooKeeper: znodes that {CALLERS} callers create and delete a second ÷ ZooKeeper's",
+        )
+    ]
 
 
 async def _measure_rounds(rounds: int, seconds: float) -> list[Figures]:

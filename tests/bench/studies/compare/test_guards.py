@@ -1,18 +1,23 @@
 """The guards of `tenfold bench compare`: noise does not fail them, and a regression does."""
 
+import asyncio
 import json
+from collections import Counter
+from functools import partial
 from itertools import cycle, islice, product
 
 import pytest
 
 from tenfold import compose
-from tenfold.bench.harness.labels import LABELS
+from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.studies.compare import bounds
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.compare.comparisons import resources
+from tenfold.bench.studies.compare.comparisons.separate_clients import through_idle_client
 from tenfold.bench.studies.compare.guards import Guard, Verdict, higher_is_better, lower_is_better
 from tenfold.client.cli.output import run_app
+from tests.tidy import tree
 
 PUT = "a put of a single caller, p50, against etcd's from h2load"
 RELEASED_FIELDS = {"name", "unit", "figure", "spread", "bound", "bound_is", "met", "skipped", "rounds"}
@@ -28,8 +33,10 @@ def scripted_part(name, ratios, baseline=1.0):
 
     async def part(rounds, seconds):
         part.runs.append(rounds)
-        comparison = lower_is_better(name, "tenfold", "baseline", rounds_of(islice(remaining, rounds), baseline))
-        return [comparison.with_absolute("absolute", "ms", "tenfold")]
+        comparison = lower_is_better(
+            name, "tenfold", "baseline", rounds_of(islice(remaining, rounds), baseline), label=name
+        )
+        return [comparison.with_absolute("absolute", "ms", "tenfold", label="absolute")]
 
     part.runs = []
     return part
@@ -105,12 +112,16 @@ async def test_a_ratio_that_is_exactly_at_its_bound_rarely_fails(monkeypatch):
     [([3] * 6, Verdict.OK), ([2.9] * 6, Verdict.REGRESSION), ([2.9] * 5, Verdict.OPEN), ([2.9, 4] * 3, Verdict.OPEN)],
 )
 def test_a_rate_must_reach_its_bound(ratios, verdict):
-    assert Guard(higher_is_better("x", "tenfold", "baseline", rounds_of(ratios)), bound=3).verdict is verdict
+    assert Guard(higher_is_better("x", "tenfold", "baseline", rounds_of(ratios), label="x"), bound=3).verdict is verdict
 
 
 def test_a_missing_baseline_is_skipped_with_its_reason(run, table, capsys):
     async def part(rounds, seconds):
-        return [lower_is_better("x", "tenfold", "missing", rounds_of([1]), "no peer").with_absolute("y", "ms", "z")]
+        return [
+            lower_is_better("x", "tenfold", "missing", rounds_of([1]), "no peer", label="x").with_absolute(
+                "y", "ms", "z", label="y"
+            )
+        ]
 
     code, entries = run(part)
     assert code == 0 and [(entry["figure"], entry["met"]) for entry in entries] == [(None, None)] * 2
@@ -143,9 +154,35 @@ def test_a_broken_or_too_short_report_changes_no_bound(table, tmp_path, report):
     assert bounds.read_table() == before
 
 
-def test_every_bound_has_a_label_and_follows_from_its_reference():
+def test_every_bound_follows_from_its_reference():
     for name, line in bounds.read_table().items():
-        assert name in LABELS
         if "interval" in line:
             at_least = line["bound"] < line["median"]
             assert line["bound"] == bounds.compute_bound(line["interval"], at_least=at_least), name
+
+
+def test_the_rows_of_one_batching_client_come_with_that_of_separate_clients(run, monkeypatch):
+    monkeypatch.setattr(etcd, "describe_missing", lambda: "no etcd")
+    _, entries = run(None, only="etcd")
+    assert entries[-1]["name"] == "single puts, 64 separate clients, against etcd"
+    manual = tree.read("docs/reference/benchmarks.md")
+    assert not [entry["label"] for entry in entries if f"| {entry['label']} |" not in manual]
+
+
+async def test_a_separate_client_has_one_request_at_a_time_even_if_it_is_slow():
+    requests, has_answered = Counter(), asyncio.Event()
+
+    async def put(client):
+        requests[client] += 1
+        if client == "slow":
+            await has_answered.wait()
+        return 1
+
+    async def call_repeatedly():
+        for _ in range(6):
+            await operation()
+        has_answered.set()
+
+    operation = through_idle_client([partial(put, client) for client in ("slow", "a", "b")])
+    await asyncio.wait_for(asyncio.gather(operation(), call_repeatedly()), 10)
+    assert requests == {"slow": 1, "a": 3, "b": 3}
