@@ -60,9 +60,7 @@ class Diff(NamedTuple):
 
 def compare_runs(a: Run, b: Run) -> Diff:
     warnings = [*_warn_of_failures(a, b), *_warn_of_hosts(a, b), *_warn_of_options(a, b)]
-    if added := sorted(_newer_settings(a, b) | _newer_settings(b, a)):
-        warnings.append(f"Only one run recorded the {' and '.join(added)}, so the other's may have differed.")
-    a, b = _align(a, b), _align(b, a)
+    a, b = _borrow_labels(a, b), _borrow_labels(b, a)
     pairs = _pair_points(a.points, b.points)
     ranges_a, ranges_b = _typical_ranges(a.points), _typical_ranges(b.points)
     differences = []
@@ -100,25 +98,11 @@ def _decide(a: Point, b: Point, gap_min: float) -> Verdict:
 # -- pairs -------------------------------------------------------------------------------------------------------------
 
 
-def _align(run: Run, other: Run) -> Run:
-    """Prepare a run for one of another release: borrow the labels that it lacks, and drop what only it recorded."""
+def _borrow_labels(run: Run, other: Run) -> Run:
+    """Give the targets of a run of 0.8.0 or earlier, which have only names, the labels of the other run."""
     labels = {point.key: point.label for point in other.points}
-    points = _without_settings(run.points, _newer_settings(run, other))
-    return run._replace(points=[replace(point, label=point.label or labels.get(point.key, "")) for point in points])
-
-
-def _newer_settings(run: Run, other: Run) -> set[str]:
-    """Return the settings that the other run's release did not record, unless they tell this run's points apart."""
-    recorded = {name for point in other.points for name, _ in point.settings}
-    shared = {(point.name, point.metric) for point in other.points}
-    names = {name for point in run.points if (point.name, point.metric) in shared for name, _ in point.settings}
-    newer = names - recorded
-    are_distinct = len({point.key for point in _without_settings(run.points, newer)}) == len(run.points)
-    return newer if are_distinct else set()
-
-
-def _without_settings(points: Sequence[Point], names: set[str]) -> list[Point]:
-    return [replace(point, settings=tuple(pair for pair in point.settings if pair[0] not in names)) for point in points]
+    points = [replace(point, label=point.label or labels.get(point.key, "")) for point in run.points]
+    return run._replace(points=points)
 
 
 def _pair_points(a: Sequence[Point], b: Sequence[Point]) -> list[tuple[Point, Point]]:

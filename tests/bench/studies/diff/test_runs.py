@@ -10,7 +10,6 @@ import pytest
 
 from tenfold import compose
 from tenfold.bench.harness.folders import read_run
-from tenfold.bench.harness.points import Rows
 from tenfold.bench.harness.ratios import Figure
 from tenfold.bench.harness.report import Report
 from tenfold.bench.harness.targets import ratio_at_least
@@ -161,15 +160,3 @@ def test_a_released_target_without_a_label_is_paired_by_its_name(keep, diff, tmp
     (tmp_path / "old.json").write_text(json.dumps({"benchmark": "compare", "machine": {}, "findings": [target]}))
     (row,) = diff(tmp_path / "old.json", new, "--json")["differences"]
     assert row["a"]["name"] == row["b"]["name"] == read_csv(new)[0]["name"] == "Keys: a ÷ b"
-
-
-@pytest.mark.parametrize(("sizes", "pairs"), [([3], 1), ([3, 6], 0)])
-def test_a_setting_that_a_release_did_not_record_is_ignored_unless_it_varies(tmp_path, sizes, pairs):
-    curve = {"replicas": 3, "peak_per_s": 100, "ranges": {"peak_per_s": [90, 110]}}
-    released = {"benchmark": "load", "machine": {}, "curves": [curve], "points": [], "zones": []}
-    (tmp_path / "old.json").write_text(json.dumps(released))
-    points = {"curves": Rows(settings=("nodes", "replicas"), metrics=("peak_per_s",))}
-    report = Report("load", {"curves": [curve | {"nodes": nodes} for nodes in sizes]}, [], points=points)
-    report.publish(Output(json_wanted=False), tmp_path)
-    result = compare_runs(read_run(tmp_path / "old.json"), read_run(tmp_path / "load.json"))
-    assert len(result.differences) == pairs == sum("recorded the nodes" in warning for warning in result.warnings)
