@@ -14,7 +14,7 @@ import typer
 
 from tenfold.bench.harness.drivers.workloads import Load
 from tenfold.bench.harness.points import PointIndex, Rows
-from tenfold.bench.harness.report import DEFAULT_OUT, OutOption, Report
+from tenfold.bench.harness.report import DEFAULT_OUT, INTERRUPTED, OutOption, Report
 from tenfold.bench.studies.load.clusters import (
     Address,
     ClusterOptions,
@@ -88,7 +88,7 @@ Zone = Annotated[
 ]
 
 
-@command(app, "load", interrupted="bench: interrupted; cleaning up")
+@command(app, "load", interrupted=INTERRUPTED)
 async def measure_load(
     output: Output,
     context: typer.Context,
