@@ -18,7 +18,8 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.ports import ChannelBroken, Dial
 from tenfold.cluster.security.discovery import fetch_authority
-from tenfold.cluster.security.token import Token
+from tenfold.cluster.security.succession import predecessor_hashes
+from tenfold.cluster.security.token import Token, hash_certificate
 from tenfold.cluster.wire.secure import TokenDial
 
 ANSWER_TIMEOUT_S = 2.0
@@ -49,6 +50,9 @@ async def choose_cluster(dial: Dial, addresses: Iterable[str]) -> bool:
     if len(distinct) == 1 and not dial.is_pinned:  # Its first channel fetches the only candidate.
         return False
     by_authority = await _fetch_authorities(dial.token, distinct)
+    if len(by_authority) > 1:  # An old host may still run beside the cluster that a recovery has put in its place.
+        replaced = {ca_hash for ca_pem in by_authority for ca_hash in predecessor_hashes(ca_pem)}
+        by_authority = {pem: hosts for pem, hosts in by_authority.items() if hash_certificate(pem) not in replaced}
     if not by_authority:
         return False
     most_common = max(by_authority, key=lambda ca_pem: len(by_authority[ca_pem]))

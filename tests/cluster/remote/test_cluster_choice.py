@@ -11,6 +11,7 @@ from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.remote.cluster_choice import choose_cluster
 from tenfold.cluster.security.certificates import create_authority
 from tenfold.cluster.security.host_directory import Secrets, TrustFiles
+from tenfold.cluster.security.succession import create_successor
 from tenfold.cluster.security.token import Token, hash_certificate
 from tenfold.cluster.wire.secure import TokenDial
 from tenfold.node.config import NodeConfig, TlsConfig
@@ -76,6 +77,11 @@ async def test_a_stray_host_loses_even_to_one_address_of_a_larger_cluster(host, 
 async def test_it_does_not_guess(host, members):
     with refused(Code.WRONG_CLUSTER, "different clusters with the same token"):
         await chosen(await host(STRAY, 1, peers=0), await host(OURS, members, peers=0))
+
+
+async def test_a_recovered_host_wins_against_the_larger_cluster_that_it_has_replaced(host):
+    recovered = create_successor(OURS, "22" * 16)
+    assert await chosen(await host(OURS), await host(recovered, 1, peers=0)) == recovered.certificate
 
 
 async def test_a_majority_overrules_neither_the_token_nor_its_hash(host):
