@@ -12,11 +12,21 @@ from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.cluster.wire.credentials import Credentials
 from tenfold.node.transport.server import Server
 from tenfold.proto.gen import node_pb2, peer_pb2
+from tenfold.proto.gen.blob_pb2 import Block, ReadChunk
 from tests.cluster.wire.conftest import Late
-from tests.cluster.wire.test_local import Chunk, ReadChunk
 from tests.waiting import until
 
 OURS, THEIRS = b"a" * 16, b"b" * 16
+
+
+class Chunk:
+    """Answers every method of the service with one block."""
+
+    async def read(self, request, context):
+        yield Block()
+
+    def __getattr__(self, method):
+        return self.read
 
 
 async def unary(channel):
