@@ -69,3 +69,29 @@ def test_an_exception_ends_a_real_run_at_once_with_the_users_line(tmp_path):
     write_workload(tmp_path, "\nasync def step(client, history):\n    assert int(await client.kv.get('missing'))")
     done = tenfold("chaos", "run", "design.py", "--duration", "10m", *SMALL_CLUSTER, cwd=tmp_path)
     assert done.returncode == 2 and "error: verdict unknown: design.py:3: TypeError" in done.stderr
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+def test_a_real_run_reports_caught_and_hidden_assertions(tmp_path):
+    source = """
+    import asyncio
+    async def step(client, history):
+        while True:
+            try:
+                assert await client.kv.increment("sold") < 5, "too many"
+            except AssertionError:
+                if not FIXED:
+                    try:
+                        assert False, "sold twice"
+                    finally:
+                        await client.kv.put("sold", "0", if_version=0)
+            await asyncio.sleep(0.2)
+    """
+    arguments = ("chaos", "run", "design.py", "--faults", "none", "--duration", "3s", *SMALL_CLUSTER)
+    write_workload(tmp_path, source, fixed=True)
+    result = run_json(tmp_path, *arguments, code=0)
+    assert "too many" in result["warnings"][0]
+    assert f"warning: {result['warnings'][0]}" in tenfold("chaos", "check", result["history"], cwd=tmp_path).stdout
+    write_workload(tmp_path, source)
+    assert "sold twice" in run_json(tmp_path, *arguments, code=1)["guarantees"][0]["evidence"]

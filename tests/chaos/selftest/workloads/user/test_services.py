@@ -1,12 +1,15 @@
 """Blobs and the cache in a simulated workload file."""
 
 import sys
+from types import SimpleNamespace
 
 import pytest
 
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tenfold.client.blob import SyncBlob
 from tenfold.client.cache import SyncCache
+from tenfold.node.engines import background
+from tenfold.node.engines.queue import background as queue_tasks
 from tests.chaos.selftest.workloads.user.designs import write_workload
 
 pytestmark = pytest.mark.long
@@ -112,3 +115,20 @@ def test_a_write_to_the_cache_does_not_overtake_the_pause_before_it(simulate):
     async def check(client, history):
         assert await client.cache.get("a") == b"1"
     """)
+
+
+def test_the_nodes_delete_expired_messages_and_their_tasks_do_not_fail(simulate, monkeypatch):
+    expired, warnings = [], []
+    expire_batch = queue_tasks._expire_batch
+    monkeypatch.setattr(queue_tasks, "_expire_batch", lambda *batch: expired.append(batch[1]) or expire_batch(*batch))
+    monkeypatch.setattr(background, "log", SimpleNamespace(warning=lambda event, **fields: warnings.append(fields)))
+    simulate("""
+    import asyncio
+    async def step(client, history): pass
+    async def check(client, history):
+        await client.items.create("accounts", partition="owner")
+        await client.queue.create("jobs", retention=1)
+        assert await client.queue.send("jobs", "old")
+        await asyncio.sleep(11)
+    """)
+    assert (expired, warnings) == (["jobs"], [])
