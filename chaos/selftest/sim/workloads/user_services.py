@@ -21,7 +21,7 @@ from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX
-from tenfold.chaos.selftest.sim.services.blob.simulation import BlobSidecar
+from tenfold.chaos.selftest.sim.services.blob.sidecar import BlobSidecar
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.client.blob.bodies import Bodies

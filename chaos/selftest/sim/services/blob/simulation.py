@@ -6,18 +6,13 @@ run in a sidecar, which is a service that the simulator starts inside each node'
 
 from __future__ import annotations
 
-import asyncio
 from types import MappingProxyType
 
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.sim.cluster import SimCluster
-from tenfold.chaos.selftest.sim.host import Host
-from tenfold.chaos.selftest.sim.services.blob.oracle import CheckedChunkService
+from tenfold.chaos.selftest.sim.services.blob.sidecar import BlobSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
-from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
 from tenfold.client.blob import bodies, locations
-from tenfold.client.client import Client
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import background, garbage, references, repair
 
@@ -40,29 +35,6 @@ SCALE_DOWN_PATCHES = (
     Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
 )
 """Periods of minutes to days, and the chunk size of 64 MiB, reduced so that a short run exercises them."""
-
-
-class BlobSidecar(Sidecar):
-    """Runs the blob engine's background tasks on a simulated node, from its start until it stops or crashes."""
-
-    service = "blob"
-    peer_streams = None  # Tells the background tasks that all nodes share a host and need not exchange master keys.
-
-    def __init__(self, cluster: SimCluster, host: Host) -> None:
-        super().__init__(cluster, host)
-        self._chunks = CheckedChunkService(cluster, host)
-        self._background = background.BlobTasks(self._chunks)
-        self.handlers = self._background.handlers
-
-    async def run(self) -> None:
-        # Garbage collection keeps writing to every shard, so the simulator must cancel this task before it compares
-        # the replicas at the end of a run.
-        self.cluster.background_writers.append(asyncio.current_task())
-        await self._background.run(self)  # type: ignore[arg-type]  # a Sidecar has what blobs need of an EngineHost
-
-    def configure_client(self, client: Client) -> None:
-        self._background.configure_client(client, self.host.name)
-        self._chunks.stores = client.blob.bodies.stores
 
 
 class SimulatedBlobWorkload(SimulatedWorkload):
