@@ -18,7 +18,11 @@ def break_pipe(line, after, scratch, *, presses_ctrl_c=False):
     environment = os.environ | {"TMPDIR": str(scratch)}
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, env=environment) as bench:
         try:
-            assert any(after in message for message in bench.stdout)
+            printed = b""
+            while after not in printed:
+                message = bench.stdout.readline()
+                assert message, printed.decode()
+                printed += message
             bench.stdout.close()
             if presses_ctrl_c:
                 bench.send_signal(signal.SIGINT)
@@ -30,10 +34,11 @@ def break_pipe(line, after, scratch, *, presses_ctrl_c=False):
 @pytest.mark.extended
 @pytest.mark.parametrize(("workload", "presses_ctrl_c"), [("kv", True), ("cache", False)])
 def test_a_running_cluster_keeps_only_its_own_data(tmp_path, workload, presses_ctrl_c):
-    with SyncLocalCluster(1, shards=1) as cluster, SyncClient.from_directory(cluster.directory) as client:
+    directory = tmp_path / "cluster"
+    with SyncLocalCluster(1, shards=1, dir=directory), SyncClient.from_directory(directory) as client:
         client.kv.put("mine", "1")
         client.cache.put("mine", "1")
-        line = f"load --workload {workload} --keys 20 --seconds 0.3 --dir {cluster.directory}"
+        line = f"load --workload {workload} --keys 20 --seconds 0.3 --dir {directory}"
         assert break_pipe(line, b"offered", tmp_path, presses_ctrl_c=presses_ctrl_c) == 1
         assert (client.kv.count(), client.cache.run("KEYS", "*")) == (1, [b"mine"])
 
