@@ -100,9 +100,12 @@ async def _serve_enrollments(node_directory: Path, founding: Founding, options: 
     waits = [asyncio.create_task(service.wait_until_answered())]
     if options.other_hosts and may_join(HostDirectory(node_directory.parent)):
         waits.append(asyncio.create_task(wait_for_running_cluster(options)))
+    finished = asyncio.Queue[asyncio.Task[None]]()
+    for wait in waits:
+        wait.add_done_callback(finished.put_nowait)
     try:
         report(service.describe_progress())
-        await next(asyncio.as_completed(waits))
+        (await finished.get()).result()
     finally:
         for task in (renewal, *waits):
             task.cancel()
