@@ -24,6 +24,7 @@ from tenfold.cluster.formats.counts import format_count
 
 NOTABLE_FACTOR = 1.15
 """A smaller ratio is within the noise between two runs, and gets no explanation."""
+BUSY_LEADER_FACTOR = 1.05
 HOT_FACTOR = 1.5
 HOT_DEVIATIONS = 5
 """A hot shard gets this multiple of an even share, and exceeds that share by this many standard deviations."""
@@ -64,7 +65,7 @@ class Capacity(NamedTuple):
 
     @property
     def hot_shard(self) -> HotShard | None:
-        """The shard that got far more calls at the peak than chance explains, and more than one node's part."""
+        """The shard that got far more calls at the peak than chance explains, if that made its leader stand out."""
         calls: Counter[int] = Counter()
         leaders = {}
         for step in self.curve.peak_steps:
@@ -75,18 +76,21 @@ class Capacity(NamedTuple):
             return None
         ((shard, most),) = calls.most_common(1)
         even = calls.total() / min(len(calls), self.curve.setup.nodes)
-        is_hot = most >= max(HOT_FACTOR * even, even + HOT_DEVIATIONS * math.sqrt(even))
+        has_most_calls = most >= max(HOT_FACTOR * even, even + HOT_DEVIATIONS * math.sqrt(even))
+        cpu = self.curve.cpu_by_node
+        # A bucket's calls all go to one shard, but most of its work may be in the files on other nodes.
+        is_hot = has_most_calls and cpu.get(leaders[shard], 0.0) > BUSY_LEADER_FACTOR * fmean(cpu.values())
         return HotShard(shard, leaders[shard], most / calls.total()) if is_hot else None
 
     def explain_hot_shard(self) -> str:
         hot, cpu = self.hot_shard, self.curve.cpu_by_node
-        if hot is None or hot.leader not in cpu:
+        if hot is None:
             return ""
         return (
             f"Shard {hot.shard} is hot: with {format_count(self.curve.setup.nodes, 'node')}, it got {hot.share:.0%} of "
             f"the calls. Its leader {hot.leader} used {cpu[hot.leader]:.1%} of a core, and the average node "
-            f"{fmean(cpu.values()):.1%}. A hot key, like a queue or a durable cache database, is in one shard with one "
-            "leader, so more nodes cannot share its load. Spread the load over more of them."
+            f"{fmean(cpu.values()):.1%}. A key, a queue, a bucket or a durable cache database is in one shard with "
+            "one leader, whose work more nodes cannot share. Spread the load over more of them."
         )
 
 
@@ -147,7 +151,9 @@ class Comparison:
             f"node used {busy:.1%} of a core instead of {busy_before:.1%}, and a request cost each replica "
             f"{cost_us:,.0f} µs instead of {before_us:,.0f}."
         ]
-        if _is_notable(cost_us / before_us):
+        if hot := member.hot_shard:
+            sentences.append(f"One hot shard got {hot.share:.0%} of the calls.")
+        elif _is_notable(cost_us / before_us):
             sentences += self._explain_cost(member, is_cheaper=cost_us < before_us)
         return " ".join(sentences)
 
@@ -161,6 +167,8 @@ class Comparison:
         if member.logged_share and batch and before and _is_notable(batch / before) and (batch > before) == is_cheaper:
             size = "larger" if is_cheaper else "smaller"
             causes.append(f"Batches were {size}: {batch:.1f} requests for each fsync instead of {before:.1f}.")
+            if self.is_by_nodes and member.curve.setup.clients and not is_cheaper:
+                causes.append("Each node has fewer of the same --clients to fill a batch.")
         return causes
 
 

@@ -93,8 +93,8 @@ def _draw_capacity(panel: Any, chart: CapacityChart) -> None:
         panel.annotate(figure, (position, 0), (0, 5), textcoords="offset points", ha="center", weight="bold")
         if bar.ideal_per_s and position:
             ends = (position - BAR_WIDTH / 2, position + BAR_WIDTH / 2)
-            label = "if it scaled in proportion" if position == 1 else None
-            panel.hlines(bar.ideal_per_s, *ends, color=COLOURS[1], linestyle="--", label=label)
+            label = "ideal scaling from the first bar" if position == 1 else None
+            panel.plot(ends, [bar.ideal_per_s] * 2, color=COLOURS[1], linestyle="--", label=label)
     panel.set_xticks(range(len(chart.bars)), [bar.label for bar in chart.bars])
     panel.set(xlabel=chart.title, ylabel="most requests served a second")
     panel.set_title(chart.conclusion, fontsize="medium", weight="bold")
@@ -109,6 +109,7 @@ def _draw_latency(panel: Any, curves: Sequence[Curve]) -> None:
     panel.set_title("Latency up to saturation", fontsize="medium", weight="bold")
     panel.set_xlim(left=0)
     panel.minorticks_off()
+    panel.yaxis.get_major_locator().set_params(subs=(1, 2, 5))
     panel.locator_params(axis="x", nbins=5)  # More labels of five digits would touch.
     panel.xaxis.set_major_formatter("{x:,g}")
     panel.grid(True, linewidth=0.3)

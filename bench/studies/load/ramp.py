@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from statistics import fmean, median
@@ -49,8 +49,8 @@ FIRST_REQUESTS_PER_SHARD = 4
 FIRST_REQUESTS_WINDOWS = 10
 """A separate client first sends this many requests, for at most this many windows, to open 98% of its sessions."""
 PROBE_S = 0.4
-CLOSED_LOOP_WINDOWS = 2
-"""A closed loop leaves no backlog to wait for, so it can be measured for longer."""
+BUSY_CLIENTS_WINDOWS = 2
+"""While all separate clients are busy, their replies come in bursts. A window is then this many times as long."""
 
 
 @asynccontextmanager
@@ -64,7 +64,7 @@ async def limit_cpu(cluster: ClusterHandle, node_client: NodeClient, share: floa
             raise TenfoldError(Code.UNAVAILABLE, f"cannot limit the CPU of {node}: it does not respond") from None
 
     nodes = cluster.nodes if share else []
-    await asyncio.gather(*(set_share(node, CpuShare(share=share)) for node in nodes))
+    await asyncio.gather(*(set_share(node, CpuShare(share=share or 0)) for node in nodes))
     yield  # After an error, the cluster is removed anyway.
     await asyncio.gather(*(set_share(node, CpuShare()) for node in nodes))
 
@@ -81,6 +81,7 @@ class Ramp:
     load: Load | FileLoad
     seconds: float
     latency_s: float = 0.0
+    run_pids: Sequence[int] = ()
 
     async def calibrate(self) -> None:
         """Let separate clients open their sessions, and measure the latency of single requests."""
@@ -111,13 +112,13 @@ class Ramp:
 
     async def measure_step(self, rate_per_s: float) -> Step:
         """Offer a rate. At UNLIMITED, each separate client sends one request after another."""
-        watched = await self._find_processes()
+        watched = await self.find_processes()
         async with limit_cpu(self.cluster, self.node_client, self.curve.setup.node_cpu):
             return await self._offer(rate_per_s, watched)
 
     async def probe(self) -> None:
         """Add a probe to the curve, if it shows the costs by role."""
-        watched = await self._find_processes()
+        watched = await self.find_processes()
         start = time.perf_counter() + LEAD_S
         end = start + max(PROBE_S, WINDOW_LATENCIES_MIN * self.latency_s)
         watching = asyncio.create_task(measure_utilization(watched, start, end, STATUS_SAMPLES_MIN))
@@ -134,20 +135,22 @@ class Ramp:
         replicas = [replica for node in await self.cluster.status() if node.reply for replica in node.reply.replicas]
         return {replica.shard: replica.term for replica in sorted(replicas, key=lambda replica: replica.term)}
 
-    async def _find_processes(self) -> Watched:
+    async def find_processes(self) -> Watched:
         statuses = await self.cluster.status()
         addresses = {status.node: status.address for status in statuses if status.reply is not None}
         pids = {status.node: status.pid for status in statuses if self.cluster.is_local and status.pid is not None}
-        return Watched(self.node_client, addresses, pids, self.generators.pids)
+        return Watched(self.node_client, addresses, pids, self.generators.pids, self.run_pids)
 
     async def _offer(self, rate_per_s: float, watched: Watched) -> Step:
         shortest_s = max(self.seconds, WINDOW_LATENCIES_MIN * self.latency_s)
         warmup_s = max(default_warmup_s(self.seconds), WARMUP_LATENCIES_MIN * self.latency_s)
+        if self.curve.setup.clients and (rate_per_s == UNLIMITED or rate_per_s > self.curve.peak_per_s):
+            shortest_s *= BUSY_CLIENTS_WINDOWS
         status_samples = STATUS_SAMPLES_MIN if self.curve.setup.node_cpu else STATUS_SAMPLES
         waiters_before = await self._count_lock_waiters()  # On a running cluster, other clients may wait too.
         start = time.perf_counter() + LEAD_S + warmup_s
         if rate_per_s == UNLIMITED:
-            end = start + CLOSED_LOOP_WINDOWS * shortest_s
+            end = start + shortest_s
             sending = self.generators.repeat(Repeat(Purpose.SATURATE, end, end + GIVE_UP_S))
         else:
             requests = max(WINDOW_REQUESTS_MIN, math.ceil(rate_per_s * shortest_s))

@@ -33,8 +33,9 @@ from tenfold.cluster.local.node_client import NodeClient
 
 FIRST_RATE_SHARE = 0.4
 """The first step offers this share of what one caller gets, so that even a serial workload keeps up."""
-FIRST_PEAK_SHARE = 0.1
+FIRST_PEAK_SHARE = 0.2
 """If the peaks are already known, it offers this share of the lowest."""
+PROBES = 3
 REMOVAL_PAUSE_S = 0.5
 REMOVAL_TIMEOUT_S = 120.0
 ZONE_KEYS = 100
@@ -64,6 +65,10 @@ async def measure_clusters(clusters: Sequence[ClusterHandle], plan: Plan) -> tup
             client = await stack.enter_async_context(create_client(cluster, zone=""))
             placements += await _prepare_cluster(cluster, client, plan, stack)
             ramps.append(await _start_ramp(cluster, client, plan, stack))
+        if len(ramps) > 1:
+            watched = [await ramp.find_processes() for ramp in ramps]
+            for ramp in ramps:
+                ramp.run_pids = [pid for side in watched for pid in (*side.node_pids.values(), *side.generator_pids)]
         await measure_in_turns(ramps, plan.rounds)
     return [ramp.curve for ramp in ramps], placements
 
@@ -136,7 +141,8 @@ async def _add_rounds(ramps: Sequence[Ramp], rounds: int) -> None:
             served = format_rate(step.served_per_s)
             note(f"bench: {ramp.curve.setup.describe()}: round {number} of {rounds}, served {served}/s")
             ramp.curve.rounds.append(step)
-            await ramp.probe()
+            if number <= PROBES:
+                await ramp.probe()
 
 
 async def _add_steps(ramps: Sequence[Ramp], first_rate: float) -> None:

@@ -133,6 +133,8 @@ class Watched(NamedTuple):
     addresses: Mapping[str, str]
     node_pids: Mapping[str, int]
     generator_pids: Sequence[int]
+    run_pids: Sequence[int]
+    """All nodes and generators of the run. Those that wait for their turn are not among the other programs."""
 
 
 async def _sample_statuses(watched: Watched, start: float, end: float, count: int) -> list[_Statuses]:
@@ -192,7 +194,7 @@ async def measure_utilization(watched: Watched, start: float, end: float, status
 
     async def read_at(moment: float) -> _Reading:
         await sleep_until(moment)
-        return _read_counters([*watched.node_pids.values(), *watched.generator_pids], cores)
+        return _read_counters([*{*watched.node_pids.values(), *watched.generator_pids, *watched.run_pids}], cores)
 
     sampling = _sample_statuses(watched, start, end, status_samples)
     first, last, samples = await asyncio.gather(read_at(start), read_at(end), sampling)

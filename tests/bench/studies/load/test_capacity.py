@@ -18,9 +18,9 @@ from tenfold.cluster.errors import InvalidArgument
 from tests.bench.studies.load.model import QUIET, step
 
 
-def small(nodes, replicas, peak, cpu=0.1, calls=(100,) * 12, **use):
+def small(nodes, replicas, peak, cpu=0.1, calls=(100,) * 12, others=1, **use):
     """Return a curve of small nodes, whose rounds are within 5% of `peak`."""
-    processes = {f"n{number + 1}": cpu for number in range(nodes)}
+    processes = {f"n{number + 1}": cpu * others for number in range(nodes)} | {"n1": cpu}
     shards = {shard: ShardLoad("n1", ["n2"], count) for shard, count in enumerate(calls, 1)}
     use = replace(QUIET, processes=processes, shards=shards, **use)
     steps = [step(10, 10), step(2 * peak, peak, use, backlog=500)]
@@ -128,9 +128,15 @@ def test_a_target_needs_the_smallest_cluster_that_served_it_in_every_round(targe
     [([900] + [0] * 11, True), ([200] + [80] * 11, True), ([120] + [90] * 11, False), ([3] + [1] * 11, False)],
 )
 def test_more_nodes_are_not_advised_for_a_hot_shard(calls, is_hot):
-    answers = " ".join(report(small(3, 3, 200), small(12, 3, 210, calls=calls), target_per_s=900)["answers"])
+    answers = " ".join(
+        report(small(3, 3, 200), small(12, 3, 210, calls=calls, others=0.5), target_per_s=900)["answers"]
+    )
     assert "12 nodes serve about as much as 3" in answers
     assert ("Shard 1 is hot" in answers, "would need" in answers) == (is_hot, not is_hot)
+
+
+def test_a_shard_is_not_hot_if_its_leader_works_no_more_than_the_others():
+    assert report(small(12, 3, 200, calls=[900] + [0] * 11))["curves"][0]["hot_shard"] is None
 
 
 def test_costs_by_role_are_known_only_from_a_load_on_one_shard():
