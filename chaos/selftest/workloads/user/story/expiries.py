@@ -30,13 +30,14 @@ def _just_before(moment: Moment) -> Moment:
 
 def _find_end_of_ttl(trace: Trace, write: Action, access: Access) -> Moment | None:
     ttl_ns = round(access.ttl_s * 1e9)
-    earliest, due = (write.start[0] + ttl_ns, 0.0), (write.end[0] + ttl_ns, 0.0)
+    sent = _sent(trace, write)
+    earliest, due = (sent[0] + ttl_ns, 0.0), (write.end[0] + ttl_ns, 0.0)
     others = [
         (action, other)
         for action in trace.on_object(access)
         for other in action.accesses
         if overlap(access, other) and other is not access and action.outcome != "failed"
-        if action.last_seen > write.start
+        if action.last_seen > sent
     ]
     misses = [action for action, other in others if other.found is False and action.start > write.end]
     if misses and misses[0].end < earliest:  # It was deleted, evicted or lost.
@@ -72,7 +73,7 @@ def _find_redelivery(trace: Trace, receive: Action, access: Access) -> Iterator[
     created = [action for action in trace.on_object(Access("queue", queue)) if action.outcome == "ok"]
     timeouts_s = {access.ttl_s} if access.ttl_s else {action.accesses[0].ttl_s for action in created}
     before = {action.name for action in later if action.outcome != "failed" and _sent(trace, action) < moment}
-    is_early = any(moment[0] < receive.start[0] + timeout_s * 1e9 for timeout_s in timeouts_s)
+    is_early = any(moment[0] < _sent(trace, receive)[0] + timeout_s * 1e9 for timeout_s in timeouts_s)
     if "queue.release" in before or is_early:
         return
     message = f"message {access.name.partition(' ')[0]} of {show_name(queue)}"

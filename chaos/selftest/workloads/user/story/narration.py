@@ -138,17 +138,27 @@ def _describe_request(trace: Trace, request: Action, shown: Collection[Action]) 
     if request.end > trace.failure:
         is_killed = request.end == NEVER and trace.is_killed_at(request)
         text = "is called, and never returns" if is_killed else "is called, and has not returned by the failure"
+        text = "is called, but never sent" if is_killed and request.outcome == "failed" else text
         yield call._replace(kind="error" if is_killed else "read", text=text)
         return
-    text = f"returns {request.result}" if request.result else "succeeds"
-    if request.outcome != "ok":
-        text = f"raises {request.error}" + (f": {request.result}" if request.result else "")
+    text = _describe_end(request)
     pause = trace.pause_before(request)
     if request.outcome == "unknown" or any(fault != pause for fault in faults):
         yield call
     elif pause is None and any(_is_concurrent(request, other) for other in shown):
         text += f" (called {_show_duration(request.end[0] - request.start[0])} earlier)"
     yield call._replace(moment=request.end, text=text, kind=call.kind if request.outcome == "ok" else "error")
+
+
+def _describe_end(request: Action) -> str:
+    if request.outcome != "ok":
+        return f"raises {request.error}" + (f": {request.result}" if request.result else "")
+    service, *_, method = request.name.split(".")
+    if service == "transaction" and method in ("put", "update", "delete", "send", "ack"):
+        return "is buffered until the commit"
+    if method in ("exit", "abort"):  # The exit from a lock's block ignores errors, so it need not have succeeded.
+        return "completes"
+    return f"returns {request.result}" if request.result else "succeeds"
 
 
 def _show_duration(duration_ns: int) -> str:

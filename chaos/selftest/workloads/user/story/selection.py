@@ -57,7 +57,7 @@ class Selection:
         clients = {action.client for action in actions}
         clocks = [fault for fault in self._trace.faults if fault.label == ClientFault.CLOCK and fault.client in clients]
         of_nodes = [fault for fault in self._trace.faults if fault.client is None]
-        if of_clients:
+        if of_clients and len(self._trace.faults) > SUSPECTS_MAX:
             hit = {self._trace.hits.get(fault) for fault in of_clients}
             troubled = [action for action in actions if action not in hit and _was_in_trouble(action)]
             of_nodes = [fault for fault in of_nodes if any(_is_during(fault, [action]) for action in troubled)]

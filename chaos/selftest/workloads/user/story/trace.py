@@ -18,6 +18,18 @@ from tenfold.chaos.selftest.models.page import Fault, Run
 
 REPEATS_MAX = 3
 """A site that a step passes more often is in a loop."""
+SINGLE_WRITES = frozenset(
+    {
+        "kv.put",
+        "kv.delete",
+        "kv.increment",
+        "kv.compare_and_set",
+        "kv.compare_and_delete",
+        "kv.transaction",
+        "stream.produce",
+    }
+)
+"""A kill before the request of such a call leaves no doubt. Another call may have sent an earlier request."""
 OUTCOMES: dict[str, Outcome] = {"ok": "ok", "fail": "failed", "info": "unknown"}
 
 Moment = tuple[int, float]
@@ -50,7 +62,7 @@ class Action:
     @property
     def moment(self) -> Moment:
         """Its end, or if that tells nothing, the first moment at which it may have taken effect."""
-        return self.arrival or (self.start if self.outcome == "unknown" else self.end)
+        return self.arrival or (self.start if self.outcome == "unknown" else self.last_seen)
 
     @property
     def last_seen(self) -> Moment:
@@ -103,6 +115,9 @@ class Trace:
         for fault, action in self.hits.items():
             if fault.label == ClientFault.LATE_REQUEST and action.outcome == "unknown":
                 action.arrival = (fault.end_ns, 0)
+            is_killed_before = fault.label == ClientFault.KILL and fault.place.startswith("before")
+            if is_killed_before and action.end == NEVER and action.name in SINGLE_WRITES:
+                action.outcome = "failed"
 
     def step_of(self, action: Action) -> list[Action]:
         return self._steps[action.client, action.step]

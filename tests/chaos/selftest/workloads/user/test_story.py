@@ -33,10 +33,11 @@ class Script:
         self.recorder.record(PROGRAM, "invoke", "request", client=client, request=start)
         self.now_s += 1
         end = RequestFacts(1, result=show_value(result), accesses=find_accesses(name, arguments, result))
-        self.recorder.record(PROGRAM, outcome, "request", client=client, request=end)
+        if outcome:
+            self.recorder.record(PROGRAM, outcome, "request", client=client, request=end)
 
-    def fault(self, client, kind, phase):
-        self.recorder.record_fault(phase, f"{kind}-client", client=client, node=f"client-{client}")
+    def fault(self, client, kind, phase, note=""):
+        self.recorder.record_fault(phase, f"{kind}-client", client=client, node=f"client-{client}", note=note)
 
     def end_step(self, client):
         self.recorder.record(PROGRAM, "ok", "step", client=client)
@@ -93,6 +94,20 @@ def test_a_ttl_runs_out_only_if_nothing_else_explains_or_contradicts_it(meanwhil
     script.now_s = 20
     script.call(1, 3, "kv.get", last_read, key="k")
     assert ("TTL of 10 s" in script.fail("gone", client=1)) == has_run_out
+
+
+@pytest.mark.parametrize(
+    ("place", "is_certain"), [("before the request at a.py:2", True), ("at a random moment", False)]
+)
+def test_only_a_kill_before_a_request_shows_that_it_was_not_sent(place, is_certain):
+    script = Script()
+    script.call(1, 1, "kv.put", 1, key="k", ttl=10)
+    script.call(1, 2, "kv.delete", outcome=None, key="k")
+    script.fault(1, "kill", "invoke", place)
+    script.now_s = 20
+    script.call(2, 3, "kv.get", None, key="k")
+    story = script.fail("gone", client=2)
+    assert "is killed" in story and ("never sent" in story) == ("has run out" in story) == is_certain
 
 
 @pytest.mark.parametrize("is_released", [False, True])
