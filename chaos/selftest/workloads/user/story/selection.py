@@ -36,6 +36,8 @@ class Selection:
         self._trace = trace
         self._clues = clues
         self._room = SUBJECTS_MAX
+        self._horizon = max((operation.end for operation in operations), default=NEVER)
+        """Whatever began after the named operations had ended cannot have changed their results."""
         self.actions: dict[Action, None] = dict.fromkeys(operations)
         self._add_contexts(reversed(operations))
         if client:
@@ -153,10 +155,12 @@ class Selection:
     def _add_suspects(self, is_named: bool) -> None:
         trace, objects = self._trace, self._objects()
         hits = list(dict.fromkeys(trace.hits.values()))
+        has_many = len(hits) > SUSPECTS_MAX
+        hits = [hit for hit in hits if hit.start < self._horizon]
         related = [hit for hit in hits if any(action.touches(objects) for action in trace.context(hit))]
         if not related and not self._of_clients():
             related = hits
-        if len(hits) > SUSPECTS_MAX:  # Shrinking leaves only faults that the failure needs, but a real run has many.
+        if has_many:  # Shrinking leaves only faults that the failure needs, but a real run has many.
             if is_named and any(self._harm(hit) for hit in hits if hit in self.actions):
                 return
             related = list(filter(self._harm, related))
@@ -197,7 +201,7 @@ class Selection:
         """Yield the writes to objects that another client has written since their own step read them."""
         reads: dict[tuple[int, int], deque[tuple[Action, Access]]] = defaultdict(lambda: deque(maxlen=RECENT_READS))
         for action in self._trace.actions:
-            if action.outcome != "ok" or not action.client:
+            if action.outcome != "ok" or not action.client or action.start > self._horizon:
                 continue
             recent = reads[action.client, action.step]
             for read, access in [pair for pair in recent if action.writes and action.touches([pair[1]])][-1:]:

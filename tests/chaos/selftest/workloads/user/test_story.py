@@ -10,7 +10,7 @@ import pytest
 from tenfold.chaos.base.report.markup import render
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
-from tenfold.chaos.selftest.history import PROGRAM, Recorder, RequestFacts, make_header, parse_history
+from tenfold.chaos.selftest.history import PROGRAM, AssertionFacts, Recorder, RequestFacts, make_header, parse_history
 from tenfold.chaos.selftest.models.page import WORDINGS
 from tenfold.chaos.selftest.workloads.user.accesses import find_accesses
 from tenfold.chaos.selftest.workloads.user.checker import check_history
@@ -42,8 +42,10 @@ class Script:
     def end_step(self, client):
         self.recorder.record(PROGRAM, "ok", "step", client=client)
 
-    def fail(self, message, client=0):
-        self.recorder.record(PROGRAM, "fail", "assertion", client=client, note=f"a.py:9: assertion failed: {message}")
+    def fail(self, message, client=0, **fields):
+        self.recorder.record(
+            PROGRAM, "fail", "assertion", client=client, note=f"a.py:9: assertion failed: {message}", **fields
+        )
         self.check = check_history(parse_history(self._file.getvalue().split(b"\n")), Path("history"))
         return "\n".join(next(iter(self.check.witnesses())).story)
 
@@ -133,6 +135,17 @@ def test_a_wrong_total_leads_to_the_race_among_many_steps():
     story = script.fail("too low")
     assert re.findall(r"client ([12]) at a.py:(\d)", story) == [("1", "1"), ("2", "1"), ("1", "2"), ("2", "2")]
     assert "20 other writes" in story and "No fault was recorded" in story
+
+
+def test_a_fault_after_the_named_operation_is_left_out():
+    script = Script()
+    script.recorder.record(1, "invoke", "read", key="k", client=1)
+    script.call(1, 1, "kv.get", b"stale", key="k")
+    script.recorder.record(1, "ok", "read", key="k", client=1)
+    script.call(2, 2, "kv.put", 1, key="k")
+    script.fault(2, "kill", "invoke")
+    story = script.fail("too old", assertion=AssertionFacts(operations=[(1, 0)]))
+    assert "b'stale'" in story and "is killed" not in story
 
 
 def test_the_page_has_the_story_and_the_code_as_text():
