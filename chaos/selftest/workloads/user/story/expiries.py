@@ -30,7 +30,7 @@ def _just_before(moment: Moment) -> Moment:
 
 def _find_end_of_ttl(trace: Trace, write: Action, access: Access) -> Moment | None:
     ttl_ns = round(access.ttl_s * 1e9)
-    sent = _sent(trace, write)
+    sent = trace.sent(write)
     earliest, due = (sent[0] + ttl_ns, 0.0), (write.end[0] + ttl_ns, 0.0)
     others = [
         (action, other)
@@ -44,18 +44,12 @@ def _find_end_of_ttl(trace: Trace, write: Action, access: Access) -> Moment | No
         return None
     changes = [a for a, other in others if other.writes and (other.ttl_s or not other.keeps_ttl) and a not in misses]
     moment = min([due, *(_just_before(miss.end) for miss in misses[:1])])
-    next_write = min((_sent(trace, a) for a, other in others if other.writes and a.end > moment), default=trace.failure)
+    next_write = min((trace.sent(a) for a, other in others if other.writes and a.end > moment), default=trace.failure)
     if any(other.found and moment < action.end < next_write for action, other in others):  # It expired late.
         if not misses:
             return None
         moment = _just_before(misses[0].end)
-    return None if any(_sent(trace, change) < moment for change in changes) else moment
-
-
-def _sent(trace: Trace, request: Action) -> Moment:
-    """Return the first moment at which a request can have reached the cluster."""
-    pause = trace.pause_before(request)
-    return request.arrival or (request.start if pause is None else (pause.end_ns, 0))
+    return None if any(trace.sent(change) < moment for change in changes) else moment
 
 
 def _find_redelivery(trace: Trace, receive: Action, access: Access) -> Iterator[tuple[Moment, str]]:
@@ -72,8 +66,8 @@ def _find_redelivery(trace: Trace, receive: Action, access: Access) -> Iterator[
     queue = access.space.partition(" of ")[2]
     created = [action for action in trace.on_object(Access("queue", queue)) if action.outcome == "ok"]
     timeouts_s = {access.ttl_s} if access.ttl_s else {action.accesses[0].ttl_s for action in created}
-    before = {action.name for action in later if action.outcome != "failed" and _sent(trace, action) < moment}
-    is_early = any(moment[0] < _sent(trace, receive)[0] + timeout_s * 1e9 for timeout_s in timeouts_s)
+    before = {action.name for action in later if action.outcome != "failed" and trace.sent(action) < moment}
+    is_early = any(moment[0] < trace.sent(receive)[0] + timeout_s * 1e9 for timeout_s in timeouts_s)
     if "queue.release" in before or is_early:
         return
     message = f"message {access.name.partition(' ')[0]} of {show_name(queue)}"

@@ -22,6 +22,7 @@ SUBJECTS_MAX = 22
 """The subjects and their contexts leave the rest of the room to the later rounds."""
 MATCHES_MAX = 12
 """A clue that is in more writes and operations identifies none of them."""
+SHORT_PROOF = 3
 CHECK_REQUESTS_MAX = 4
 SUSPECTS_MAX = 2
 RECENT_READS = 8
@@ -39,7 +40,8 @@ class Selection:
         self._horizon = max((operation.end for operation in operations), default=NEVER)
         """Whatever began after the named operations had ended cannot have changed their results."""
         self.actions: dict[Action, None] = dict.fromkeys(operations)
-        self._add_contexts(reversed(operations))
+        # A long proof is a sum, whose terms all look alike.
+        self._add_contexts(reversed(operations if len(operations) <= SHORT_PROOF else operations[-1:]))
         if client:
             self._add_end_of_step(client)
         is_named = bool(operations) or self._add_named()
@@ -58,7 +60,7 @@ class Selection:
         of_clients, actions = self._faults_of_clients(), self._of_clients()
         clients = {action.client for action in actions}
         clocks = [fault for fault in self._trace.faults if fault.label == ClientFault.CLOCK and fault.client in clients]
-        of_nodes = [fault for fault in self._trace.faults if fault.client is None]
+        of_nodes = [fault for fault in self._trace.faults if fault.client is None and fault.start_ns < self._horizon[0]]
         if of_clients and len(self._trace.faults) > SUSPECTS_MAX:
             hit = {self._trace.hits.get(fault) for fault in of_clients}
             troubled = [action for action in actions if action not in hit and _was_in_trouble(action)]
@@ -143,6 +145,9 @@ class Selection:
                 if action.end != NEVER and (is_read or action.outcome == "failed" or with_contexts):
                     last_write = self._trace.writes(access, end=action.moment)[-1:]
                     (self._add_contexts if with_contexts and is_read else self._add)(last_write)
+                if with_contexts and not access.writes and action.end != NEVER:  # A write's reply may come much later.
+                    later = self._trace.writes(access, action.end)
+                    self._add_contexts([write for write in later if self._trace.sent(write) < action.end][:1])
 
     def _add_last_steps(self) -> None:
         actions, objects = [action for action in self._trace.actions if action.client], self._objects()

@@ -135,6 +135,11 @@ class Trace:
             (pause for pause in pauses if pause.place.startswith("before") and pause.end_ns <= request.end[0]), None
         )
 
+    def sent(self, request: Action) -> Moment:
+        """Return the first moment at which a request can have reached the cluster."""
+        pause = self.pause_before(request)
+        return request.arrival or (request.start if pause is None else (pause.end_ns, 0))
+
     def context(self, anchor: Action) -> list[Action]:
         by_site: dict[tuple[str, ...], list[Action]] = defaultdict(list)
         for action in self.step_of(anchor):
