@@ -62,8 +62,7 @@ class Selection:
         clocks = [fault for fault in self._trace.faults if fault.label == ClientFault.CLOCK and fault.client in clients]
         of_nodes = [fault for fault in self._trace.faults if fault.client is None and fault.start_ns < self._horizon[0]]
         if of_clients and len(self._trace.faults) > SUSPECTS_MAX:
-            hit = {self._trace.hits.get(fault) for fault in of_clients}
-            troubled = [action for action in actions if action not in hit and _was_in_trouble(action)]
+            troubled = [action for action in actions if _was_in_trouble(action, self._trace.sent(action))]
             of_nodes = [fault for fault in of_nodes if any(_is_during(fault, [action]) for action in troubled)]
         elif actions and len(of_nodes) > NODE_FAULTS_MAX:
             of_nodes = [fault for fault in of_nodes if _is_during(fault, actions)]
@@ -244,8 +243,8 @@ def _is_claim(action: Action, access: Access) -> bool:
     return is_created_with_ttl or is_delivery or access.space == "lock"
 
 
-def _was_in_trouble(action: Action) -> bool:
-    is_slow = action.last_seen[0] - action.start[0] > SLOW_NS and not action.name.startswith("lock")
+def _was_in_trouble(action: Action, sent: Moment) -> bool:
+    is_slow = action.last_seen[0] - sent[0] > SLOW_NS and not action.name.startswith("lock")
     return not action.operation and (action.outcome == "unknown" or is_slow)
 
 
