@@ -75,12 +75,13 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
     witnesses = _one_of_each_kind(check.witnesses())
     recoveries = recoveries_section(page, history)
+    may_blame_recovery = bool(check.violations) and not history.program  # A workload file's story comes first.
     sections = [
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
         lost_writes_section(page, check.lost_writes, faults),
         _violations_section(page, check, witnesses, faults, situation_events(history)),
-        recoveries if check.violations else None,
+        recoveries if may_blame_recovery else None,
         *check.page_sections(page),
         section(
             "Throughput and latency",
@@ -92,7 +93,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
             page.chart(LineChart("Latency", latency, is_latency=True)),
         ),
         leaders_section(page, timeline),
-        None if check.violations else recoveries,
+        None if may_blame_recovery else recoveries,
         None if history.program else _outages_section(outages),
         _unexplained_outages_section(history),
         _run_section(history.header, check),

@@ -41,7 +41,8 @@ RETURNING_VERSIONS = ("kv.put", "kv.compare_and_set")
 def intercept_calls(client: Client, log: CallLog) -> None:
     """Make the client report each call from outside Tenfold to `log`."""
     vars(client)[ORIGIN] = (log, Call("", "", {}))
-    client.__class__ = _client_class(client.__class__)
+    base: type = type(client)
+    client.__class__ = _client_class(base)
 
 
 @cache

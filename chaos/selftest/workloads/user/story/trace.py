@@ -110,7 +110,7 @@ class Trace:
                 self._by_object[to_object(access)].append(action)
         self._prefixes = [access for access in self._by_object if access.is_prefix]
         self._writes: dict[Access, list[Action]] = {}
-        self.hits = {fault: action for fault in self.faults if (action := self._find_hit(fault))}
+        self.hits = {fault: hit for fault in self.faults if (hit := self._find_hit(fault))}
         """For each fault of a client, the last action that its step had begun."""
         for fault, action in self.hits.items():
             if fault.label == ClientFault.LATE_REQUEST and action.outcome == "unknown":
