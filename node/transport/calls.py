@@ -1,4 +1,4 @@
-"""The server side of multiplexed calls (see `cluster/wire/multiplexer.py` for the client side).
+"""The server side of multiplexed calls (see `cluster/wire/channel.py` for the client side).
 
 A client can send many unary calls over one long-lived stream, which *carries* them. Each request and each reply is a
 `CallFrame`, and the frame's `number` matches a reply to its request. The calls that arrive on one stream are served

@@ -6,7 +6,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.wire import multiplexer
+from tenfold.cluster.wire.channel import CallMultiplexer
 from tenfold.cluster.wire.services import METHODS
 from tenfold.node.transport import calls
 
@@ -66,7 +66,7 @@ class SlowLink:
         client, node = self.connect()
         method, bytes_max = METHODS["Node", "Call"], DEFAULT.message_bytes_max
         self.start(calls.CallMultiplexer(method, serve, node, bytes_max=bytes_max, calls_max=100).run(lambda: False))
-        return multiplexer.CallMultiplexer(client, method, self._tasks, bytes_max)
+        return CallMultiplexer(client, method, self._tasks, bytes_max)
 
     def wrap(self, channel):
         """Return a channel whose calls cross this link before they continue on `channel`."""
