@@ -7,10 +7,12 @@
             operation.result = await add_visit(client)
 
 `tenfold sim run`, `tenfold chaos run` and `tenfold bench load` take such a file as `--workload FILE.py`.
+A test passes it to `simulate`.
 """
 
 from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
 from tenfold.chaos.selftest.models.operation import Model, Operation
+from tenfold.chaos.selftest.sim.simulate import simulate
 from tenfold.chaos.selftest.workloads.user.history import History
 
-__all__ = ["Counter", "History", "Model", "Operation", "Register", "Set"]
+__all__ = ["Counter", "History", "Model", "Operation", "Register", "Set", "simulate"]

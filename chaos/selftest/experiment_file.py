@@ -108,7 +108,7 @@ class ExperimentFile:
             return
         name, _, target = (name_of_fault(value) if value.is_mapping else value).text().partition(":")
         if (of_client := f"{name}:{target.strip()}") in FAULTS_OF_CLIENTS:
-            self.faults.append(of_client)
+            self.faults.append(self._check_name(of_client, value, self._fault_names))
         elif target:
             entry = Entry(self._check_name(name, value, NODE_FAULTS), target.strip())
             self._sources[entry] = value

@@ -46,7 +46,7 @@ TOPICS = {
     "workloads": Topic(
         "Workload files",
         "guides/simulator",
-        {"experiment": "History Operation Model Register Counter Set"},
+        {"experiment": "History Operation Model Register Counter Set simulate"},
     ),
     "keys": Topic(
         "Keys",

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.chaos.selftest.workloads.user.designs import INVOICES, write_workload
+from tests.chaos.selftest.workloads.user.designs import INVOICES, SEATS, TOP_UPS, write_workload
 from tests.process.command import LIMIT_S, TENFOLD
 
 pytestmark = pytest.mark.long
@@ -42,6 +42,24 @@ def test_the_first_failing_seed_is_shrunk_and_replays_under_any_hash_seed(tmp_pa
     replay = shlex.split(found["replay"])[1:]
     assert run_json(tmp_path, *replay, code=1)["trace_hash"] == case["expected"]["trace_hash"]
     assert run_json(tmp_path, "chaos", "check", found["history"], code=1)["linearizable"] is False
+
+
+def test_a_search_outlasts_a_long_ttl_and_its_case_survives_a_print(tmp_path):
+    write_workload(tmp_path, SEATS)
+    found = run_json(tmp_path, "sim", "run", "--workload", "design.py", code=1)
+    assert "sold twice" in found["seeds"][-1]["reasons"][0] and found["repeats"]
+    write_workload(tmp_path, SEATS.replace("    number = 0", "    print('looking')\n    number = 0"))
+    run_json(tmp_path, *shlex.split(found["replay"])[1:], code=1)
+
+
+@pytest.mark.extended
+@pytest.mark.alone
+@pytest.mark.parametrize("fixed", [False, True])
+def test_a_lost_reply_shows_a_blind_retry_on_real_processes(tmp_path, fixed):
+    write_workload(tmp_path, TOP_UPS, fixed=fixed)
+    arguments = ("--workload", "design.py", "--faults", "lost-reply:client", "--duration", "10s", *SMALL_CLUSTER)
+    result = run_json(tmp_path, "chaos", "run", *arguments, code=0 if fixed else 1)
+    assert ("topped up twice" in json.dumps(result)) != fixed
 
 
 def test_a_fault_of_clients_needs_a_workload_file(tmp_path):

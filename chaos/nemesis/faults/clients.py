@@ -81,5 +81,22 @@ class PartitionClient(_FaultOfClient):
     advice = "raise --duration; it hits only a step that uses its `client` argument"
 
 
-FAULTS_OF_CLIENTS = {fault.name: fault.action for fault in (KillClient, PauseClient, PartitionClient)}
+class LoseReplyToClient(_FaultOfClient):
+    """Let a write of a workload file's client take effect, and lose the replies until its deadline has passed."""
+
+    name = "lost-reply:client"
+    action = ClientFault.LOST_REPLY
+    advice = "raise --duration; it hits only a step that writes through its `client` argument"
+
+
+# Only the simulator has these two.
+LATE_REQUEST_OF_CLIENT = "late-request:client"
+CLOCK_OF_CLIENT = "clock:client"
+
+FAULTS_OF_CLIENTS = {
+    **{fault.name: fault.action for fault in (KillClient, PauseClient, PartitionClient, LoseReplyToClient)},
+    LATE_REQUEST_OF_CLIENT: ClientFault.LATE_REQUEST,
+    CLOCK_OF_CLIENT: ClientFault.CLOCK,
+}
+FAULTS_OF_WRITES = (ClientFault.LOST_REPLY, ClientFault.LATE_REQUEST)
 FAULTS_BY_STEP_OF_CLIENT = {fault.step_of_client: fault for fault in FAULTS_OF_CLIENTS.values()}

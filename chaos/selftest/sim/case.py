@@ -128,8 +128,12 @@ def _encode(case: Case) -> bytes:
     seed = options.pop("seed")
     schedule = case.options.schedule
     options.pop("schedule", None)
-    faults = None if schedule is None else [fault._asdict() for fault in schedule]
+    faults = None if schedule is None else [_to_row(fault) for fault in schedule]
     return msgspec.json.encode(_CaseFile(FORMAT, seed, options, faults, case.bug, case.expected))
+
+
+def _to_row(fault: Fault) -> JsonObject:
+    return {name: value for name, value in fault._asdict().items() if value is not None}
 
 
 def read(path: Path) -> Case:
@@ -151,7 +155,7 @@ def _parse_fault(row: JsonObject) -> Fault:
     """Convert a row of the file's schedule. Raises TypeError or a msgspec error if it is not a known fault."""
     # `Fault` is a named tuple, which msgspec converts from a list of values and not from an object.
     fault = msgspec.convert([row.get(name) for name in Fault._fields], type=Fault)
-    if fault.kind not in ALL_KINDS or set(row) != set(Fault._fields):
+    if fault.kind not in ALL_KINDS or not set(row) <= set(Fault._fields):
         raise TypeError(f"{row}: unknown fault")
     return fault
 

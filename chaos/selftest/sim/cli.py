@@ -16,38 +16,39 @@ import time
 from collections.abc import Container, Iterable, Iterator
 from itertools import chain
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NamedTuple
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
+from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
+from tenfold.chaos.selftest.sim.commands.settings import NODES_MIN, Settings, fault_names
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
-from tenfold.chaos.selftest.workloads.registry import FILE_CLIENTS, FILE_FAULTS, find_workload_file, is_workload_file
-from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones, parse_zones
+from tenfold.chaos.selftest.workloads.registry import (
+    is_workload_file,
+)
+from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt, Zones
 from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
-from tenfold.cluster.faults.commands import SIMULATE, describe_other_commands
-from tenfold.cluster.renamed import standard_fault_name
+from tenfold.cluster.faults.commands import SIMULATE
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.experiment_file import ExperimentFile
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.report import RunReport
-    from tenfold.chaos.selftest.sim.run import Options
 
 MINUTES_MIN = 0.05
 MINUTES_MAX = 600.0
-FILE_MINUTES = 0.5
 SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
-NODES_MIN = 3
-"""Every shard has three replicas, each on a different node."""
 OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
 """The options that do not affect the run itself."""
+OPTIONS_OF_CLUSTER = ("nodes", "data_shards", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
+"""A light seed could not honour these."""
 
 app = typer.Typer(no_args_is_help=True)
 command(app)(bugs)
@@ -69,7 +70,8 @@ Faults = Annotated[
         help=f"Inject these comma-separated faults: {', '.join(NODE_FAULTS)}, the simulator's own in "
         "`tenfold docs reference/faults`, or the groups all, usual, damage, members or none. "
         "Default: usual, plus damage and members for two in five seeds each. "
-        "A workload file gets kill, pause and partition, and kill:client, pause:client and partition:client."
+        "A workload file gets kill, pause and partition, and kill:client, pause:client, partition:client, "
+        "lost-reply:client and late-request:client. It may also get clock:client."
     ),
 ]
 Workload = Annotated[
@@ -98,75 +100,6 @@ Clients = Annotated[
     ),
 ]
 Bug = Annotated[str, typer.Option(help="Inject this bug from the catalogue that `tenfold sim bugs` searches for.")]
-
-
-class _Settings(NamedTuple):
-    """What all seeds of a command share. An empty `faults`, or 0 for `nodes` or `data_shards`, lets the seed choose."""
-
-    duration_s: float
-    faults: str
-    workload: str
-    nodes: int
-    data_shards: int
-    clients: int
-    zones: str | None = None
-    zone_rtt: str | None = None
-    leaders: str | None = None
-    election_timeout: str | None = None
-
-    def to_options(self, seed: int) -> Options:
-        """Validate the settings and return the options of one run. Raises InvalidArgument."""
-        from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-        from tenfold.chaos.selftest.sim.run import Options, Sequences
-        from tenfold.chaos.selftest.sim.workloads.combined import load_workload
-        from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
-        from tenfold.cluster.local.cluster_file import check_settings
-        from tenfold.cluster.topology import parse_topology
-
-        also_usual = load_workload(self.workload).extra_fault_kinds
-        kinds = expand_groups(_fault_names(self.faults)) if self.faults else kinds_for_seed(seed, also_usual)
-        if unknown := [kind for kind in kinds if kind not in ALL_KINDS]:
-            names = ", ".join((*GROUPS, *map(standard_fault_name, ALL_KINDS)))
-            elsewhere = describe_other_commands(unknown[0], SIMULATE)
-            raise invalid("faults", elsewhere or f"{unknown[0]!r} is not one of {names}")
-        if self.nodes and not NODES_MIN <= self.nodes <= NODES_MAX:
-            advice = "use 0 to let the seed decide"
-            raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {self.nodes}; {advice}")
-        zones = tuple(parse_zones(self.zones))
-        topology = parse_topology(zones, self.zone_rtt, self.leaders, self.election_timeout)
-        check_settings(self.nodes or NODES_MIN, replicas=1, shards=1, zones=zones, topology=topology)
-        has_stated_times = self.zone_rtt is not None or self.election_timeout is not None
-        require_file_for_client_faults([self.workload], kinds)
-        is_file = is_workload_file(self.workload)
-        return Options(
-            seed,
-            self.duration_s,
-            self.nodes or (NODES_MIN if is_file else 0),
-            self.data_shards,
-            self.clients,
-            kinds=kinds,
-            workload=self.workload,
-            zones=zones,
-            topology=topology,
-            shipped_limits=has_stated_times or is_file,  # Drawn limits would have another election timeout.
-            assesses_guarantees=is_file,
-            sequences=Sequences.NONE if is_file else Sequences.AFTERWARDS,
-        )
-
-    def with_defaults_of_file(self, context: typer.Context, *, is_experiment: bool = False) -> _Settings:
-        """Check a workload file, if there is one, and apply its defaults. An experiment has a duration and faults."""
-        from tenfold.chaos.selftest.workloads.requirements import load_model
-
-        path = find_workload_file(self.workload)
-        if path is None:
-            return self
-        load_model(path)
-        has_duration = is_experiment or was_passed(context, "minutes")
-        return self._replace(
-            duration_s=self.duration_s if has_duration else FILE_MINUTES * 60,
-            faults=self.faults or FILE_FAULTS,
-            clients=self.clients if was_passed(context, "clients") else FILE_CLIENTS,
-        )
 
 
 @app.callback()
@@ -210,7 +143,8 @@ def run(
 
     The simulation runs in one process and in simulated time. The same seed always gives the same run.
 
-    With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it.
+    With a workload file, the command stops at the first failing seed, shrinks it, and prints how to replay it. Without
+    --seed, --seeds, --for or --page, it searches for about a minute, with faults that outlast the file's timeouts.
 
     The exit code is 0 if all seeds pass, 1 for a violation, 2 if a verdict is unknown or a fault in --faults never ran,
     3 if the cluster did not recover, and 4 if the simulator crashed.
@@ -222,7 +156,7 @@ def run(
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
     if file is not None and is_workload_file(str(file)):
         raise invalid("file", f"{file} is a workload file; pass it as --workload {shlex.quote(str(file))}")
-    settings = _Settings(
+    settings = Settings(
         minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
     )
     if case is not None:
@@ -232,11 +166,13 @@ def run(
     else:
         check_minutes(minutes)
         cases.check_bug_name(bug)  # check now, because in a worker it would crash every seed
-        if file is None:
+        if file is None and is_workload_file(workload) and seed is None and not (seeds or budget or page):
+            to_run, run_report = _plan_search(context, settings.with_defaults_of_file(context))
+        elif file is None:
             settings = settings.with_defaults_of_file(context)
             all_options = map(settings.to_options, parse_seeds(seed, seeds, endless=bool(budget)))
             to_run = (cases.Case(options, bug) for options in all_options)
-            run_report = RunReport(quiet=bool(budget), requested_faults=_fault_names(faults))
+            run_report = RunReport(quiet=bool(budget), requested_faults=fault_names(faults))
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
     budget_s = parse_duration(budget, "for") if budget else None
@@ -247,6 +183,21 @@ def run(
         for doubt in run_report.doubts():
             note(f"error: {doubt}")
     return run_report.exit_code()
+
+
+def _plan_search(context: typer.Context, settings: Settings) -> tuple[Iterable[Case], RunReport]:
+    """Return the runs of a search, each of which is planned only when it is due, and their report."""
+    from tenfold.chaos.selftest.sim.case import Case
+    from tenfold.chaos.selftest.sim.commands.search import SearchReport, seeds_of_a_minute
+    from tenfold.chaos.selftest.sim.search.planner import Planner
+
+    requested = fault_names(context.params["faults"])
+    has_node_faults = not {"none", *FAULTS_OF_CLIENTS}.issuperset(requested)
+    needs_cluster = has_node_faults or any(was_passed(context, name) for name in OPTIONS_OF_CLUSTER)
+    is_duration_fixed = was_passed(context, "minutes")
+    planner = Planner(settings.to_options, allows_light=not needs_cluster, is_duration_fixed=is_duration_fixed)
+    to_run = (Case(planner.plan(seed), context.params["bug"]) for seed in seeds_of_a_minute())
+    return to_run, SearchReport(planner, requested)
 
 
 def _read_case(path: Path) -> Case:
@@ -284,7 +235,7 @@ def _run_cases(
     return {}, []
 
 
-def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[ExperimentFile, _Settings]:
+def _read_experiment(context: typer.Context, path: Path, typed: Settings) -> tuple[ExperimentFile, Settings]:
     """Return an experiment file and its settings. The options that the user `typed` replace its values."""
     from tenfold.chaos.selftest.sim.commands.experiment import read_file
     from tenfold.chaos.selftest.sim.workloads.combined import load_workload
@@ -292,7 +243,7 @@ def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
     file = read_file(path)
     if typed.faults:
         file.replace_faults(typed.faults.split(","))
-    return file, _Settings(
+    return file, Settings(
         duration_s=typed.duration_s if was_passed(context, "minutes") else file.duration_s,
         faults=",".join(file.faults) or "none",
         workload=typed.workload if was_passed(context, "workload") else ",".join(file.workloads(load_workload)),
@@ -304,7 +255,7 @@ def _read_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
     ).with_defaults_of_file(context, is_experiment=True)
 
 
-def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tuple[Iterable[Case], RunReport]:
+def _plan_experiment(context: typer.Context, path: Path, typed: Settings) -> tuple[Iterable[Case], RunReport]:
     """Return the runs of an experiment file and their report."""
     from tenfold.chaos.selftest.sim.case import Case
     from tenfold.chaos.selftest.sim.commands.experiment import ExperimentReport, complete_options
@@ -315,7 +266,7 @@ def _plan_experiment(context: typer.Context, path: Path, typed: _Settings) -> tu
     to_run = (Case(complete_options(settings.to_options(number), file), bug) for number in numbers)
     repeated = _typed_options(context, except_for={*OPTIONS_ALLOWED_WITH_CASE, "file", "seed", "seeds", "budget"})
     repeat_command = shlex.join([*SIMULATE.split(), str(path), *chain.from_iterable(repeated.items())])
-    return to_run, ExperimentReport(repeat_command, quiet=bool(budget), requested_faults=_fault_names(settings.faults))
+    return to_run, ExperimentReport(repeat_command, quiet=bool(budget), requested_faults=fault_names(settings.faults))
 
 
 def _typed_options(context: typer.Context, except_for: Container[str]) -> dict[str, str]:
@@ -372,7 +323,7 @@ def shrink(
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
     check_minutes(minutes)
-    settings = _Settings(
+    settings = Settings(
         minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
     )
     if file is None:
@@ -420,14 +371,6 @@ def parse_seeds(seed: int | None, seeds: str, *, endless: bool) -> Iterable[int]
     if not first <= last < first + SEEDS_MAX:
         raise invalid("seeds", f"{seeds} must contain 1 to {SEEDS_MAX} seeds")
     return range(first, last + 1)
-
-
-def _fault_names(faults: str) -> list[str]:
-    """Split a `--faults` value, and translate each name to the one that schedules store: `cut` for `partition`."""
-    from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS
-
-    stored_names = {standard_fault_name(kind): kind for kind in ALL_KINDS}
-    return [stored_names.get(name, name) for name in faults.split(",")] if faults else []
 
 
 def check_minutes(minutes: float) -> None:

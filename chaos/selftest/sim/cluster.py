@@ -122,7 +122,7 @@ class SimCluster:
         self.limits = topology.limits(limits)
         self.topology = topology
         self._zone_cycle = zones
-        self._has_drawn_limits = limits is not DEFAULT
+        self.has_drawn_limits = limits is not DEFAULT
         self.shards = shards
         """The number of data shards. Their ids start at 1, after the metadata shard."""
         self.founding_replicas = replicas
@@ -534,7 +534,7 @@ class SimCluster:
         rng = random.Random(f"{self._seed}/client/{name}")
         if "limits" not in options:
             options["limits"] = (
-                draw_limits(rng, prefix="client_", limits=self.limits) if self._has_drawn_limits else DEFAULT
+                draw_limits(rng, prefix="client_", limits=self.limits) if self.has_drawn_limits else DEFAULT
             )
         client = Client(
             addresses, dial=lambda address: SimChannel(self.network, address), clock=clock, random=rng, **options

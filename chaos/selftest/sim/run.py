@@ -54,6 +54,9 @@ from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, de
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
+from tenfold.chaos.selftest.sim.search.coverage import Coverage
+from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES, ExpiryTimer
+from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.sim.service_oracle import ServiceOracle
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload, find_workload_class
 from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load_workload
@@ -69,6 +72,8 @@ THOROUGH_CHECK_EVERY = 20
 """One in this many oracle checks also compares digests and runs `check_invariants`."""
 FILE_CHECK_INTERVAL_S = 1.0
 """A workload file tests a design and not the nodes, and may be idle for minutes."""
+LIGHT_CHECK_SHARE = 0.05
+"""A light seed may last for days, so its checks are this share of the time so far apart."""
 HISTORY_CHECK_INTERVAL_S = 4.0
 CONVERGE_TIMEOUT_S = 60.0
 SETTLE_POLL_S = 0.02
@@ -117,6 +122,8 @@ class Options(msgspec.Struct, frozen=True):
     topology: Topology = DEFAULT_TOPOLOGY
     sequences: Sequences = Sequences.NONE
     script: Script | None = None  # replaces the generated sequences
+    is_light: bool = False  # see `search/light.py`
+    pace: Pace | None = None  # set if a search has planned the seed
 
     @property
     def services(self) -> list[str]:
@@ -171,6 +178,7 @@ class SeedResult(msgspec.Struct):
     history: bytes = b""
     """The history of a workload file."""
     evidence: Evidence | None = None
+    coverage: Coverage | None = None
     is_of_sequences: bool = False
     script: Script | None = None
     """The sequence that differed from its twin."""
@@ -211,7 +219,7 @@ class Run:
         nodes = options.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
         shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
         workload_class = load_workload(options.workload)
-        self.limits = DEFAULT
+        self.limits = LIGHT_LIMITS if options.is_light else DEFAULT
         if not options.shipped_limits:
             ranges = MappingProxyType({**profile.ranges, **workload_class.ranges})
             self.limits = draw_limits(self.rng, ranges=ranges)
@@ -230,6 +238,7 @@ class Run:
             zones=options.zones,
             topology=options.topology,
         )
+        self.cluster.has_drawn_limits &= not options.is_light
         self.schedule: Sequence[Fault] = options.faults()
         self.workload: SimulatedWorkload | CombinedWorkload
         if options.sequences is Sequences.ONLY:
@@ -243,11 +252,17 @@ class Run:
                 rate_per_s=options.rate_per_s or workload_class.rate_per_s,
                 duration_s=options.duration_s,
             )
+        self.workload.parts[0].pace = options.pace
+        if options.is_light:
+            self.cluster.sidecar_factories.append(ExpiryTimer)
         recorders = [part.recorder for part in self.workload.parts]
         self.nemesis = Nemesis(self.cluster, recorders, counts_occasions=options.assesses_guarantees)
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
+
+    def _until_next_check_s(self) -> float:
+        return max(self._check_interval_s, LIGHT_CHECK_SHARE * self.loop.now if self.options.is_light else 0.0)
 
     def _create_sequences(self) -> SimulatedSequences:
         options = self.options
@@ -286,6 +301,7 @@ class Run:
             failure_line=failures[0].line if failures else "",
             history=self.workload.file.getvalue() if is_workload_file(self.options.workload) else b"",
             evidence=self.workload.parts[0].evidence,
+            coverage=self.workload.parts[0].coverage if self.options.pace else None,
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
             fault_kinds=sorted(self.nemesis.injected_kinds),
         )
@@ -317,7 +333,7 @@ class Run:
         failures: list[Failure] = []
         restore_logging = self.transcript.capture_logs()
         try:
-            with patched(self.workload.patches):
+            with patched([*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]):
                 run(self.loop, self._main())
         except ViolationFound:
             verdict = Verdict.VIOLATION
@@ -371,7 +387,7 @@ class Run:
                 timeline = Timeline(self.nemesis.shared, entries, self.options.duration_s, self.options.seed)
                 self.nemesis.start_shared(timeline.run())
             try:
-                await self._sleep_until(self.loop.now + self.options.duration_s, monitor)
+                await self._wait_for_end_of_faults(monitor)
                 await self._check_recovery(clients, monitor)
             finally:  # Both tasks use the cluster, so they must end before it is closed.
                 await self.nemesis.shared.stop()
@@ -382,6 +398,14 @@ class Run:
         finally:  # Also after a failure, so that no task of a client or a node is left on the loop.
             await self.workload.close()
             await self.cluster.close()
+
+    async def _wait_for_end_of_faults(self, monitor: asyncio.Task[None]) -> None:
+        end_s = self.loop.now + self.options.duration_s
+        if self.options.pace is None:
+            await self._sleep_until(end_s, monitor)
+            return
+        while (remaining_s := self.workload.parts[0].remaining_s(end_s)) > 0:
+            await self._sleep_until(self.loop.now + min(remaining_s, self._until_next_check_s()), monitor)
 
     def _schedule_faults(self) -> None:
         self.nemesis.run([fault for fault in self.schedule if fault.kind not in FAULTS_OF_CLIENTS])
@@ -398,8 +422,11 @@ class Run:
         checks = 0
         history_check_every = round(HISTORY_CHECK_INTERVAL_S / self._check_interval_s)
         while True:
-            await asyncio.sleep(self._check_interval_s)
+            await asyncio.sleep(self._until_next_check_s())
             checks += 1
+            if self.options.is_light:  # No node fails, and the history is too short to be worth checking early.
+                self._check_oracles(thorough=False)
+                continue
             self._service.check()
             self._check_oracles(thorough=checks % THOROUGH_CHECK_EVERY == 0)
             is_history_check_due = checks % history_check_every == 0 and not self._final_reads_started
@@ -428,7 +455,7 @@ class Run:
     async def _sleep_until(self, when: float, monitor: asyncio.Task[None]) -> None:
         """Sleep until the virtual time `when`, but raise the monitor's exception if it fails first."""
         while self.loop.now < when:
-            await asyncio.sleep(min(self._check_interval_s, when - self.loop.now))
+            await asyncio.sleep(min(self._until_next_check_s(), when - self.loop.now))
             if monitor.done():
                 monitor.result()
 

@@ -32,6 +32,8 @@ DEFAULT_WORKLOAD = "kv"
 FILE_CLIENTS = 4
 FILE_FAULTS = "kill,pause,partition,kill:client,pause:client,partition:client"
 """The default clients and faults of a workload file."""
+SIMULATED_FILE_FAULTS = f"{FILE_FAULTS},lost-reply:client,late-request:client"
+"""Each of these takes a whole deadline, which is too much of a real run."""
 
 _ROOT = Path(__file__).parent.parent
 _SEARCHED_PACKAGES = ("workloads", "sim/services")

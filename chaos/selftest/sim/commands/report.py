@@ -59,6 +59,8 @@ class RunReport:
     `requested_faults` are the kinds of faults, and the groups of kinds, that `--faults` names.
     """
 
+    summary_interval_s = SUMMARY_INTERVAL_S
+
     def __init__(self, case_file: str = "", *, quiet: bool = False, requested_faults: Sequence[str] = ()) -> None:
         self._requested_faults = requested_faults
         self.results: list[SeedResult] = []
@@ -67,6 +69,7 @@ class RunReport:
         self.has_stopped = False
         """Whether the command has ended at a failing seed, so that later faults had no chance to run."""
         self._case_file = case_file
+        self.is_replay = bool(case_file)
         self._quiet = quiet
         self._started = time.monotonic()
         self._last_summary = self._started
@@ -90,9 +93,11 @@ class RunReport:
                 f"seed {result.seed}: {result.verdict}, {result.operations} operations, "
                 f"{format_count(result.faults, 'fault')}, {result.virtual_s:.0f} virtual s in {result.wall_s:.1f} s"
             )
-        elif time.monotonic() - self._last_summary >= SUMMARY_INTERVAL_S:
+        elif time.monotonic() - self._last_summary >= self.summary_interval_s:
             self._last_summary = time.monotonic()
-            note(f"{(self._last_summary - self._started) / 60:.0f} min: {self.summary()}")
+            elapsed_s = self._last_summary - self._started
+            elapsed = f"{elapsed_s:.0f} s" if self.summary_interval_s < 60 else f"{elapsed_s / 60:.0f} min"
+            note(f"{elapsed}: {self.summary()}")
 
     def _print_failure(self, case: Case, result: SeedResult) -> None:
         """Print the end of the transcript, the reasons, and the command that repeats the run."""

@@ -73,7 +73,7 @@ def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path |
         return Finding({}, [])
     if result.verdict is Verdict.UNKNOWN:  # The file has a mistake, and its line is all that the user needs.
         return Finding({}, [*_state_reason(result), f"reproduce with: {report.command_for(case)}"])
-    if case.options.schedule is not None:  # It is a saved case.
+    if report.is_replay:
         return Finding({}, _explain(case, result))
     return _shrink_and_save(case, result)
 
@@ -103,9 +103,13 @@ def _shrink_and_save(case: Case, result: SeedResult) -> Finding:
     return Finding({**saved.fields, "repeats": True}, [label, *_explain(shrunk, shrinker.result), *saved.lines])
 
 
+def directory_for(case: Case) -> Path:
+    return RESULTS / f"{to_directory_name(Path(case.options.workload).stem)}-{case.options.seed}"
+
+
 def _save(case: Case, result: SeedResult) -> Finding:
     """Write the case, its history and its page, and return where they are."""
-    directory = RESULTS / f"{to_directory_name(Path(case.options.workload).stem)}-{result.seed}"
+    directory = directory_for(case)
     files = {"case": directory / "case.json", "history": directory / "history.jsonl", "page": directory / "report.html"}
     replay = shlex.join(["tenfold", "sim", "run", "--case", str(files["case"])])
     try:

@@ -19,7 +19,14 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.chaos.nemesis.catalog import NODE_FAULTS
-from tenfold.chaos.nemesis.faults.clients import KillClient, PartitionClient, PauseClient
+from tenfold.chaos.nemesis.faults.clients import (
+    CLOCK_OF_CLIENT,
+    LATE_REQUEST_OF_CLIENT,
+    KillClient,
+    LoseReplyToClient,
+    PartitionClient,
+    PauseClient,
+)
 from tenfold.chaos.selftest.sim.faults import (
     basic,
     damage,
@@ -150,13 +157,21 @@ SHARED_KINDS = tuple(
 )
 """The remaining faults of `chaos/nemesis`. They are in no group, so a new one changes no seed."""
 SHARED_FAULTS = tuple(RareFaults((kind,), latest_first_s=2.0, mean_pause_s=2.0) for kind in SHARED_KINDS)
-CLIENT_KINDS = (
+PROCESS_KINDS = (
     FaultKind(KillClient.name, 1.0, (0.1, 2.0)),
     FaultKind(PauseClient.name, 2.0, (0.3, 12.0)),
     FaultKind(PartitionClient.name, 1.0, (0.3, 12.0)),
 )
+CLIENT_FAULTS = (
+    RareFaults(PROCESS_KINDS, latest_first_s=2.0, mean_pause_s=3.0),
+    RareFaults((FaultKind(LoseReplyToClient.name, 1.0, (0.0, 0.0)),), latest_first_s=8.0, mean_pause_s=20.0),
+    # It arrives this long after its caller has given up. Keepalive would break a connection that stalls for longer.
+    RareFaults((FaultKind(LATE_REQUEST_OF_CLIENT, 1.0, (0.005, 10.0)),), latest_first_s=16.0, mean_pause_s=30.0),
+    # The clock is wrong by this much.
+    RareFaults((FaultKind(CLOCK_OF_CLIENT, 1.0, (0.1, 60.0)),), latest_first_s=2.0, mean_pause_s=10.0),
+)
 """The faults of a workload file's clients, which that workload injects itself."""
-CLIENT_FAULTS = RareFaults(CLIENT_KINDS, latest_first_s=2.0, mean_pause_s=3.0)
+CLIENT_KINDS = tuple(kind for rare in CLIENT_FAULTS for kind in rare.kinds)
 ALL_KINDS = MappingProxyType({kind.name: kind for kind in (*OWN_KINDS, *SHARED_KINDS, *CLIENT_KINDS)})
 USUAL_KINDS = (*(kind.name for kind in COMMON_KINDS), MOVE_ALL.name)
 GROUPS = MappingProxyType(
@@ -247,7 +262,7 @@ def draw_schedule(
         weights = {kind: kind.weight for kind in weights}
     mean_pause_s = profile.pause_factor * 10 ** rng.uniform(*PAUSE_EXPONENTS)
     faults = _draw_faults(rng, weights, FIRST_FAULT_S, mean_pause_s, duration_s)
-    for rare in (*RARE_FAULTS, *SHARED_FAULTS, CLIENT_FAULTS):
+    for rare in (*RARE_FAULTS, *SHARED_FAULTS, *CLIENT_FAULTS):
         faults += _draw_rare_faults(seed, rare, kinds, duration_s)
     if SUCCESSION.name in kinds:
         faults = _open_with_succession(seed, faults, duration_s)

@@ -33,6 +33,7 @@ from tenfold.chaos.selftest.sim.faults.target import SimulatedTarget
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process
+from tenfold.chaos.selftest.workloads.user.aiming import Target
 from tenfold.cluster.renamed import stored_fault_name
 
 POLL_S = 0.002
@@ -57,6 +58,8 @@ class Fault(NamedTuple):
     for_s: float
     """How long the fault lasts, or how long a node stays down."""
     draws: tuple[float, float, float]
+    target: Target | None = None
+    """The line of a workload file for which a fault of a client waits."""
 
 
 class NoTarget(Exception):

@@ -37,7 +37,7 @@ class NotSimulated(RuntimeError):
 
 
 class Sandbox:
-    """A simulated process that runs a user's code. All such processes have the same clock, as on one host.
+    """A simulated process that runs a user's code. All have the same clock, unless a fault skews it.
 
     A callback cannot be suspended, so a process that blocks runs to its next `await` with its clock already at the end
     of the block, and is paused until then. No other process can tell the difference, because the client sends each
@@ -64,7 +64,7 @@ class Sandbox:
         return max(self._loop.now, self._blocked_until)
 
     def unix_time(self) -> float:
-        return WALL_START_MS / 1000 + self.now
+        return WALL_START_MS / 1000 + self.now + self.process.clock.wall_offset_ms / 1000
 
     def block(self, seconds: float) -> None:
         """Stop the process for this long, as `time.sleep` or SIGSTOP would."""

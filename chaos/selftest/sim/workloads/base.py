@@ -25,6 +25,8 @@ from tenfold.chaos.selftest.sim.faults.profiles import FaultProfile, LimitRanges
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
+from tenfold.chaos.selftest.sim.search.coverage import Coverage
+from tenfold.chaos.selftest.sim.search.pace import Pace
 from tenfold.chaos.selftest.verdict import check_workload
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext, WorkloadSpec
@@ -91,6 +93,9 @@ class SimulatedWorkload:
     """The services that the workload needs in each node's process."""
     evidence: Evidence | None = None
     """What a workload file has shown, as of the last check."""
+    pace: Pace | None = None
+    coverage: Coverage | None = None
+    """Only a workload file has these two."""
 
     def __init__(
         self, cluster: SimCluster, seed: int, profile: FaultProfile, *, clients: int, rate_per_s: int, duration_s: float
@@ -150,6 +155,10 @@ class SimulatedWorkload:
 
     def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
         """Inject a fault of `CLIENT_KINDS`, which only a workload file has."""
+        raise NotImplementedError
+
+    def remaining_s(self, end_s: float) -> float:
+        """Return for how much longer a run with a `pace` should go on, whose duration is over at `end_s`."""
         raise NotImplementedError
 
     @property

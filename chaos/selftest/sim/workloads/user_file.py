@@ -8,39 +8,44 @@ from __future__ import annotations
 import asyncio
 import ctypes
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
 from contextvars import Context
 from pathlib import Path
+from types import FrameType
 from typing import Any
 
-from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS, ClientFault
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import PROGRAM, History
 from tenfold.chaos.selftest.sim.cluster import SimCluster
-from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit, both_ways, rng_for
+from tenfold.chaos.selftest.sim.faults.toolkit import Fault, FaultToolkit
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
 from tenfold.chaos.selftest.sim.runtime.sandbox import SANDBOX, Sandbox, sandbox_patches
 from tenfold.chaos.selftest.sim.runtime.watchdog import watching_for_endless_loops
+from tenfold.chaos.selftest.sim.search.coverage import Coverage, observe_waits
+from tenfold.chaos.selftest.sim.search.pace import STEPS_PER_S, Pace
 from tenfold.chaos.selftest.sim.workloads.base import SimulatedWorkload
+from tenfold.chaos.selftest.sim.workloads.client_faults import ClientFaults
 from tenfold.chaos.selftest.sim.workloads.user_services import FileServices
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
-from tenfold.chaos.selftest.workloads.user.aiming import GIVE_UP_S, OUTLASTING_S_MAX, Aim, Point, client_name
+from tenfold.chaos.selftest.workloads.user.aiming import OUTLASTING_S_MAX, client_name
 from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, FileCheck, failures, to_operations
 from tenfold.chaos.selftest.workloads.user.evidence import line_of
-from tenfold.chaos.selftest.workloads.user.file import load_workload_file
+from tenfold.chaos.selftest.workloads.user.file import WorkloadFile, load_workload_file
 from tenfold.chaos.selftest.workloads.user.processes import create_spec
 from tenfold.chaos.selftest.workloads.user.program import Program
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, TenfoldError, Unreachable
 
-STEPS_PER_S = 24
 FUNCTION_TIMEOUT_S = 3600.0
 """The limit for `setup` and for `check`, which may wait for a long TTL."""
 CANCELLATIONS_MAX = 100
+LAST_STEP_SLEEPS = 4
+"""In a planned seed, the last step may take this many of the file's longest sleep, up to `FUNCTION_TIMEOUT_S`."""
+FAULT_POLL_S = 0.1
 
 
 def create_workload_class(path: Path) -> type[SimulatedWorkload]:
@@ -53,26 +58,40 @@ class FileWorkload(SimulatedWorkload):
     path: Path
     rate_per_s = STEPS_PER_S
     timeout_s = FUNCTION_TIMEOUT_S + OUTLASTING_S_MAX
+    coverage: Coverage
     _driver: SimulatedClients | None
 
     def __init__(self, cluster: SimCluster, *arguments: Any, **keywords: Any) -> None:
         super().__init__(cluster, *arguments, **keywords)
         self._services = FileServices(cluster)
+        self.coverage = Coverage()
 
     @property
     def patches(self) -> list[Patch]:
         """Nothing is scaled down, so that the cluster behaves like a real one."""
-        return [*sandbox_patches(), *self._services.patches(self._seed)]
+        waits = observe_waits(self.coverage, self._find_line) if self.pace else ()
+        return [*sandbox_patches(), *waits, *self._services.patches(self._seed)]
+
+    def _find_line(self, frame: FrameType) -> str:
+        file = self._driver.file if self._driver is not None and SANDBOX.get() else None
+        return file.find_line([(frame, frame.f_lineno)]) if file else ""
 
     async def start_clients(self) -> None:
         """Do nothing, because each process of the file starts its own client."""
 
     def create_clients(self, context: WorkloadContext, /) -> BaseWorkload:
-        return SimulatedClients(self._services, context, self.path, self._client_count, self.history)
+        return SimulatedClients(
+            self._services, context, self.path, self._client_count, self.history, self.pace, self.coverage
+        )
 
     def inject(self, fault: Fault, toolkit: FaultToolkit) -> None:
         assert self._driver is not None
-        self._driver.aim(fault, toolkit)
+        self._driver.faults.aim(fault, toolkit)
+        self.timeout_s = max(self.timeout_s, type(self).timeout_s + fault.for_s)  # A paused client cannot stop.
+
+    def remaining_s(self, end_s: float) -> float:
+        assert self._driver is not None
+        return self._driver.remaining_s(end_s)
 
     @property
     def has_failed(self) -> bool:
@@ -121,10 +140,17 @@ async def _cancel_until_ended(loop: SimLoop, process: Process) -> None:
 
 
 class SimulatedClients(BaseWorkload):
-    """Starts the processes and injects their faults. The number 0 stands for the process of `setup` or `check`."""
+    """Starts and paces the processes. The number 0 stands for the process of `setup` or `check`."""
 
     def __init__(
-        self, services: FileServices, context: WorkloadContext, path: Path, count: int, history: Callable[[], History]
+        self,
+        services: FileServices,
+        context: WorkloadContext,
+        path: Path,
+        count: int,
+        history: Callable[[], History],
+        pace: Pace | None,
+        coverage: Coverage,
     ) -> None:
         super().__init__(context.recorder)
         self.has_failed = False
@@ -134,14 +160,18 @@ class SimulatedClients(BaseWorkload):
         self._loop = cluster.loop
         self._context = context
         self._path = path
-        self._numbers = range(1, count + 1)
+        self.numbers: Sequence[int] = range(1, count + 1)
         self._history = history
         self._processes_started = 0
-        self._sandboxes: dict[int, Sandbox] = {}  # of the processes that are alive
-        self._programs: dict[int, Program] = {}  # of those that have connected too
+        self.sandboxes: dict[int, Sandbox] = {}  # of the processes that are alive
+        self.programs: dict[int, Program] = {}  # of those that have connected too
         self._tasks: list[asyncio.Task[Any]] = []
-        self._aims: dict[Aim, tuple[Fault, FaultToolkit]] = {}
-        self._faulty: set[int] = set()
+        self.file: WorkloadFile | None = None  # the latest copy
+        self.faults = ClientFaults(cluster, self, self, path, coverage)
+        self._pace = pace
+        self._coverage = coverage
+        self._started_s = 0.0
+        self._callbacks_of_setup = 0
         self._watchdog = ExitStack()
         self._report_problem = self._loop.get_exception_handler()
         self._loop.set_exception_handler(self._handle_error)
@@ -149,12 +179,14 @@ class SimulatedClients(BaseWorkload):
     async def open(self) -> None:
         self._watchdog.enter_context(watching_for_endless_loops(self._loop))
         await self._start(0, lambda program: program.run_setup(FUNCTION_TIMEOUT_S))
+        self._started_s, self._callbacks_of_setup = self._loop.now, self._loop.steps
         if not self.has_failed:
-            for number in self._numbers:
-                self._start_client(number)
+            for number in self.numbers:
+                self.start_client(number)
 
     async def run(self) -> None:
         await self.stopping.wait()
+        self._coverage.steps_s = self._loop.now - self._started_s
         await self._wait_for_tasks()
 
     async def read_back(self) -> None:
@@ -163,10 +195,11 @@ class SimulatedClients(BaseWorkload):
             await self._start(0, lambda program: program.run_check(operations, FUNCTION_TIMEOUT_S))
 
     async def close(self) -> None:
-        for number in list(self._sandboxes):
-            self._kill(number)
+        for number in list(self.sandboxes):
+            self.kill(number)
         await self._wait_for_tasks()
         self._watchdog.close()
+        self._coverage.callbacks = self._loop.steps
 
     async def _wait_for_tasks(self) -> None:
         for task in self._tasks:  # The list may grow meanwhile.
@@ -175,15 +208,15 @@ class SimulatedClients(BaseWorkload):
 
     # -- processes -----------------------------------------------------------------------------------------------------
 
-    def _start_client(self, number: int) -> None:
+    def start_client(self, number: int) -> None:
         rng = random.Random(f"{self._context.seed}/steps/{self._processes_started}")
-        rate_per_s = self._context.rate_per_s / len(self._numbers)
-        self._start(number, lambda program: program.run_steps(rate_per_s, rng))
+        self._start(number, lambda program: program.run_steps(lambda: self._draw_gap_s(rng), self._may_last_step_go_on))
 
     def _start(self, number: int, work: Callable[[Program], Awaitable[None]]) -> asyncio.Task[None]:
         self._processes_started += 1
         seed = f"{self._context.seed}/process/{self._processes_started}"
-        sandbox = self._sandboxes[number] = Sandbox(self._loop, client_name(number), seed)
+        sandbox = self.sandboxes[number] = Sandbox(self._loop, client_name(number), seed)
+        sandbox.process.clock.wall_offset_ms = self.faults.skews_ms.get(number, 0)
         if number:  # Faults of the network hit the hosts of these processes.
             others = [process for process in self._cluster.client_processes if process.host != sandbox.process.host]
             self._cluster.client_processes = [*others, sandbox.process]
@@ -197,14 +230,16 @@ class SimulatedClients(BaseWorkload):
     ) -> None:
         """Load the file, connect, and do the work. Then exit, which ends the tasks that the user's code has left."""
         try:
-            file = load_workload_file(self._path)
+            file = self.file = load_workload_file(self._path)
         except TenfoldError as error:
             self.recorder.record(PROGRAM, "fail", "error", note=error.message.removeprefix("workload: "), client=number)
             self._fail()
             return
         self.model = self.model or file.model
         client = await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
-        program = self._programs[number] = Program(file, client, self, number, self._offer, self._fail)
+        program = self.programs[number] = Program(file, client, self, number, self.faults.offer, self._fail)
+        if self._pace is not None:
+            program.calls.listeners.append(self._coverage.add_call)
         sandbox.on_refusal = lambda refusal: program.fail(
             "error", f"{program.find_line() or file.path.name}: {refusal}"
         )
@@ -222,18 +257,18 @@ class SimulatedClients(BaseWorkload):
 
     def _exit(self, number: int) -> None:
         """End the calling process, after reporting the exceptions of its tasks that nothing has awaited."""
-        process = self._sandboxes[number].process
+        process = self.sandboxes[number].process
         for task in process.tasks:
             if getattr(task, "_log_traceback", False):  # asyncio would report it only when the task is collected.
                 self._loop.call_exception_handler({"message": "a task failed", "exception": task.exception()})
         process.tasks = [task for task in process.tasks if task is not asyncio.current_task()]
-        self._kill(number)
+        self.kill(number)
 
-    def _kill(self, number: int) -> None:
-        process = self._sandboxes.pop(number).process
+    def kill(self, number: int) -> None:
+        process = self.sandboxes.pop(number).process
         self._cluster.network.process_ended(process, silent=False)
         self._loop.kill(process)
-        if program := self._programs.pop(number, None):
+        if program := self.programs.pop(number, None):
             program.is_muted = True
             # The client would replace each cancelled sender. If it were closed, a retry loop would never wait.
             vars(program.client._batcher)["_start_worker_if_needed"] = lambda sender: None
@@ -249,57 +284,38 @@ class SimulatedClients(BaseWorkload):
         process = getattr(task, "process", None) or getattr(SANDBOX.get(), "process", None)
         if process is not None and process.dead:
             return
-        programs = sorted(self._programs.items(), key=lambda item: self._sandboxes[item[0]].process is not process)
+        programs = sorted(self.programs.items(), key=lambda item: self.sandboxes[item[0]].process is not process)
         if not (process is not None and programs and programs[0][1].handle_background_error(context)):
             assert self._report_problem is not None
             self._report_problem(loop, context)
 
-    # -- faults --------------------------------------------------------------------------------------------------------
+    # -- the pace ------------------------------------------------------------------------------------------------------
 
-    def aim(self, fault: Fault, toolkit: FaultToolkit) -> None:
-        """Make a fault that is due wait for a point."""
-        aim = Aim(FAULTS_OF_CLIENTS[fault.kind], fault.for_s, rng_for(fault), self._loop.now)
-        self._aims[aim] = (fault, toolkit)
-        self._loop.schedule_at(self._loop.now + GIVE_UP_S, self._give_up, aim)
+    def _draw_gap_s(self, rng: random.Random) -> float:
+        if self._pace is None:
+            return rng.expovariate(self._context.rate_per_s / len(self.numbers))
+        now_s = self._loop.now - self._started_s
+        ends_s = [end_s - self._started_s for end_s in (*self.faults.active.values(), self.faults.last_end_s)]
+        return self._pace.next_step_s(now_s, len(self.numbers), ends_s, rng) - now_s
 
-    def _offer(self, point: Point) -> None:
-        for aim in list(self._aims):
-            if self._can_hit(point.client) and aim.accepts(point, self._loop.now):
-                self._hit(aim, point)
+    def remaining_s(self, end_s: float) -> float:
+        """No fault begins after `end_s`, but the others' steps go on until the last fault has ended."""
+        assert self._pace is not None
+        now_s = self._loop.now
+        if self._has_spent(self._pace.callbacks_max):
+            self._coverage.was_cut_short = True
+            return 0.0
+        if now_s < end_s:
+            return end_s - now_s
+        self.faults.drop_waiting()
+        if self.faults.active:
+            return max(FAULT_POLL_S, max(self.faults.active.values()) - now_s)
+        return self.faults.last_end_s + self._pace.aftermath_s - now_s
 
-    def _give_up(self, aim: Aim) -> None:
-        candidates = [number for number in self._numbers if self._can_hit(number)]
-        if aim in self._aims and candidates:
-            fault, _ = self._aims[aim]
-            self._hit(aim, self._programs[candidates[int(fault.draws[0] * len(candidates))]].point())
+    def _may_last_step_go_on(self, waited_s: float) -> bool:
+        if self._pace is None or self.has_failed or self._has_spent(2 * self._pace.callbacks_max):
+            return False
+        return waited_s < min(LAST_STEP_SLEEPS * self._coverage.longest_sleep_s, FUNCTION_TIMEOUT_S)
 
-    def _can_hit(self, number: int) -> bool:
-        """Return whether a client is running without a fault. One client is always spared, to meet the consequences."""
-        is_last = len(self._faulty) >= max(1, len(self._numbers) - 1)
-        return number in self._programs and number not in self._faulty and not is_last and not self.stopping.is_set()
-
-    def _hit(self, aim: Aim, point: Point) -> None:
-        """Inject a fault. Healing does not shorten a pause, because the process's clock has moved."""
-        fault, toolkit = self._aims.pop(aim)
-        if toolkit.healed:
-            return
-        number, for_s = point.client, aim.duration_s(point)
-        toolkit.injected += 1
-        toolkit.injected_kinds.add(fault.kind)
-        self._cluster.transcript.note("nemesis", f"  {aim.fault} {client_name(number)} {point.describe()}")
-        aim.record_start(self.recorder, point)
-        self._faulty.add(number)
-        ending = ExitStack()
-        ending.callback(self._faulty.remove, number)
-        ending.callback(aim.record_end, self.recorder, point)
-        if aim.fault is ClientFault.PAUSE:
-            self._loop.schedule_at(self._sandboxes[number].now + for_s, ending.close)
-            self._sandboxes[number].block(for_s)
-            return
-        if aim.fault is ClientFault.KILL:
-            self._kill(number)
-            ending.callback(lambda: None if self.stopping.is_set() else self._start_client(number))
-        else:
-            for link in both_ways(client_name(number), self._cluster.hosts):
-                ending.enter_context(self._cluster.network.partitioned(*link))
-        toolkit.undo_after(for_s, ending.close)
+    def _has_spent(self, callbacks: int) -> bool:
+        return 0 < callbacks < self._loop.steps - self._callbacks_of_setup

@@ -41,6 +41,8 @@ class Call:
     """In a transaction: the writes that wait for its commit."""
     number: int = 0
     accesses: list[Access] = field(default_factory=list)
+    on_end: Callable[[], None] | None = None
+    """Called however the call ends, even by cancellation."""
 
     @property
     def line(self) -> str:
@@ -120,6 +122,8 @@ class CallLog:
     def _end(self, call: Call) -> None:
         if call in self.open:
             self.open.remove(call)
+        if call.on_end is not None:
+            call.on_end()
 
     async def before_return(self, call: Call, error: Exception | None = None) -> None:
         for listener in self.end_listeners:

@@ -24,7 +24,18 @@ from tenfold.chaos.selftest.workloads.registry import FILE_CLIENTS
 from tenfold.chaos.selftest.workloads.user import worker as worker_module
 from tenfold.chaos.selftest.workloads.user.aiming import GIVE_UP_S, Aim, Point
 from tenfold.chaos.selftest.workloads.user.checker import GUARANTEES, check_history
-from tenfold.chaos.selftest.workloads.user.worker import AIM, DONE, FAILED, GO, READY, REST, Config, Role
+from tenfold.chaos.selftest.workloads.user.worker import (
+    AIM,
+    DONE,
+    FAILED,
+    GO,
+    LOSE_REPLY,
+    READY,
+    REST,
+    RESTORED,
+    Config,
+    Role,
+)
 
 INTERVAL_S = (0.5, 2.0)
 """The range of the time between the end of one fault and the next one being due."""
@@ -52,6 +63,8 @@ class ClientProcesses(WorkerPool):
         self._listeners: dict[Worker, asyncio.Task[None]] = {}
         self._ready: dict[Worker, asyncio.Event] = {}
         self._on_point: Callable[[Point], None] | None = None
+        self._losing_replies: Worker | None = None
+        self._replies_restored = asyncio.Event()
 
     async def open(self) -> None:
         await self._listeners[await self._start("setup")]
@@ -73,6 +86,10 @@ class ClientProcesses(WorkerPool):
             worker.ask_to_exit()
         for worker in self.workers:
             await self._wait_for_exit(worker)
+
+    def stop(self) -> None:
+        super().stop()
+        self._replies_restored.set()  # A call's deadline may be minutes away.
 
     async def read_back(self) -> None:
         if not self._has_failed:
@@ -115,12 +132,16 @@ class ClientProcesses(WorkerPool):
                 self._ready[worker].set()
             elif last_line == FAILED:
                 self._fail()
+            elif last_line == RESTORED:
+                self._replies_restored.set()
             elif last_line != DONE:
                 if self._on_point is not None:
                     self._on_point(msgspec.json.decode(line, type=Point))
                 worker.send_line(GO)
         code = await worker.process.wait()
         self._ready[worker].set()
+        if worker is self._losing_replies:
+            self._replies_restored.set()
         if last_line != DONE and not worker.was_killed:
             note = f"{self._path.name}: the process that ran `{'step' if client else role}` exited with code {code}"
             self.recorder.record(PROGRAM, "fail", "error", note=note, client=client)
@@ -144,12 +165,15 @@ class ClientProcesses(WorkerPool):
         aim = Aim(fault, for_s, rng, asyncio.get_running_loop().time())
         fallback = Point(rng.randint(1, FILE_CLIENTS))
         hit = await self._hit_at_a_point(aim)
-        # A partition cuts only the connections of Tenfold's client, so it needs a process that uses that client.
-        if hit is None and (self.stopping.is_set() or fault is ClientFault.PARTITION):
+        # The other faults hit only the connections of Tenfold's client, so they need a process that uses that client.
+        if hit is None and (self.stopping.is_set() or fault not in (ClientFault.KILL, ClientFault.PAUSE)):
             return
         point, undo = hit or (fallback, self._hit(aim, fallback))
         try:
-            await self.wait_for_stop(aim.duration_s(point))
+            if fault is ClientFault.LOST_REPLY:
+                await self._replies_restored.wait()
+            else:
+                await self.wait_for_stop(aim.duration_s(point))
         finally:
             undo()
             aim.record_end(self.recorder, point)
@@ -182,6 +206,11 @@ class ClientProcesses(WorkerPool):
         self.injected[aim.fault.step_of_client] += 1
         if aim.fault is ClientFault.KILL:
             worker.signal(SIGKILL)
+            return lambda: None
+        if aim.fault is ClientFault.LOST_REPLY:
+            self._losing_replies = worker
+            self._replies_restored.clear()
+            worker.send_line(LOSE_REPLY)
             return lambda: None
         return worker.pause() if aim.fault is ClientFault.PAUSE else worker.partition("off")
 

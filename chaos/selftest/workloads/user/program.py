@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-import random
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
@@ -34,12 +33,13 @@ from tenfold.chaos.selftest.history import PROGRAM, EventType, Json, LockFacts
 from tenfold.chaos.selftest.models.builtin import Counter, Register, Set
 from tenfold.chaos.selftest.models.operation import Operation, Outcome
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess
-from tenfold.chaos.selftest.workloads.user.aiming import Point
+from tenfold.chaos.selftest.workloads.user.aiming import Moment, Point
 from tenfold.chaos.selftest.workloads.user.assertion_watch import AssertionWatch, is_users_assertion
-from tenfold.chaos.selftest.workloads.user.calls import CallLog
+from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile
 from tenfold.chaos.selftest.workloads.user.history import History
 from tenfold.chaos.selftest.workloads.user.interception import intercept_calls
+from tenfold.chaos.selftest.workloads.user.write_faults import WriteFaults
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
 
@@ -55,7 +55,8 @@ class Program:
     """Runs one copy of the file with one client, and implements `ClientObserver` for it.
 
     `workload` has the recorder, the process numbers and the signal to stop. `number` is the client's, or 0 for `setup`
-    and `check`. `on_point` is called before each request from the user's code, and `on_failure` to end the run.
+    and `check`. `on_point` is called wherever a fault could hit, and returns whether the process has to stop there.
+    `on_failure` is called to end the run.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class Program:
         client: Client,
         workload: BaseWorkload,
         number: int,
-        on_point: Callable[[Point], None],
+        on_point: Callable[[Point], bool],
         on_failure: Callable[[], None],
     ) -> None:
         self.file = file
@@ -89,6 +90,9 @@ class Program:
         self._history_start_s = client._context.clock.monotonic() - workload.recorder.now_ns() / 1e9
         client._context = replace(client._context, observer=self)  # `Client` has no public argument for this.
         intercept_calls(client, self.calls)
+        self.write_faults = WriteFaults(client._context, self.calls, lambda call: self._offer(call.line, Moment.WRITE))
+        self.calls.listeners.append(self._before_call)
+        self.calls.end_listeners.append(self._before_return)
 
     # -- the user's functions ------------------------------------------------------------------------------------------
 
@@ -125,29 +129,38 @@ class Program:
             return False
         return True
 
-    async def run_steps(self, rate_per_s: float, rng: random.Random) -> None:
-        """Repeat the step, at most at this mean rate, until the workload is stopped."""
-        steps = asyncio.create_task(self._repeat_step(rate_per_s, rng), name="steps")
+    async def run_steps(
+        self, draw_gap_s: Callable[[], float], may_go_on: Callable[[float], bool] = lambda waited_s: False
+    ) -> None:
+        """Repeat the step until the workload is stopped. `draw_gap_s` returns the least time between two starts.
+
+        The last step is cancelled after `STOP_GRACE_S`, or later if it `may_go_on`.
+        """
+        steps = asyncio.create_task(self._repeat_step(draw_gap_s), name="steps")
         await self._workload.stopping.wait()
-        if not await _ends_within(steps, 0.0 if self._has_failed else STOP_GRACE_S):
+        waited_s = STOP_GRACE_S
+        while not await _ends_within(steps, 0.0 if self._has_failed else STOP_GRACE_S) and may_go_on(waited_s):
+            waited_s += STOP_GRACE_S
+        if not steps.done():
             self._record("info", "cancelled")
             steps.cancel()
             self._ignores_cancellation = not await _ends_within(steps, CLEANUP_S)
 
     async def close(self) -> None:
         """Close the client, which sends what is still queued."""
+        await self.write_faults.wait_until_ended()
         if self._ignores_cancellation:  # The step would retry for ever, and a closed client never lets it wait.
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(CLEANUP_S):
                 await self.client.close()
 
-    async def _repeat_step(self, rate_per_s: float, rng: random.Random) -> None:
+    async def _repeat_step(self, draw_gap_s: Callable[[], float]) -> None:
         loop = asyncio.get_running_loop()
         history = History(self.number, self._begin_operation)
         due_at = loop.time()
         while not self.is_muted and not await self._workload.wait_for_stop(due_at - loop.time()):
-            due_at = loop.time() + rng.expovariate(rate_per_s)
+            due_at = loop.time() + draw_gap_s()
             self._requests_of_step = 0
             self._step_began_ns = self._workload.recorder.now_ns()
             try:
@@ -249,15 +262,25 @@ class Program:
         """Return the user's line that has called the running code, or "" in a background task of the client."""
         return self.file.find_line(traceback.walk_stack(sys._getframe()))
 
-    def point(self, line: str = "") -> Point:
+    def point(self, line: str = "", moment: Moment = Moment.REQUEST) -> Point:
         leases = (describe() for describe in self._holds.values())
         lease = min(leases, key=lambda lease: lease.until_ns, default=None)
-        return Point(self.number, line, self._requests_of_step <= 1, lease)
+        return Point(self.number, line, self._requests_of_step <= 1, lease, moment)
 
     def before_request(self) -> None:
         if self.number and not self.is_muted and (line := self.find_line()):
             self._requests_of_step += 1
             self._on_point(self.point(line))
+
+    def _before_call(self, call: Call) -> None:
+        self._offer(call.line, Moment.CALL)
+
+    async def _before_return(self, call: Call, error: Exception | None) -> None:
+        if self._offer(call.line, Moment.RETURN):
+            await asyncio.sleep(0)  # A simulated process stops only at an `await`.
+
+    def _offer(self, line: str, moment: Moment) -> bool:
+        return bool(self.number and line) and not self.is_muted and self._on_point(self.point(line, moment))
 
     def on_hold(self, names: Sequence[str], ttl_s: float, renewed_at: Callable[[], float]) -> Callable[[], None]:
         number = next(self._hold_numbers)

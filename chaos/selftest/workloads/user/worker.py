@@ -4,6 +4,8 @@ After its configuration, stdin has one word a line: `AIM` and `REST` turn the of
 words of `worker_network.py` begin and end a partition. While it offers points, the process prints each as JSON and
 blocks until it reads `GO`, so that a signal hits it exactly there. It prints `READY` at first, `FAILED` if the run
 should end, and `DONE` at last. Whatever the user's code prints goes to stderr. A client ends when stdin is closed.
+
+`LOSE_REPLY` before a `GO` loses the replies to the offered write. The process prints `RESTORED` when that has ended.
 """
 
 from __future__ import annotations
@@ -26,10 +28,11 @@ from tenfold.chaos.selftest.workloads.user.aiming import Point
 from tenfold.chaos.selftest.workloads.user.checker import to_operations
 from tenfold.chaos.selftest.workloads.user.file import load_workload_file
 from tenfold.chaos.selftest.workloads.user.program import Program
+from tenfold.chaos.selftest.workloads.user.write_faults import WriteFaults
 from tenfold.cluster.errors import TenfoldError
 
-AIM, REST, GO = "aim", "rest", "go"
-READY, FAILED, DONE = b"ready", b"failed", b"done"
+AIM, REST, GO, LOSE_REPLY = "aim", "rest", "go", "lose-reply"
+READY, FAILED, DONE, RESTORED = b"ready", b"failed", b"done", b"restored"
 STDIN_BYTES = 65_536
 SETUP_TIMEOUT_S = 120.0
 CHECK_TIMEOUT_S = 540.0
@@ -56,6 +59,8 @@ class _Parent:
     def __init__(self, workload: BaseWorkload, network: WorkerNetwork) -> None:
         self._workload = workload
         self._network = network
+        self.write_faults: WriteFaults
+        """Set before the first offer."""
         self._is_aiming = False
         self._input = os.dup(sys.stdin.fileno())
         self._output = os.dup(sys.stdout.fileno())
@@ -68,11 +73,13 @@ class _Parent:
     def send(self, line: bytes) -> None:
         os.write(self._output, line + b"\n")
 
-    def offer(self, point: Point) -> None:
+    def offer(self, point: Point) -> bool:
+        """Return False, because a signal has stopped the process by then if it had to stop."""
         if self._is_aiming:
             self.send(msgspec.json.encode(point))
             while self._read():
                 pass
+        return False
 
     def report_failure(self) -> None:
         self.send(FAILED)
@@ -98,6 +105,8 @@ class _Parent:
         for word in words:
             if word in (AIM, REST):
                 self._is_aiming = word == AIM
+            elif word == LOSE_REPLY:
+                self.write_faults.begin(None, lambda: self.send(RESTORED))
             elif word != GO:
                 self._network.set_partition(word)
         return GO not in words
@@ -116,6 +125,7 @@ async def _run(config: Config, workload: BaseWorkload, network: WorkerNetwork, p
     if client is None:
         return
     program = Program(file, client, workload, config.client, parent.offer, parent.report_failure)
+    parent.write_faults = program.write_faults
 
     def handle_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         if not program.handle_background_error(context):
@@ -129,7 +139,8 @@ async def _run(config: Config, workload: BaseWorkload, network: WorkerNetwork, p
         history = read_worker_histories(sorted(Path(config.history).parent.glob("*.jsonl")))
         await program.run_check(to_operations(history), CHECK_TIMEOUT_S)
     else:
-        await program.run_steps(config.rate_per_s, random.Random(f"{config.seed}/steps/{config.number}"))
+        rng = random.Random(f"{config.seed}/steps/{config.number}")
+        await program.run_steps(lambda: rng.expovariate(config.rate_per_s))
     await program.close()
 
 

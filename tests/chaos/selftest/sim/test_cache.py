@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from tenfold.chaos.selftest.checkers.situations import count_situations
-from tenfold.chaos.selftest.sim.cli import _Settings
+from tenfold.chaos.selftest.sim.commands.settings import Settings
 from tenfold.chaos.selftest.sim.run import Options, Run
 from tests.chaos.selftest.sim.seeds import find_bug
 
@@ -65,7 +65,7 @@ def test_seeds_find_values_that_return():
 
 def test_only_the_caches_seeds_open_with_a_succession_of_leaders():
     def options(workload, faults=""):
-        return _Settings(120.0, faults, workload, 0, 0, 8).to_options(1)
+        return Settings(120.0, faults, workload, 0, 0, 8).to_options(1)
 
     cache, kv = options("cache"), options("kv")
     first, *others = cache.faults()

@@ -60,6 +60,37 @@ async def check(client, history):
         assert operation.value in shipped | waiting, "an order was lost"
 """
 
+SEATS = """
+import asyncio
+
+async def step(client, history):
+    number = 0
+    while await client.kv.get(f"seat/{number}"):
+        number += 1
+    version = await client.kv.put(f"seat/{number}", "held", ttl=600, if_version=0)
+    with history.record("buy", value=number):
+        await asyncio.sleep(150)
+        await client.kv.put(f"seat/{number}", "sold", if_version=version if FIXED else None)
+
+async def check(client, history):
+    sold = [operation.value for operation in history.operations if operation.outcome == "ok"]
+    assert len(sold) == len(set(sold)), "sold twice"
+"""
+
+TOP_UPS = """
+import uuid
+
+from tenfold import UnknownOutcome
+
+async def step(client, history):
+    key = uuid.uuid4().hex
+    try:
+        await client.kv.increment(key, deadline_s=2)
+    except UnknownOutcome:
+        await (client.kv.put(key, "1") if FIXED else client.kv.increment(key))
+    assert (await client.kv.get(key)).value == b"1", "topped up twice"
+"""
+
 
 def write_workload(directory: Path, source: str, *, fixed: bool = False, name: str = "design.py") -> Path:
     """Write a file whose first line sets FIXED, and whose second line is the first of `source`."""

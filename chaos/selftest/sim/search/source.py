@@ -1,0 +1,86 @@
+"""What the search reads in the text of a workload file and the modules beside it. A line is named as in `f.py:12`."""
+
+from __future__ import annotations
+
+import ast
+import re
+import tokenize
+from collections.abc import Iterable, Iterator
+from difflib import SequenceMatcher
+from pathlib import Path
+
+from tenfold.chaos.selftest.workloads.user.aiming import Site, Target
+
+REQUEST = re.compile(r"(\w+\.)*client\.(transaction|(kv|lock|queue|stream|blob|cache|items)\..*)")
+WALL_CLOCK = re.compile(r"(time\.)?time(_ns)?|.*\bdate(time)?\.(now|utcnow|today)")
+MONOTONIC_CLOCK = re.compile(r"(time\.)?(monotonic|perf_counter)(_ns)?|.*loop(\(\))?\.time")
+
+
+def split_line(line: str) -> tuple[str, int]:
+    name, _, number = line.rpartition(":")
+    return name, int(number)
+
+
+def _read(workload: Path, name: str) -> str:
+    """Return the text of a file, or "" if it is gone."""
+    try:
+        with tokenize.open(workload if name == workload.name else workload.resolve().parent / name) as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def to_target(site: Site, skipped: int, workload: Path) -> Target:
+    name, number = split_line(site.line)
+    text = "".join(_read(workload, name).split("\n")[number - 1 : number])
+    return Target(site.line, site.moment, skipped, text.strip())
+
+
+def find_again(target: Target, workload: Path) -> Site:
+    """Return where a target is now: at the nearest of the lines that are most like its text.
+
+    A saved case thus hits the same request after the user has added a `print`, or an argument that fixes the bug.
+    """
+    name, old_number = split_line(target.line)
+    texts = dict(enumerate(map(str.strip, _read(workload, name).split("\n")), start=1))
+
+    def likeness(number: int) -> tuple[float, int]:
+        return SequenceMatcher(None, texts[number], target.text).ratio(), -abs(number - old_number)
+
+    number = old_number if texts.get(old_number) == target.text else max(texts, key=likeness)
+    return Site(f"{name}:{number}", target.moment)
+
+
+def find_unreached_requests(workload: Path, lines_run: set[str]) -> list[str]:
+    """Return the lines that await a call of `client` and have never run."""
+    unreached = set()
+    for name, node in _walk(workload, lines_run):
+        for call in _awaited_by(node):
+            if isinstance(call, ast.Call) and REQUEST.fullmatch(ast.unparse(call.func)):
+                numbers = range(node.lineno, (call.end_lineno or call.lineno) + 1)
+                if lines_run.isdisjoint(f"{name}:{number}" for number in numbers):
+                    unreached.add(f"{name}:{call.lineno}")
+    return sorted(unreached, key=split_line)
+
+
+def find_calls(function: re.Pattern[str], workload: Path, lines_run: Iterable[str]) -> list[str]:
+    """Return the lines that call a function whose name matches."""
+    calls = ((name, node) for name, node in _walk(workload, lines_run) if isinstance(node, ast.Call))
+    lines = {f"{name}:{call.lineno}" for name, call in calls if function.fullmatch(ast.unparse(call.func))}
+    return sorted(lines, key=split_line)
+
+
+def _walk(workload: Path, lines_run: Iterable[str]) -> Iterator[tuple[str, ast.stmt | ast.expr]]:
+    """Yield the nodes of the workload file, and of the modules that have sent requests."""
+    for name in {workload.name, *(split_line(line)[0] for line in lines_run)}:
+        nodes = ast.walk(ast.parse(_read(workload, name)))
+        yield from ((name, node) for node in nodes if isinstance(node, ast.stmt | ast.expr))
+
+
+def _awaited_by(node: ast.AST) -> list[ast.expr]:
+    match node:
+        case ast.Await(value=awaited) | ast.AsyncFor(iter=awaited):
+            return [awaited]
+        case ast.AsyncWith(items=items):
+            return [item.context_expr for item in items]
+    return []
