@@ -37,6 +37,7 @@ from tenfold.node.engines.cache.sharding import leader_table
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.items.background import ItemTasks
 from tenfold.node.engines.queue.background import QueueTasks
+from tenfold.node.engines.two_phase_commit import recovery
 
 VARIABLES = MappingProxyType(
     {
@@ -64,6 +65,16 @@ class _TasksSidecar(Sidecar):
     async def run(self) -> None:
         self.cluster.background_writers.append(asyncio.current_task())
         await self._tasks.run(cast("EngineHost", self))
+
+
+class _RecoverySidecar(Sidecar):
+    """Finishes what a dead client has left between two shards: a transaction, or a dead letter in an outbox."""
+
+    service = "recovery"
+
+    async def run(self) -> None:
+        self.cluster.background_writers.append(asyncio.current_task())
+        await recovery.sweep(self.node, self.client)
 
 
 class _OnDemand:
@@ -103,6 +114,7 @@ class FileServices:
             "blob": _OnDemand(cluster, BlobSidecar),
             "items": _OnDemand(cluster, partial(_TasksSidecar, "items", ItemTasks)),
             "queue": _OnDemand(cluster, partial(_TasksSidecar, "queue", QueueTasks)),
+            "txn": _OnDemand(cluster, _RecoverySidecar),
         }
         self._cache = _OnDemand(cluster, CacheSidecar)
 
@@ -172,5 +184,6 @@ class _SimulatedClient(Client):
     blob = _service_with_sidecars("blob")
     items = _service_with_sidecars("items")
     queue = _service_with_sidecars("queue")
+    txn = _service_with_sidecars("txn")
     edge = _refused_service("edge")
     search = _refused_service("search")

@@ -116,3 +116,20 @@ def test_a_skew_moves_only_the_wall_clock_and_survives_a_restart(run_step):
     (true_offset_s,) = seen(run_step(body))
     kill = fault_at("await client.kv.get('a')", "kill:client", Moment.CALL, 1.0)
     assert seen(run_step(body, Fault(0.0, "clock:client", 7.0, (0, 0, 0)), kill)) == [true_offset_s + 7] * 2
+
+
+def test_the_node_delivers_a_dead_letter_that_a_killed_client_has_left_behind(run_step):
+    body = """
+    if await client.kv.increment("starts") > 1:
+        return see(bool(await client.queue.receive(dead_letters(client), wait=20)))
+    await client.queue.create(dead_letters(client))
+    await client.queue.create("jobs", visibility=1, max_receives=1, dead_letters=dead_letters(client))
+    await client.queue.send("jobs", "poison")
+    assert await client.queue.receive("jobs")
+    await asyncio.sleep(2)
+    nothing = await client.queue.receive("jobs")
+def dead_letters(client):
+    return next(name for name in "abcdefgh" if client.txn.shard_of(name.encode()) != client.txn.shard_of(b"jobs"))
+"""
+    kill = fault_at('nothing = await client.queue.receive("jobs")', "kill:client", Moment.RETURN, 1.0)
+    assert seen(run_step(body, kill)) == [True]
