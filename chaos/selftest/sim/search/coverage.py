@@ -38,7 +38,7 @@ class Timeout(NamedTuple):
 
 class Coverage(msgspec.Struct):
     points: dict[Moment, dict[str, int]] = {}
-    """How often the steps have passed each line."""
+    """How often the steps have passed each line before they were stopped."""
     lines_run: set[str] = set()
     """The lines that have sent a request, including those of `setup` and `check`."""
     lines_hit: set[str] = set()
@@ -56,9 +56,9 @@ class Coverage(msgspec.Struct):
     def longest_sleep_s(self) -> float:
         return max((timeout.seconds for timeout in self.timeouts.values() if timeout.name == "sleep"), default=0.0)
 
-    def add_point(self, point: Point) -> None:
+    def add_point(self, point: Point, *, is_stopping: bool) -> None:
         counts = self.points.setdefault(point.moment, {})
-        counts[point.line] = counts.get(point.line, 0) + 1
+        counts[point.line] = counts.get(point.line, 0) + (0 if is_stopping else 1)
 
     def add_call(self, call: Call) -> None:
         self.lines_run.update(call.lines)

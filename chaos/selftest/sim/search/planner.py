@@ -114,6 +114,8 @@ class Planner:
                 timescale.callbacks_max = min(4 * timescale.callbacks_max, CALLBACKS_MAX)
         for moment, counts in coverage.points.items():
             for line, count in counts.items():
+                if not count:  # It ran only in the final clean-up, where no fault can hit.
+                    continue
                 site = Site(line, moment)
                 self._passes[site] = max(self._passes.get(site, 0), count)
                 self._ways[site] = min(self._ways.get(site, options), options, key=lambda way: len(way.faults()))

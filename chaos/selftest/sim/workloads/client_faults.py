@@ -75,7 +75,7 @@ class ClientFaults:
 
     def offer(self, point: Point) -> bool:
         """Hit a client if a fault waits for this point, and return whether one did."""
-        self._coverage.add_point(point)
+        self._coverage.add_point(point, is_stopping=self._workload.stopping.is_set())
         if self._aims and self._can_hit(point.client):
             for aim in self._aims:
                 if aim.accepts(point, self._loop.now):
