@@ -37,6 +37,11 @@ def run_cases(cases: Iterator[Case], jobs: int, on_result: ResultHandler, *, is_
 
     A case is taken from the iterator only when it can start immediately, so the iterator may end on a time limit.
     """
+    if is_isolated and asyncio._get_running_loop() is not None:  # An asynchronous test has called `simulate`.
+        with Worker() as worker:
+            for case in cases:
+                on_result(case, worker.run(case))
+        return
     if jobs > 1 or is_isolated:
         asyncio.run(_run_in_parallel(cases, jobs, on_result))
         return

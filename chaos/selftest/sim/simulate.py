@@ -5,7 +5,6 @@ Every workload file imports this module through `tenfold.experiment`, so it load
 
 from __future__ import annotations
 
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tenfold.cluster.errors import invalid
@@ -39,12 +38,7 @@ def simulate(path: str | Path, runs: int = 20) -> None:
         raise invalid("path", f"{path} is not a workload file; its name must end with .py")
     planner = Planner(default_settings(file).to_options, allows_light=True, is_duration_fixed=False)
     report = SearchReport(planner)
-    seeds = list(range(1, runs + 1))
-    with ThreadPoolExecutor(1) as thread:  # The search needs an event loop, and an asynchronous test has one already.
-        try:
-            finding = thread.submit(run_seeds, (Case(planner.plan(seed)) for seed in seeds), 1, report, None).result()
-        finally:
-            seeds.clear()  # An interrupted test starts no further seed.
+    finding = run_seeds((Case(planner.plan(seed)) for seed in range(1, runs + 1)), 1, report, None)
     note(report.final_text())
     if report.worst_verdict() is not Verdict.OK:
         reasons = finding.lines or report.doubts() or report.results[-1].reasons
