@@ -25,7 +25,7 @@ from tenfold.chaos.selftest.sim.faults.toolkit import Fault, log_uniform
 from tenfold.chaos.selftest.sim.run import Options
 from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.pace import STEPS_PER_BURST, STEPS_PER_S, Pace
-from tenfold.chaos.selftest.sim.search.source import MONOTONIC_CLOCK, WALL_CLOCK, find_calls, to_target
+from tenfold.chaos.selftest.sim.search.source import MONOTONIC_CLOCK, WALL_CLOCK, find_calls, find_constants, to_target
 from tenfold.chaos.selftest.workloads.user.aiming import Moment, Site
 
 FAULT_TIMESCALE_S_MAX = 3600.0
@@ -126,11 +126,19 @@ class Planner:
             elif not timeout.is_wait:
                 self._add_timescale(timeout.seconds, WAIT_WEIGHT)
         if options.seed == 1:
-            readings = (find_calls(clock, self._path, coverage.lines_run) for clock in (WALL_CLOCK, MONOTONIC_CLOCK))
-            weight = RACE_WEIGHT if any(readings) else WAIT_WEIGHT
-            for seconds in GUESSED_TIMESCALES_S:
-                if all(not 1 / SIMILAR_FACTOR < known.seconds / seconds < SIMILAR_FACTOR for known in self._timescales):
-                    self._add_timescale(seconds, weight)
+            self._guess_timescales(coverage)
+
+    def _guess_timescales(self, coverage: Coverage) -> None:
+        """A timeout that the design compares with a clock cannot be observed. It may be any of the file's constants."""
+        weight = WAIT_WEIGHT
+        if any(find_calls(clock, self._path, coverage.lines_run) for clock in (WALL_CLOCK, MONOTONIC_CLOCK)):
+            constants = [number for number in find_constants(self._path) if number > RACE_TIMESCALE_S]
+            for seconds in constants:
+                self._add_timescale(seconds, RACE_WEIGHT)
+            weight = 2 * WAIT_WEIGHT if constants else RACE_WEIGHT
+        for seconds in GUESSED_TIMESCALES_S:
+            if all(not 1 / SIMILAR_FACTOR < known.seconds / seconds < SIMILAR_FACTOR for known in self._timescales):
+                self._add_timescale(seconds, weight)
 
     def _add_timescale(self, seconds: float, weight: float) -> None:
         if seconds > (self.usual.duration_s if self._is_duration_fixed else RUN_TIMESCALE_S_MAX):
@@ -211,7 +219,7 @@ class Planner:
                 )
                 at_s = 0.0 if passes <= RARE_PASSES else round(share * duration_s, 3)
                 skipped = rng.choice((0, rng.randrange(min(passes, RARE_PASSES) // 2 + 1)))
-                for_s = _draw_fault_duration_s(kind, timescale.seconds, rng)
+                for_s = _draw_fault_duration_s(kind, timescale.seconds, self._longest_sleep_s, rng)
                 yield Fault(at_s, kind, for_s, _draws(rng), to_target(site, skipped, self._path))
         way = next((way for trial in trials if (way := self._ways[trial.site]).schedule), None)
         if way is not None:
@@ -222,7 +230,7 @@ class Planner:
         if CLOCK_OF_CLIENT in self.usual.kinds:
             for _ in range(rng.choice((1, 2))):
                 at_s = rng.choice((0.0, round(rng.uniform(0, duration_s), 3)))
-                for_s = _draw_fault_duration_s(CLOCK_OF_CLIENT, timescale.seconds, rng)
+                for_s = _draw_fault_duration_s(CLOCK_OF_CLIENT, timescale.seconds, 0.0, rng)
                 yield Fault(at_s, CLOCK_OF_CLIENT, for_s, _draws(rng))
         if not self._passes:  # No request has been seen yet, so the faults come at random moments.
             usual = replace(self.usual, seed=rng.getrandbits(32))
@@ -258,13 +266,14 @@ def _draws(rng: random.Random) -> tuple[float, float, float]:
     return rng.random(), rng.random(), rng.random()
 
 
-def _draw_fault_duration_s(kind: str, timescale_s: float, rng: random.Random) -> float:
+def _draw_fault_duration_s(kind: str, timescale_s: float, sleep_s: float, rng: random.Random) -> float:
     """Mostly outlast the timescale. A killed client mostly restarts soon, and the call times the faults of writes."""
     if FAULTS_OF_CLIENTS[kind] is ClientFault.LOST_REPLY:
         return 0.0
     usual_s = log_uniform(rng, *ALL_KINDS[kind].duration_range_s)
     just_over_s = timescale_s * rng.uniform(1.0, 1.1) + rng.uniform(0.1, 1.0)
-    well_over_s = timescale_s * rng.uniform(1.1, 1.6) + 1.0
+    # Another client may have to wake from a sleep before it notices the expiry.
+    well_over_s = timescale_s * rng.uniform(1.1, 1.6) + 1.0 + min(sleep_s, 2 * timescale_s)
     any_s = timescale_s * log_uniform(rng, 0.02, 3.0)
     match FAULTS_OF_CLIENTS[kind]:
         case ClientFault.LATE_REQUEST:

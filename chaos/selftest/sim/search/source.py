@@ -70,6 +70,25 @@ def find_calls(function: re.Pattern[str], workload: Path, lines_run: Iterable[st
     return sorted(lines, key=split_line)
 
 
+def find_constants(workload: Path) -> list[float]:
+    """Return the numbers that the file assigns to names at its top level, as in `GRACE = 15 * 60`."""
+    statements = ast.parse(_read(workload, workload.name)).body
+    values = (statement.value for statement in statements if isinstance(statement, ast.Assign | ast.AnnAssign))
+    return [number for value in values if (number := _evaluate(value))]
+
+
+def _evaluate(node: ast.expr | None) -> float:
+    """Return 0 unless it is a number. A call stands for its last argument, as in `float(getenv("GRACE", 900))`."""
+    match node:
+        case ast.Constant(value=int() | float() as number):
+            return number
+        case ast.BinOp(op=ast.Mult()):
+            return _evaluate(node.left) * _evaluate(node.right)
+        case ast.Call(args=[*_, last]):
+            return _evaluate(last)
+    return 0
+
+
 def _walk(workload: Path, lines_run: Iterable[str]) -> Iterator[tuple[str, ast.stmt | ast.expr]]:
     """Yield the nodes of the workload file, and of the modules that have sent requests."""
     for name in {workload.name, *(split_line(line)[0] for line in lines_run)}:

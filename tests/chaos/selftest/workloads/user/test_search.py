@@ -135,3 +135,17 @@ def test_simulate_returns_only_for_the_verdict_ok(tmp_path):
 def test_simulate_refuses_bad_arguments(path, runs, field):
     with pytest.raises(InvalidArgument, match=field):
         simulate(path, runs)
+
+
+def test_a_timeout_that_is_only_compared_with_a_clock_is_outlasted(run_search):
+    source = """
+    import asyncio, time
+    GRACE = 55 * 60
+    async def step(client, history):
+        started = time.time()
+        await client.kv.put("a", "1")
+        assert time.time() - started < GRACE
+        await asyncio.sleep(60)
+    """
+    done, _ = run_search(source, 7, "--faults", "pause:client")
+    assert done.exit_code == 1 and "1 violation" in done.stdout
