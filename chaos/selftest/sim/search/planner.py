@@ -109,12 +109,13 @@ class Planner:
         self._longest_sleep_s = max(self._longest_sleep_s, coverage.longest_sleep_s)
         if timescale := self._running.pop(options.seed, None):
             if options.schedule or coverage.callbacks > CALLBACKS_MIN:  # Cheap seeds without faults just take turns.
-                timescale.callbacks += coverage.callbacks
+                timescale.callbacks += max(coverage.callbacks, CALLBACKS_MIN // 2)  # No seed is free.
             if coverage.was_cut_short:
                 timescale.callbacks_max = min(4 * timescale.callbacks_max, CALLBACKS_MAX)
+        has_long_steps = 2 * coverage.longest_sleep_s > options.duration_s
         for moment, counts in coverage.points.items():
             for line, count in counts.items():
-                if not count:  # It ran only in the final clean-up, where no fault can hit.
+                if not count and not has_long_steps:  # It ran only in the final clean-up, where no fault can hit.
                     continue
                 site = Site(line, moment)
                 self._passes[site] = max(self._passes.get(site, 0), count)

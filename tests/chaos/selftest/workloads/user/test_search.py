@@ -64,7 +64,7 @@ def run_search(tmp_path, monkeypatch):
     def run(source, seeds, *arguments):
         monkeypatch.setattr(search, "seeds_of_a_minute", lambda: range(1, seeds + 1))
         path = write_workload(tmp_path, source)
-        return CliRunner().invoke(app, ["run", "--workload", str(path), *arguments]), planned
+        return CliRunner().invoke(app, ["run", "--workload", str(path), *arguments], standalone_mode=False), planned
 
     monkeypatch.setattr(workload_file, "run_cases", run_cases)
     monkeypatch.setattr(workload_file, "_shrink_and_save", lambda case, result: workload_file.Finding({}, []))
@@ -78,12 +78,12 @@ def run_search(tmp_path, monkeypatch):
 )
 def test_a_bug_is_found_without_options(run_search, source, reason):
     done, _ = run_search(source, 40, "--json")
-    assert done.exit_code == 1 and reason in json.loads(done.stdout)["seeds"][-1]["reasons"][0]
+    assert done.return_value == 1 and reason in json.loads(done.stdout)["seeds"][-1]["reasons"][0]
 
 
 def test_an_ok_names_what_it_has_not_reached(run_search):
     done, planned = run_search(UNREACHABLE, 8)
-    assert done.exit_code == 0
+    assert done.return_value == 0
     assert [line for line in done.stdout.splitlines() if line.startswith("not ")] == [
         "not reached: no request was sent at design.py:7",
         "not reached: no run outlasted 604800 s, the ttl at design.py:4",
@@ -102,7 +102,7 @@ def test_keys_that_share_a_shard_only_by_chance_are_not_ok(run_search):
         await client.kv.transaction([], [Put("ann", "1"), Put("bob", "1")])
     """
     done, _ = run_search(source, 3)
-    assert done.exit_code == 2 and "share a shard" in done.stderr
+    assert done.return_value == 2 and "share a shard" in done.stderr
 
 
 @pytest.mark.parametrize(
@@ -148,4 +148,4 @@ def test_a_timeout_that_is_only_compared_with_a_clock_is_outlasted(run_search):
         await asyncio.sleep(60)
     """
     done, _ = run_search(source, 7, "--faults", "pause:client")
-    assert done.exit_code == 1 and "1 violation" in done.stdout
+    assert done.return_value == 1 and "1 violation" in done.stdout
