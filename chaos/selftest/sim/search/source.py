@@ -71,10 +71,19 @@ def find_calls(function: re.Pattern[str], workload: Path, lines_run: Iterable[st
 
 
 def find_constants(workload: Path) -> list[float]:
-    """Return the numbers that the file assigns to names at its top level, as in `GRACE = 15 * 60`."""
-    statements = ast.parse(_read(workload, workload.name)).body
-    values = (statement.value for statement in statements if isinstance(statement, ast.Assign | ast.AnnAssign))
+    """Return the numbers that may be timeouts, as in `GRACE = 15 * 60` or `time.time() - created > 900`."""
+    module = ast.parse(_read(workload, workload.name))
+    values = [statement.value for statement in module.body if isinstance(statement, ast.Assign | ast.AnnAssign)]
+    for node in ast.walk(module):
+        match node:
+            case ast.Compare() | ast.BinOp(op=ast.Add() | ast.Sub()) if _reads_clock(node):
+                values += [operand for operand in ast.iter_child_nodes(node) if isinstance(operand, ast.expr)]
     return [number for value in values if (number := _evaluate(value))]
+
+
+def _reads_clock(node: ast.AST) -> bool:
+    names = (ast.unparse(call.func) for call in ast.walk(node) if isinstance(call, ast.Call))
+    return any(WALL_CLOCK.fullmatch(name) or MONOTONIC_CLOCK.fullmatch(name) for name in names)
 
 
 def _evaluate(node: ast.expr | None) -> float:
