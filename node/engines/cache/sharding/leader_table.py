@@ -522,9 +522,10 @@ class LeaderTable:
 
     def link_greeting(self, node: str) -> list[bytes]:
         """Return the command that opens a link to the Redis port of `node`."""
-        if not self.peers.supports(node, FEATURE_LINK_RECIPIENT):
-            return [b"PEER", self.secret]
-        return [b"PEER", self.secret, self.peers.address_of(node).recipient.encode()]
+        if self.peers.supports(node, FEATURE_LINK_RECIPIENT):
+            with suppress(KeyError):  # A removed node has no address, so its link never connects.
+                return [b"PEER", self.secret, self.peers.address_of(node).recipient.encode()]
+        return [b"PEER", self.secret]
 
     def link(self, node: str) -> PeerLink:
         """Return the link to a node, and open it if necessary."""
