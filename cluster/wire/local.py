@@ -160,7 +160,7 @@ class LocalStream:
         self._pipe = pipe
         self._method = method
         self._read_lock = asyncio.Lock()  # A write that fails reads too.
-        self._error: TenfoldError | None = None
+        self._error: TenfoldError | ChannelBroken | None = None
         self.cancel = pipe.close
         self.end = pipe.end
 

@@ -112,7 +112,7 @@ class BlockedClient(PendingReply):
 
     __slots__ = ("group", "waiting_since")
 
-    def __init__(self, waiting_since: bytes, group: bytes | None) -> None:
+    def __init__(self, waiting_since: bytes, group: bytes | None = None) -> None:
         super().__init__()
         self.waiting_since = waiting_since
         self.group = group

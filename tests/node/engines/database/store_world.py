@@ -5,6 +5,7 @@ import random
 import time
 from types import SimpleNamespace
 
+from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.tasks import Tasks
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import LEASE_QUERY, LINEARIZABLE_QUERY, STALE_QUERY, SharedTransaction
@@ -72,6 +73,7 @@ class OneShard:
     def __init__(self, store_name):
         self.world = StoreWorld(store_name)
         self.tasks = Tasks()
+        self.renewals = Renewals(router=None, tasks=self.tasks, group=None, principal=str)  # No request is ever late.
         self._applied_ms = 0
 
     def shard_of(self, key):
