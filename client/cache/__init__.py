@@ -8,13 +8,14 @@ Tenfold's extensions to that protocol.
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
 from tenfold.client.cache.connection import Connection, ConnectionPool, RedisCommand, RedisReply, pack
-from tenfold.client.cache.read_through import Lifetime, Loader, LoadRequest, ReadThrough
+from tenfold.client.cache.read_through import LOCK_PREFIX, Lifetime, Loader, LoadRequest, ReadThrough
 from tenfold.client.cache.settings import (
     CACHE_DATABASE,
     DATABASES,
@@ -34,7 +35,7 @@ from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Key
 from tenfold.client.old_names import add_old_names
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, invalid
 from tenfold.cluster.renamed import resolve_argument
 
 __all__ = [
@@ -123,7 +124,13 @@ class Cache:
 
     async def delete(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bool:
         """Delete a key, and return whether it existed. It is retried like `put`, and a retry may find the key gone."""
-        return bool(await self._write(db, (b"DEL", as_bytes(key, "key")), deadline_s))
+        name = as_bytes(key, "key")
+        # The lock goes first: a running `load` has then either stored its value already, or no longer can.
+        # A pipeline would not keep that order across shards.
+        deadline = self._context.deadline(deadline_s)
+        with suppress(InvalidArgument):  # A key that leaves no room for the lock's prefix cannot be loaded.
+            await self._write(db, (b"DEL", LOCK_PREFIX + name), deadline_s)
+        return bool(await self._write(db, (b"DEL", name), deadline - self._context.clock.monotonic()))
 
     async def _write(self, db: int, command: RedisCommand, deadline_s: float | None) -> RedisReply:
         (reply,) = await self._pool.execute(db, command, deadline_s=deadline_s, is_write=True)
@@ -265,7 +272,7 @@ class Cache:
 
         Only one caller in the cluster runs the loader while the others wait, which prevents a cache stampede. A loader
         that is not async runs in a thread. The deadline applies to cache requests, not to the loader. If the key is
-        written or invalidated while the loader runs, the loaded value is not cached.
+        written, deleted or invalidated while the loader runs, the loaded value is not cached.
 
         The value expires after `ttl` seconds. For another `stale` seconds, callers get the old value instead of waiting
         for the one that reloads it. A read in the last `ahead` seconds of the TTL returns immediately and refreshes the

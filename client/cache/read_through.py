@@ -2,7 +2,9 @@
 
 A loader is the application's function that computes a value after a cache miss. Callers that use the same client share
 one task per key. Across clients, a lock key with a TTL elects the caller that runs the loader. That caller stores the
-value under WATCH, so a write or an invalidation during the load is not overwritten with a stale value.
+value under WATCH, so a write or an invalidation during the load is not overwritten with a stale value. Deleting a
+missing key breaks no WATCH, so `Cache.delete` also revokes the lock, without which nothing is stored (the leases of
+Nishtala et al., "Scaling Memcache at Facebook", 2013).
 
 A value can have tags, which are labels by which keys are invalidated together. TAG is Tenfold's command to set them.
 
@@ -135,6 +137,11 @@ class _LoadLock(NamedTuple):
         """Delete the lock, if this caller still holds it."""
         await self._execute_if_owner(connection, (b"DEL", self.key))
 
+    async def watch_if_held(self, connection: Connection) -> bool:
+        """Add the lock to the connection's watches, and return whether this caller still holds it."""
+        _, owner_token = await connection.execute((b"WATCH", self.key), (b"GET", self.key))
+        return bool(owner_token == self.owner_token)
+
     async def _execute_if_owner(self, connection: Connection, command: RedisCommand) -> None:
         """Run a command only if the lock still has this caller's token. This ends the connection's other watches.
 
@@ -232,7 +239,7 @@ class ReadThrough:
                     return LoadResult(value, is_cached=True)
                 loading = asyncio.get_running_loop().create_task(_call_loader(request.loader))
                 await self._renew_lock_until_done(db, lock, loading, connection)
-                if loading.exception() is None:
+                if loading.exception() is None and await lock.watch_if_held(connection):
                     is_cached = await _execute_if_unchanged(connection, _store_commands(request, loading.result()))
                 await lock.release(connection)
         except OSError:

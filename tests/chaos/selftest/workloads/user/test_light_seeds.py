@@ -133,3 +133,17 @@ def dead_letters(client):
 """
     kill = fault_at('nothing = await client.queue.receive("jobs")', "kill:client", Moment.RETURN, 1.0)
     assert seen(run_step(body, kill)) == [True]
+
+
+@pytest.mark.parametrize("db", [0, 15])
+def test_a_delete_during_a_load_keeps_only_that_value_out_of_the_cache(run_step, db):
+    body = f"""
+    async def load():
+        await client.cache.delete("deleted", db={db})
+        await asyncio.sleep(5)
+        return "old"
+    for key in ("deleted", "other"):
+        await client.cache.load(key, load, db={db})
+        see(await client.cache.get(key, db={db}))
+    """
+    assert seen(run_step(body)) == [None, "old"]
