@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
+from tenfold.client.cache.read_through import LOCK_PREFIX
 from tenfold.client.core.context import ClientContext
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -110,6 +111,15 @@ def _may_write_to(call: Call, service: str) -> bool:
     return is_of_service and (not call.accesses or any(access.writes for access in call.accesses))
 
 
+def _is_preparation(pipeline: bytes) -> bool:
+    """Return whether a call sends this to the cache before its write, as `delete` first removes the lock of a load."""
+    match pipeline.split(b"\r\n", 5):
+        case [_, _, b"DEL", _, key, *_]:
+            return key.startswith(LOCK_PREFIX)
+        case lines:
+            return not PREPARING_COMMANDS.isdisjoint(lines[2:3])
+
+
 class _Channel:
     """A channel to a node. Only its unary calls write."""
 
@@ -151,8 +161,7 @@ class _Transport:
         return getattr(self._transport, name)
 
     def write(self, data: bytes) -> None:
-        first_command = data.split(b"\r\n", 3)[2:3]
-        outage = self._faults.find_outage("cache") if PREPARING_COMMANDS.isdisjoint(first_command) else None
+        outage = None if _is_preparation(data) else self._faults.find_outage("cache")
         if self._held:
             self._held.append(lambda: self._transport.write(data))
         elif outage is None:

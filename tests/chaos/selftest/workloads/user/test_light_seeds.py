@@ -91,6 +91,20 @@ def test_a_write_takes_effect_although_its_caller_has_given_up(run_step, service
     assert seen(run_step(body, fault_at(write, kind, Moment.WRITE, 3.0))) == values
 
 
+@pytest.mark.parametrize(("kind", "first"), [("lost-reply:client", None), ("late-request:client", "1")])
+def test_a_fault_hits_the_deletion_of_a_cached_value_and_not_that_of_its_lock(run_step, kind, first):
+    body = """
+    await client.cache.put('a', '1')
+    try:
+        await client.cache.delete('a')
+    except UnknownOutcome:
+        see(await client.cache.get('a'))
+        await asyncio.sleep(5)
+        see(await client.cache.get('a'))
+    """
+    assert seen(run_step(body, fault_at("await client.cache.delete('a')", kind, Moment.WRITE, 3.0))) == [first, None]
+
+
 def test_a_late_request_does_not_undo_a_later_write_of_its_session(run_step):
     body = """
     try:
