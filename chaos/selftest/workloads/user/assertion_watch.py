@@ -119,10 +119,12 @@ class AssertionWatch(Hooks):
 
     def on_handler(self, error: BaseException, classes: Any, outer: BaseException | None) -> None:
         still_propagating = _find_uncaught(outer)  # The handler is inside their clean-up.
+        # `except*` gets a group too, but takes only the members of its classes.
+        takes_whole_group = isinstance(error, BaseExceptionGroup) and isinstance(error, classes)
         for failure in _find_uncaught(error):
             if failure in still_propagating:
                 continue
-            if isinstance(failure, classes) or isinstance(error, BaseExceptionGroup):
+            if isinstance(failure, classes) or takes_whole_group:
                 setattr(failure, IS_CAUGHT, True)
                 self._record_once("info", failure)
             else:

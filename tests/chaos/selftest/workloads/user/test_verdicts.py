@@ -65,6 +65,7 @@ def inside(header, body, footer=""):
         "try: await fail()\nexcept Exception:\n  await conflict(client)\n  raise",
         "try: await fail()\nexcept AssertionError:\n  if client: raise",
         inside("try:", CLEAN_UP, "except TenfoldError: pass"),
+        inside("try:", CLEAN_UP, "except* TenfoldError: pass"),
         inside("with suppress(TenfoldError):", CLEAN_UP),
         inside("async def work():", CLEAN_UP, "asyncio.create_task(work())"),
         "await asyncio.gather(conflict(client), fail(0.2))",
