@@ -6,6 +6,7 @@ import ast
 import re
 import tokenize
 from collections.abc import Iterable, Iterator
+from datetime import timedelta
 from difflib import SequenceMatcher
 from pathlib import Path
 
@@ -14,6 +15,11 @@ from tenfold.chaos.selftest.workloads.user.aiming import Site, Target
 REQUEST = re.compile(r"(\w+\.)*client\.(transaction|(kv|lock|queue|stream|blob|cache|items)\..*)")
 WALL_CLOCK = re.compile(r"(time\.)?time(_ns)?|.*\bdate(time)?\.(now|utcnow|today)")
 MONOTONIC_CLOCK = re.compile(r"(time\.)?(monotonic|perf_counter)(_ns)?|.*loop(\(\))?\.time")
+TIMEDELTA_UNITS_S = {
+    unit: timedelta(**{unit: 1}).total_seconds()
+    for unit in ("days", "seconds", "microseconds", "milliseconds", "minutes", "hours", "weeks")
+}
+"""In the order of its parameters."""
 
 
 def split_line(line: str) -> tuple[str, int]:
@@ -91,6 +97,12 @@ def _evaluate(node: ast.expr | None) -> float:
     match node:
         case ast.Constant(value=int() | float() as number):
             return number
+        case ast.Call() if ast.unparse(node.func).endswith("timedelta"):
+            amounts = dict(zip(TIMEDELTA_UNITS_S, node.args, strict=False))
+            amounts.update((keyword.arg or "", keyword.value) for keyword in node.keywords)
+            return sum(seconds * _evaluate(amounts.get(unit)) for unit, seconds in TIMEDELTA_UNITS_S.items())
+        case ast.Call(args=[*_, ast.Constant(value=str() as text)]) if re.fullmatch(r"\d+(\.\d*)?", text):
+            return float(text)
         case ast.BinOp(op=ast.Mult()):
             return _evaluate(node.left) * _evaluate(node.right)
         case ast.Call(args=[*_, last]):

@@ -9,6 +9,7 @@ from typer.testing import CliRunner
 from tenfold import InvalidArgument
 from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.commands import search, workload_file
+from tenfold.chaos.selftest.sim.search.source import find_constants
 from tenfold.experiment import simulate
 from tests.chaos.selftest.workloads.user.designs import SEATS, TOP_UPS, write_workload
 
@@ -149,3 +150,15 @@ def test_a_timeout_that_is_only_compared_with_a_clock_is_outlasted(run_search):
     """
     done, _ = run_search(source, 7, "--faults", "pause:client")
     assert done.return_value == 1 and "1 violation" in done.stdout
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "GRACE = timedelta(minutes=45)",
+        "GRACE = int(os.getenv('GRACE', '2700'))",
+        "assert datetime.now() - created > datetime.timedelta(0, 900, hours=0.5)",
+    ],
+)
+def test_a_timeout_of_the_design_need_not_be_a_plain_number(tmp_path, source):
+    assert find_constants(write_workload(tmp_path, f"\n{source}")) == [2700]
