@@ -129,7 +129,15 @@ def _heading(
         f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
         f"seed {result.seed}"
     )
+    if history.program:
+        return workload_file_heading(subject, check)
     return verdict_heading(subject, check, witnesses, _main_figures(result, timeline, outages))
+
+
+def workload_file_heading(subject: str, check: CheckResult) -> Heading:
+    """A workload file's operations need not be writes, and its assertions are not the cluster's guarantees."""
+    figures = [(name.capitalize(), str(value)) for name, value in check.figures if name != "seed"]
+    return verdict_heading(subject, check, list(check.witnesses()), figures)
 
 
 def verdict_heading(

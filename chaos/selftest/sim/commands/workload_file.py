@@ -19,7 +19,7 @@ from tenfold.chaos.base.run_directory import to_directory_name
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
 from tenfold.chaos.selftest.history import History, parse_history
-from tenfold.chaos.selftest.report.experiment_page import verdict_heading
+from tenfold.chaos.selftest.report.experiment_page import workload_file_heading
 from tenfold.chaos.selftest.report.summary import story_lines
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case, JsonObject
@@ -157,8 +157,7 @@ def _draw(path: Path, case: Case, result: SeedResult, command: str) -> None:
     elif check.result.verdict != result.verdict:
         check = check.with_findings([], result.reasons[:1], lost=0)
     subject = f"Simulation · workload {Path(case.options.workload).name} · seed {result.seed}"
-    figures = [(label.capitalize(), str(value)) for label, value in check.figures if label != "seed"]
-    heading = verdict_heading(subject, check, list(check.witnesses()), figures)
+    heading = workload_file_heading(subject, check)
     findings = section("Findings", "", element("ul", [element("li", line) for line in check.violations]))
     replay = section("Replay this run", "The same file gives the same history.", element("pre", command))
     page = Page(history.end_ns / 1e9, [])

@@ -21,6 +21,8 @@ from tenfold.chaos.selftest.workloads.user.story.selection import Selection
 from tenfold.chaos.selftest.workloads.user.story.trace import NEVER, Action, Moment, Trace, to_object
 
 Kind = Literal["read", "write", "error", "operation", "fault", "expiry", "omission", "failure"]
+REPEATED_WRITES = frozenset({"cache.put", "cache.delete"})
+"""The client retries these without a session, so a node cannot recognize a duplicate."""
 
 
 class Entry(NamedTuple):
@@ -144,7 +146,8 @@ def _describe_request(trace: Trace, request: Action, shown: Collection[Action]) 
     text = _describe_end(request)
     pause = trace.pause_before(request)
     if request.outcome == "unknown" or any(fault != pause for fault in faults):
-        yield call
+        caveat = " (a retry after a broken connection would apply it again)" if request.name in REPEATED_WRITES else ""
+        yield call._replace(text=call.text + caveat)
     elif pause is None and any(_is_concurrent(request, other) for other in shown):
         text += f" (called {_show_duration(request.end[0] - request.start[0])} earlier)"
     yield call._replace(moment=request.end, text=text, kind=call.kind if request.outcome == "ok" else "error")

@@ -7,11 +7,13 @@ from pathlib import Path
 
 import pytest
 
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.markup import render
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.selftest.history import PROGRAM, AssertionFacts, Recorder, RequestFacts, make_header, parse_history
 from tenfold.chaos.selftest.models.page import WORDINGS
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
 from tenfold.chaos.selftest.workloads.user.accesses import find_accesses
 from tenfold.chaos.selftest.workloads.user.checker import check_history
 from tenfold.chaos.selftest.workloads.user.values import show_value
@@ -46,7 +48,8 @@ class Script:
         self.recorder.record(
             PROGRAM, "fail", "assertion", client=client, note=f"a.py:9: assertion failed: {message}", **fields
         )
-        self.check = check_history(parse_history(self._file.getvalue().split(b"\n")), Path("history"))
+        self.history = parse_history(self._file.getvalue().split(b"\n"))
+        self.check = check_history(self.history, Path("history"))
         return "\n".join(next(iter(self.check.witnesses())).story)
 
 
@@ -156,6 +159,23 @@ def test_the_page_has_the_story_and_the_code_as_text():
     page = render(script.check.page_sections(Page(1, [])))
     assert "<img" not in page and html.escape(f"code = {markup}") in page
     assert all(html.escape(sentence) in page for sentence in story.splitlines())
+
+
+def test_the_heading_of_a_real_run_names_the_assertion_and_does_not_blame_the_cluster(tmp_path):
+    script = Script()
+    script.call(1, 1, "kv.get", None, key="k")
+    script.fail("gone", client=1)
+    write_experiment_report(tmp_path / "report.html", script.history, script.check, ClusterTimeline())
+    page = (tmp_path / "report.html").read_text()
+    assert "An assertion failed at a.py:9" in page and "0 of nodes, 0 of clients" in page
+    assert "A guarantee was broken" not in page and "Acknowledged writes" not in page
+
+
+@pytest.mark.parametrize("service", ["kv", "cache"])
+def test_only_an_unanswered_write_to_the_cache_may_be_applied_again(service):
+    script = Script()
+    script.call(1, 1, f"{service}.put", outcome="info", key="k", db=0)
+    assert ("apply it again" in script.fail("stale", client=1)) == (service == "cache")
 
 
 def test_every_fault_of_a_client_has_its_words():
