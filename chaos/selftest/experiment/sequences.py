@@ -12,7 +12,8 @@ from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, RAT
 from tenfold.chaos.selftest.history import SEQUENCE, Event, Recorder
 from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.dice import Conditions
-from tenfold.chaos.selftest.sequences.runner import CALL_DEADLINE_S, Access, Plan, SequenceRunner
+from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
+from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client

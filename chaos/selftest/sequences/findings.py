@@ -78,14 +78,18 @@ def _check_service(guarantee: Guarantee, events: Sequence[Event], findings: Find
         last = steps[-1].comparison
         findings.violations.append(_witness(guarantee, steps, others=len(differing) - 1))
         findings.scripts.append(Script(last.table, last.number, tuple(step.comparison.step for step in steps)))
-    unreadable = [f"sequence {event.key} could not be read back: {event.note}" for event in events if event.final]
-    findings.undecided.extend(f"{guarantee.name}: {question}" for question in unreadable[:1])
+    unanswered = [
+        f"after healing, {_parse(event)} of the sequence {event.key} failed: {event.note}"
+        for event in events
+        if event.final
+    ]
+    findings.undecided.extend(f"{guarantee.name}: {question}" for question in unanswered[:1])
     occasions = sum(map(_count_occasions, sequences.values()))
     evidence = (
         f"{format_count(sum(map(len, sequences.values())), 'step')} of {format_count(len(sequences), 'sequence')} "
         f"matched the twin, with {format_count(occasions, 'comparison')} of the contents after a fault"
     )
-    findings.rows.append(guarantee.assess(occasions, evidence, findings.violations, unreadable))
+    findings.rows.append(guarantee.assess(occasions, evidence, findings.violations, unanswered))
 
 
 def _parse(event: Event) -> RecordedStep:
@@ -117,6 +121,8 @@ def _witness(guarantee: Guarantee, steps: Sequence[RecordedStep], others: int) -
     if others:
         text += f"; {format_count(others, 'other sequence')} differed too"
     headline = f"Sequence {last.event.key} got another reply from the cluster than from a twin without faults"
+    if last.comparison.twin == last.comparison.cluster:
+        headline = f"Sequence {last.event.key} got a wrong reply, also from a twin without faults"
     return Witness(text, list(map(_as_operation, steps)), headline, list(_story(steps)), guarantee=guarantee.name)
 
 

@@ -21,6 +21,8 @@ Normaliser = Callable[[Any], object] | None
 
 UNLESS_FORGOTTEN = "unless forgotten"
 """The name of a field whose value the cluster may have lost, as a cache does. It must not have any other value."""
+WRONG = "wrong"
+"""The only field of a reply that an operation knows to be wrong, even if the twin has the same bug. It says why."""
 TEXT_BYTES_MAX = 80
 STORED_BYTES_MAX = 300
 SHOWN_CHARACTERS_MAX = 160
@@ -29,6 +31,10 @@ _ABSENT = object()
 
 class Incomparable(Exception):
     """A step has an unknown outcome, or has met an effect of faults that the manual documents."""
+
+
+class NotServed(Incomparable):
+    """A step has waited out its deadline. Nothing excuses that in a healed cluster."""
 
 
 def refusal_or_raise(error: BaseException) -> str:
@@ -94,6 +100,8 @@ def abbreviate(reply: Json) -> Json:
 
 def find_difference(twin: Json, cluster: Json, path: str = "") -> str:
     """Describe the first difference between two replies, or return "" if the cluster's is allowed."""
+    if isinstance(cluster, dict) and cluster.keys() == {WRONG}:
+        return f"{cluster[WRONG]}{', also without faults' if twin == cluster else ''}"
     if twin == cluster:
         return ""
     if isinstance(twin, dict) and isinstance(cluster, dict):

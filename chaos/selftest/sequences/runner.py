@@ -18,14 +18,13 @@ from typing import NamedTuple
 from tenfold.chaos.selftest.history import SEQUENCE, Recorder
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
 from tenfold.chaos.selftest.sequences.generator import draw_rounds
+from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
 from tenfold.chaos.selftest.sequences.sequence import Stage, TwinSequence
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Script, Step
 from tenfold.chaos.selftest.sequences.table import Side, Table
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter, run_together, start_task
 from tenfold.client.client import Client
 
-CALL_DEADLINE_S = 20.0
-"""The clients outwait most faults, since an unknown outcome ends a sequence."""
 ROUNDS = (3, 7)
 STEP_PAUSE_S_MAX = 0.2
 """Spreads a round over time, so that faults also hit requests in flight."""
@@ -191,13 +190,14 @@ class SequenceRunner(BaseWorkload):
     async def _finish(self, sequence: TwinSequence, rounds: Iterator[list[Step]]) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""
         for attempt in range(1, FINAL_READ_ATTEMPTS + 1):
-            if await sequence.perform(Step(CONTENTS), must_answer=attempt == FINAL_READ_ATTEMPTS):
+            is_last = attempt == FINAL_READ_ATTEMPTS
+            if await sequence.perform(Step(CONTENTS), inexcusable=Incomparable if is_last else None):
                 break
             await asyncio.sleep(attempt * attempt * READ_RETRY_S)
         else:
             return
         for step in (*next(rounds, ()), Step(CONTENTS), Step(REMOVE)):
-            await sequence.perform(Step(step.operation, step.arguments))
+            await sequence.perform(Step(step.operation, step.arguments), inexcusable=NotServed)
 
     async def close(self) -> None:
         await run_together(self._start(sequence.close(), "close") for sequence in self._alive)

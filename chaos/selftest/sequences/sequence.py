@@ -12,6 +12,7 @@ import msgspec
 from tenfold.chaos.selftest.history import SEQUENCE, EventType, Json, Recorder
 from tenfold.chaos.selftest.sequences.replies import (
     Incomparable,
+    NotServed,
     abbreviate,
     find_difference,
     to_json,
@@ -22,6 +23,10 @@ from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
 
+CALL_DEADLINE_S = 20.0
+"""The clients outwait most faults, since an unknown outcome ends a sequence."""
+WAITED_OUT_S = 0.9 * CALL_DEADLINE_S
+"""A client may give up shortly before its deadline."""
 STEP_TIMEOUT_S = 60.0
 AGE_S_MAX = 180.0
 """An older sequence is not compared any more, because the services' own timers, from five minutes up, could end."""
@@ -55,10 +60,10 @@ class TwinSequence:
         self._own_clients: list[Client] = []
         self._reads = {CONTENTS, *(name for name, entry in twin.operations().items() if entry.role is Role.READS)}
 
-    async def perform(self, step: Step, *, must_answer: bool = False) -> bool:
+    async def perform(self, step: Step, *, inexcusable: type[Incomparable] | None = None) -> bool:
         """Run a step unless the sequence has ended. Return False if the step could not be compared.
 
-        With `must_answer`, that leaves the guarantee undecided.
+        A reason of the type `inexcusable` leaves the guarantee undecided.
         """
         if self.has_ended:
             return True
@@ -70,7 +75,7 @@ class TwinSequence:
         try:
             twin, cluster = await self._ask_both(step)
         except Incomparable as reason:
-            self._record("info", comparison(), note=str(reason), final=must_answer)
+            self._record("info", comparison(), note=str(reason), final=isinstance(reason, inexcusable or ()))
             return False
         if stage.elapsed_s() - self._began_s > AGE_S_MAX:
             self.has_ended = True
@@ -108,7 +113,8 @@ class TwinSequence:
                 reply = await reply_of(getattr(table, step.operation)(**step.arguments))
             return to_json(reply, table.normalisers)
         except (TenfoldError, OSError) as error:
-            raise Incomparable(str(error) or type(error).__name__) from None
+            has_waited = self._stage.elapsed_s() - step.at_s >= WAITED_OUT_S
+            raise (NotServed if has_waited else Incomparable)(str(error) or type(error).__name__) from None
         finally:
             if table is self._twin:
                 self.twin_latency_s = self._stage.elapsed_s() - step.at_s

@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, expand, payload
-from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, Incomparable
+from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Incomparable
 from tenfold.chaos.selftest.sequences.table import (
     LONG_S,
     Role,
@@ -32,6 +32,7 @@ from tenfold.chaos.selftest.sequences.tables.redis_commands import (
     VALUES,
     draw_command,
     draw_creation,
+    draw_edits,
     favourite_type,
     fill_in,
     to_words,
@@ -280,6 +281,16 @@ class DurableKeys(StoredKeys):
             return await self._send(command, "SET @popped 1", "DEL @popped")
         return await self._send(command)
 
+    @operation(Role.CHANGES, 6, commands=draw_edits)
+    async def edit_large_value(self, commands: list[str]) -> object:
+        """Each command has a commit of its own, which writes only the changed records."""
+        return [await self.run(command) for command in commands]
+
+    @operation(Role.CHANGES, 6, tag=TAGS)
+    async def tag_all(self, tag: str) -> object:
+        """No read returns tags. Only `invalidate` and `remove` show them, so many keys need one."""
+        return await self._send(*(f"TAG {key} @{tag}" for key in KEYS))
+
     @operation(Role.DRAINS, 6, commands=_draw_commands, watches=_seldom)
     async def transaction(self, commands: list[str], watches: bool) -> object:
         return await self._transact(commands, watches)
@@ -333,7 +344,10 @@ class DurableKeys(StoredKeys):
         return (await self.cache.settings())[self.db].write
 
     async def remove(self) -> Any:
+        await self._send("SET @by-tag 1", f"TAG @by-tag @{TAGS[0]}")  # It also has the prefix that `invalidate` uses.
         tagged = [await self.invalidate(tag) for tag in TAGS]
+        if await self._send("DEL @by-tag") == [1]:
+            return {WRONG: "a key survived its invalidation"}
         await super().remove()
         return tagged, self._library and await self._send(f"FUNCTION DELETE {self._library}")
 
@@ -382,7 +396,7 @@ class BoundKeys(StoredKeys):
         await replies_of([self._send(f"SET {key} cached"), put()])
         stored = await self.client.kv.get(self._stored_name(key))
         cached, _ = await self._send(f"GET {key}", f"DEL {key}")
-        return {"the cache agrees with its store": cached == (stored and stored.value)}
+        return None if cached == (stored and stored.value) else {WRONG: "the cache disagreed with its store"}
 
     @operation(Role.DRAINS)
     async def invalidate(self) -> None:

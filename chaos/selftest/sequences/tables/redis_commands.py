@@ -159,6 +159,18 @@ TEMPLATES = MappingProxyType(
 """The commands of each data type. The first creates a value."""
 TYPES = (*("string", "list", "hash", "zset", "stream") * 3, "stream", "set", "set", "geo", "hyperloglog")
 OPTIONAL_SHARE = 0.35
+LARGE_VALUES = MappingProxyType(
+    {
+        "string": "SET $key 65537B#0|70000B#0|131072B#0",
+        "list": "RPUSH $key members:140:0",
+        "hash": "HSET $key pairs:140:0",
+        "set": "SADD $key members:140:0",
+        "zset": "ZADD $key scored:140:0",
+    }
+)
+"""The commands that create a value of several records."""
+STRING_EDITS = ("APPEND $key $element", "SETRANGE $key 0|65535|69999|140000 $element", LARGE_VALUES["string"])
+"""Most other commands on a string replace it with a short one."""
 
 _ELEMENTS: Mapping[str, Callable[[int], Sequence[float]]] = MappingProxyType(
     {
@@ -180,11 +192,23 @@ def draw_creation(dice: Dice) -> str:
 
 def draw_command(dice: Dice, avoiding: Sequence[str] = ()) -> str:
     """Draw a command, mostly of the sequence's favourite type, from a template without any word in `avoiding`."""
+    (kind,) = dice.choices((favourite_type(dice), "key", dice.choice(TYPES)), weights=(16, 4, 1))
+    return fill_in(dice, _draw_template(dice, TEMPLATES[kind], avoiding))
+
+
+def draw_edits(dice: Dice) -> list[str]:
+    """Draw commands that create a large value and change parts of it, which independent draws seldom do."""
+    kind = dice.choice(("string", *LARGE_VALUES))
+    templates = STRING_EDITS if kind == "string" else TEMPLATES[kind]
+    edits = [_draw_template(dice, templates) for _ in range(dice.randint(1, 3))]
+    key = dice.choice(KEYS)
+    return [fill_in(dice, template.replace("$key", key)) for template in ("DEL $key", LARGE_VALUES[kind], *edits)]
+
+
+def _draw_template(dice: Dice, templates: Sequence[str], avoiding: Sequence[str] = ()) -> str:
     if dice.conditions.has_clock_faults:  # Redis keys expire by the wall clock of their node.
         avoiding = (*avoiding, "$ttl", "$date")
-    (kind,) = dice.choices((favourite_type(dice), "key", dice.choice(TYPES)), weights=(16, 4, 1))
-    templates = [template for template in TEMPLATES[kind] if not any(word in template for word in avoiding)]
-    return fill_in(dice, dice.choice(templates))
+    return dice.choice([template for template in templates if not any(word in template for word in avoiding)])
 
 
 def fill_in(dice: Dice, template: str) -> str:

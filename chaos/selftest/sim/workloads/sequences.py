@@ -18,7 +18,8 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.checkers.result import verdict_for
 from tenfold.chaos.selftest.sequences.catalog import services_of
 from tenfold.chaos.selftest.sequences.findings import Findings, check_sequences
-from tenfold.chaos.selftest.sequences.runner import CALL_DEADLINE_S, Access, Plan, SequenceRunner
+from tenfold.chaos.selftest.sequences.runner import Access, Plan, SequenceRunner
+from tenfold.chaos.selftest.sequences.sequence import CALL_DEADLINE_S
 from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.faults.profiles import MIXED
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind

@@ -7,7 +7,7 @@ import pytest
 
 from tenfold.chaos.selftest.history import SEQUENCE, HistoryError, Recorder, make_header, parse_history
 from tenfold.chaos.selftest.sequences.findings import check_sequences
-from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, find_difference, refusal_or_raise, to_json
+from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, find_difference, refusal_or_raise, to_json
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Step
 from tenfold.chaos.selftest.verdict import check_history, requirable_names, unmet_requirements
 from tenfold.cluster.errors import Code, TenfoldError
@@ -35,6 +35,7 @@ def history_of(*steps, **options):
         ([step("put", 0), step(CONTENTS, 1, type="info")], "not-exercised"),
         ([step("put", 0), step(CONTENTS, 1), step(CONTENTS, 2, type="info", final=True)], "undecided"),
         ([step("put", 0), step(CONTENTS, 1, ["a"], [])], "violated"),
+        ([step("put", 0, {WRONG: "lost"}, {WRONG: "lost"}), step(CONTENTS, 1)], "violated"),
     ],
 )
 def test_the_guarantee_holds_only_if_written_objects_were_compared_after_a_fault(steps, result):

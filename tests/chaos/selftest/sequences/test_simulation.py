@@ -1,15 +1,20 @@
 """Simulated sequences pass on correct code, find bugs for which they have no script, and shrink."""
 
+import asyncio
+
 import msgspec
 import pytest
 
 from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.bugs.patch import inject_bug
+from tenfold.chaos.selftest.sequences.tables import kv
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed
 from tenfold.chaos.selftest.sim.oracles.failures import FailureKind
 from tenfold.chaos.selftest.sim.run import Options, Sequences, run_seed
 from tenfold.chaos.selftest.sim.shrink import Shrinker
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.cache.durable import persistence
 
 pytestmark = pytest.mark.long
 
@@ -40,6 +45,40 @@ def test_lost_replies_show_a_retry_that_takes_effect_again():
     with inject_bug(ALL_BUGS["applies-twice"]):
         result = run_seed(msgspec.structs.replace(with_failovers("kv", duration_s=30), kinds=()))
     assert result.failure_kind is FailureKind.DIFFERS_FROM_TWIN and "first reply lost" in result.reasons[0]
+
+
+@pytest.mark.parametrize(("hangs", "expected"), [(True, "undecided"), (False, "held")])
+def test_a_write_may_be_aborted_after_healing_but_must_not_hang(monkeypatch, hangs, expected):
+    async def remove(self):
+        if not self.side.is_twin:
+            if hangs:
+                await asyncio.Event().wait()
+            raise TenfoldError(Code.TRANSACTION_ABORTED)
+
+    monkeypatch.setattr(kv.TABLES[0], "remove", remove)
+    assert results_of(run_seed(with_failovers("kv"))) == {"kv-fault-transparent": expected}
+
+
+def lose_tags(monkeypatch):
+    head = persistence.Head
+    monkeypatch.setattr(persistence, "Head", lambda *fields, tags=(): head(*fields))
+
+
+def skip_last_chunk(monkeypatch):
+    changed_chunks = persistence._changed_chunks
+
+    def whole_chunks(old, new):
+        return [start for start in changed_chunks(old, new) if start + persistence.CHUNK_BYTES <= len(new)]
+
+    monkeypatch.setattr(persistence, "_changed_chunks", whole_chunks)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("plant", [lose_tags, skip_last_chunk])
+def test_a_part_of_a_redis_key_that_is_not_stored_is_found(monkeypatch, plant):
+    plant(monkeypatch)
+    results = (run_seed(with_failovers("cache", seed, duration_s=30)) for seed in (1, 2, 3))
+    assert any(result.failure_kind is FailureKind.DIFFERS_FROM_TWIN for result in results)
 
 
 def test_a_difference_shrinks_to_a_few_steps_that_replay_from_a_file(tmp_path):
