@@ -90,6 +90,7 @@ class PlacementDriver:
         self._quarantined: Collection[ReplicaKey] = frozenset()  # As of the last round.
         self._stuck = ""
         self._stalled = StalledMoves(limits)
+        self._reported_files: dict[str, int] = {}  # By node, from its last status.
         self._quiet_rounds = 0
         self._woken = asyncio.Event()
         self._channels: dict[str, _OpenChannel] = {}  # By node.
@@ -117,24 +118,28 @@ class PlacementDriver:
         return self._stuck
 
     async def count_files(self, node: str) -> int:
-        """Return how many files a member stores besides its log and state, or 0 if it is unreachable.
+        """Return how many files a member stores besides its log and state, or 0 if it is silent.
 
         These files are the chunks of stored objects. A leaving member is removed only when it has none left.
 
-        Raises MEMBER_BUSY if the member is reachable but does not reply, until it counts as unresponsive.
+        Raises MEMBER_BUSY if the member sends heartbeats but does not reply. That ends once it counts as unreachable or
+        unresponsive, unless its last reply showed files, of which it may have the only copies.
         """
         if node == self._shards.node:
             return self._local_status().files
-        if not self._is_reachable(node):
+        if not self._is_heard(node):
             return 0
-        reply = await self._fetch_status(node, self._map.addresses()[node])
-        if reply is None and self._stalled.is_unresponsive(node, self._clock.monotonic()):
-            return 0
-        if reply is None:
+        is_reachable = self._is_reachable(node)
+        if is_reachable and (reply := await self._fetch_status(node, self._map.addresses()[node])) is not None:
+            return reply.files
+        if self._reported_files.get(node):
+            problem = f"{node} is running but does not reply, and may have the only copies of some objects"
+            raise TenfoldError(Code.MEMBER_BUSY, f"{problem}; repair its network, or stop it to give up its files")
+        if is_reachable and not self._stalled.is_unresponsive(node, self._clock.monotonic()):
             raise TenfoldError(
                 Code.MEMBER_BUSY, f"{node} has not reported whether it stores files that other nodes need; try again"
             )
-        return reply.files
+        return 0
 
     async def run(self) -> None:
         """Run rounds whenever this node leads the metadata shard, until cancelled."""
@@ -247,9 +252,11 @@ class PlacementDriver:
         return [self._local_status(), *(reply for reply in replies if reply is not None)]
 
     def _is_reachable(self, node: str) -> bool:
-        """Return whether `node` was heard from within `suspect_after_ms`, and some member can connect to it."""
-        if is_unreachable(node, self._peers, self._heartbeats):
-            return False
+        """Return whether `node` is heard, and some member can connect to it."""
+        return self._is_heard(node) and not is_unreachable(node, self._peers, self._heartbeats)
+
+    def _is_heard(self, node: str) -> bool:
+        """Return whether `node` was heard from within `suspect_after_ms`."""
         return self._peers.last_contact_at(node) >= self._clock.monotonic() - self._limits.suspect_after_ms / 1000
 
     async def _fetch_status(self, node: str, address: str) -> node_pb2.StatusReply | None:
@@ -263,6 +270,7 @@ class PlacementDriver:
             return None
         self._stalled.note_poll(node, self._clock.monotonic(), was_answered=True)
         assert isinstance(reply, node_pb2.StatusReply)
+        self._reported_files[reply.node] = reply.files
         return reply if reply.node == node else None  # Another node may have taken over the address.
 
     async def _channel_to(self, node: str, address: str) -> Channel:

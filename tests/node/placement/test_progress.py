@@ -11,6 +11,7 @@ import pytest
 
 from tenfold.chaos.selftest.sim.runtime.call import Call
 from tenfold.chaos.selftest.sim.runtime.network import Connection, Network
+from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.state import APPEND
 from tenfold.cluster.ring.shard_map import is_changing, shards_on
@@ -18,6 +19,7 @@ from tenfold.node.storage.memory import MemoryFile
 from tenfold.node.transport.link import Link
 from tenfold.proto.gen import meta_pb2, node_pb2
 from tests.node.cluster_world import ClusterWorld, Context, first_replica
+from tests.refused import refused
 from tests.waiting import advance_time
 
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
@@ -166,6 +168,34 @@ async def test_a_repair_passes_over_a_spare_that_gets_no_data_and_that_spare_can
         await world.until(lambda: not shards_on(world.map(), "n4"), "n4 is drained")
         await world.leader(0).service.remove(node_pb2.RemoveRequest(node="n4"), Context())
         await world.check()
+
+
+async def test_a_running_member_with_files_is_not_removed_when_it_stops_replying(monkeypatch):
+    async with idle_cluster() as (world, _):
+        await world.join("n4")
+        await advance_time(3)
+        answer, is_replying = Call.answer, True
+
+        def answer_with_files(call, message):
+            if call.method.name == "Status" and message.node == "n4":
+                message.files = 7
+                if not is_replying:
+                    return
+            answer(call, message)
+
+        async def remove():
+            await world.leader(0).service.remove(node_pb2.RemoveRequest(node="n4"), Context())
+
+        monkeypatch.setattr(Call, "answer", answer_with_files)
+        with refused(Code.MEMBER_BUSY, "7 files"):
+            await remove()
+        is_replying = False  # as when those files fill its link
+        for _ in range(10):
+            with refused(Code.MEMBER_BUSY, "n4"):
+                await remove()
+        await world.crash("n4")
+        await advance_time(LIMITS.down_after_ms / 1000)
+        await remove()
 
 
 async def test_a_member_stays_up_while_any_other_can_connect_to_it(monkeypatch):
