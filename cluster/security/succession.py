@@ -8,9 +8,14 @@ compute or verify it, and none publishes it before a recovery.
 
 from __future__ import annotations
 
+import asyncio
 import hmac
+from collections.abc import Iterable
+from contextlib import suppress
 
+from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.certificates import KeyPair, create_authority, read_issuer_uris
+from tenfold.cluster.security.discovery import fetch_unverified_authority
 from tenfold.cluster.security.token import hash_certificate
 
 URI_PREFIX = "urn:tenfold:replaces:"
@@ -25,6 +30,20 @@ def is_replaced_by(authority: KeyPair, certificate: bytes) -> bool:
     """Return whether `certificate`, which may come from anybody, proves that the cluster of `authority` is replaced."""
     expected = _entry_for(authority).encode()
     return any(hmac.compare_digest(uri.encode(), expected) for uri in read_issuer_uris(certificate))
+
+
+async def locate_successor(authority: KeyPair, addresses: Iterable[str], timeout_s: float) -> str:
+    """Return one of `addresses` whose cluster has replaced that of `authority`, or ""."""
+
+    async def ask(address: str) -> str:
+        with suppress(ChannelBroken, TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                certificate = await fetch_unverified_authority(address)
+            if is_replaced_by(authority, certificate):
+                return address
+        return ""
+
+    return next(filter(None, await asyncio.gather(*map(ask, sorted(addresses)))), "")
 
 
 def predecessor_hashes(certificate: bytes) -> list[str]:

@@ -182,10 +182,11 @@ async def recover(
             await cluster.close()
 
 
-def _end_with_preview(output: Output, document: JsonObject, text: str) -> NoReturn:
+def _end_with_preview(output: Output, document: JsonObject, text: str, *, may_confirm: bool = True) -> NoReturn:
     output.result({"recovered": False, **document}, text)
     sys.stdout.flush()  # The survey must appear before the error message on stderr.
-    fail(Exit.FAILED, "nothing was changed; repeat the command with --yes to accept the possible loss")
+    advice = "; repeat the command with --yes to accept the possible loss" if may_confirm else ""
+    fail(Exit.FAILED, f"nothing was changed{advice}")
 
 
 async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed: bool) -> None:
@@ -219,7 +220,8 @@ async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bo
     with _progress("recovery") as report:
         survey, previous_directory = await recover_host(host, report, is_confirmed=is_confirmed)
     if previous_directory is None:
-        _end_with_preview(output, host_survey_document(survey), host_survey_text(survey))
+        text = host_survey_text(survey)
+        _end_with_preview(output, host_survey_document(survey), text, may_confirm=not survey.successor)
     config = read_node_config(host.node_directory)
     document = {
         "recovered": True,

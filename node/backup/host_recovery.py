@@ -63,6 +63,7 @@ async def recover_host(host: HostDirectory, report: ReportProgress, *, is_confir
         survey.require_recoverable()
         if not is_confirmed:
             return HostRecovery(survey)
+        survey.require_no_successor()
         if is_running:
             raise TenfoldError(Code.CONDITION_FAILED, f"a node is running in {host.root}; stop `tenfold serve` first")
         async with staging_area(Layout(host.root)) as staging:

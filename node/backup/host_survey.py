@@ -19,7 +19,8 @@ from tenfold.cluster.local.master_keys import MasterKeys
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.remote.certified_dial import certified_dial
 from tenfold.cluster.ring.shard_map import data_shards
-from tenfold.cluster.security.host_directory import NODE_FILE
+from tenfold.cluster.security.host_directory import NODE_FILE, TrustFiles
+from tenfold.cluster.security.succession import locate_successor
 from tenfold.node.backup import postgres
 from tenfold.node.backup.lost_objects import find_intact_files, find_lost_objects
 from tenfold.node.backup.recover import Survey, open_chunk_files
@@ -32,6 +33,7 @@ from tenfold.proto.gen.meta_pb2 import ShardMap
 from tenfold.proto.gen.node_pb2 import StatusReply
 
 ANSWER_TIMEOUT_S = 5.0
+SUCCESSOR_TIMEOUT_S = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,8 @@ class HostSurvey:
     shard_map: ShardMap
     own: Survey
     answering: Mapping[str, StatusReply]
+    successor: str = ""
+    """The address of a cluster that has already replaced this one. Its hosts look silent, because their CA is new."""
 
     @property
     def silent(self) -> dict[str, str]:
@@ -63,6 +67,15 @@ class HostSurvey:
 
         pairs = zip(self.own.data_shards, self.with_peers()[1:], strict=True)
         return [own.shard for own, everywhere in pairs if last_index(everywhere) > last_index(own)]
+
+    def require_no_successor(self) -> None:
+        """Raise ConditionFailed if there is one. A second would accept the same secret, so clients could use both."""
+        if self.successor:
+            raise TenfoldError(
+                Code.CONDITION_FAILED,
+                f"this cluster has already been recovered, and runs at {self.successor}; to add this host, move its "
+                "directory away and use --join; to read its data, recover it where it cannot reach that cluster",
+            )
 
     def require_recoverable(self) -> None:
         """Raise ConditionFailed if a majority is alive, or if a recovery would yield nothing."""
@@ -108,7 +121,9 @@ async def survey_host(directory: Path, *, is_running: bool) -> HostSurvey:
     else:
         shards = survey_shards(data_shards(shard_map), replicas_of_running_node(own_status))
         own = Survey(shards, _postgres_nodes(directory))
-    return HostSurvey(config, shard_map, own, statuses)
+    addresses = {*config.known_addresses, *(member.address for member in shard_map.members)}
+    successor = await locate_successor(TrustFiles(directory).read_authority(), addresses, SUCCESSOR_TIMEOUT_S)
+    return HostSurvey(config, shard_map, own, statuses, successor)
 
 
 def read_node_config(directory: Path) -> NodeConfig:

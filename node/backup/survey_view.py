@@ -91,6 +91,8 @@ def host_survey_document(survey: HostSurvey) -> JsonObject:
 def host_survey_text(survey: HostSurvey) -> str:
     """Return what one host holds, and what a recovery means for the others."""
     lines = [survey_text(survey.own)]
+    if survey.successor:
+        return "\n".join([*lines, f"--yes is refused, because the recovered cluster runs at {survey.successor}."])
     if survey.own.lost_objects is None:
         lines.append("Stop this host's `tenfold serve` to see which objects are lost, and before you use --yes.")
     if survey.silent:

@@ -139,7 +139,8 @@ def _check_same_node(directory: Path, options: ServeOptions) -> None:
     files = TrustFiles(directory)
     # A recovered host restarts with its old command line.
     if ca_hash and ca_hash not in (files.token().ca_hash, *predecessor_hashes(files.ca_path.read_bytes())):
-        raise invalid("token", f"belongs to another cluster than the node in {directory.parent}")
+        advice = "to join that cluster, as after a recovery, use an empty directory"
+        raise invalid("token", f"belongs to another cluster than the node in {directory.parent}; {advice}")
 
 
 async def _check_not_replaced(directory: Path, config: NodeConfig, options: ServeOptions) -> None:

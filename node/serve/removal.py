@@ -10,15 +10,12 @@ Silence, a refusal and an unrelated cluster prove nothing.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterable
-from contextlib import suppress
 
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.ports import ChannelBroken, Dial
+from tenfold.cluster.ports import Dial
 from tenfold.cluster.security.certificates import KeyPair
-from tenfold.cluster.security.discovery import fetch_unverified_authority
-from tenfold.cluster.security.succession import is_replaced_by
+from tenfold.cluster.security.succession import locate_successor
 from tenfold.proto.gen.meta_pb2 import ShardMap
 
 TIMEOUT_S = 5.0
@@ -48,13 +45,6 @@ async def find_removal(node: str, own_map: ShardMap, addresses: Iterable[str], d
 
 async def find_successor(node: str, authority: KeyPair, addresses: Iterable[str], timeout_s: float = TIMEOUT_S) -> str:
     """Return a message if a cluster at one of `addresses` has replaced that of `authority`, and otherwise ""."""
-
-    async def ask(address: str) -> str:
-        with suppress(ChannelBroken, TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                certificate = await fetch_unverified_authority(address)
-            if is_replaced_by(authority, certificate):
-                return f"{node} is refused: `tenfold recover` has replaced its cluster with that at {address}; {ADVICE}"
-        return ""
-
-    return next(filter(None, await asyncio.gather(*map(ask, sorted(addresses)))), "")
+    if address := await locate_successor(authority, addresses, timeout_s):
+        return f"{node} is refused: `tenfold recover` has replaced its cluster with that at {address}; {ADVICE}"
+    return ""

@@ -11,6 +11,7 @@ import pytest
 from tenfold import Code
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.security import succession
 from tenfold.cluster.security.certificates import create_authority
 from tenfold.cluster.security.host_directory import HostDirectory, Secrets, TrustFiles
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
@@ -55,6 +56,18 @@ def answer(monkeypatch):
     monkeypatch.setattr(NodeClient, "status", staticmethod(partial(reply, statuses)))
     monkeypatch.setattr(NodeClient, "shard_map", staticmethod(partial(reply, maps)))
     return answer
+
+
+@pytest.fixture(autouse=True)
+def authorities(monkeypatch):
+    """The CA that each address hands out."""
+    by_address = {}
+
+    async def fetch(address):
+        return by_address[address].certificate if address in by_address else b""
+
+    monkeypatch.setattr(succession, "fetch_unverified_authority", fetch)
+    return by_address
 
 
 @pytest.fixture
@@ -111,6 +124,18 @@ async def test_a_rotation_that_the_survivor_has_missed_stays_in_force(host, answ
     answer("n2", host=2, shard_map=newer)
     await recover(host)
     assert host.token().secret == "rotated"
+
+
+async def test_a_second_survivor_is_refused_beside_the_successor_but_not_beside_a_stranger(host, authorities):
+    own = TrustFiles(host.node_directory).read_authority()
+    authorities[MEMBERS[1].address] = succession.create_successor(own, "11" * 16)
+    preview = host_survey_text((await recover(host, is_confirmed=False)).survey)
+    assert "--yes is refused" in preview and "No answer" not in preview
+    with refused(Code.CONDITION_FAILED, "already been recovered, and runs at host2"):
+        await recover(host)
+    assert read_node_config(host.node_directory) == CONFIG
+    authorities[MEMBERS[1].address] = succession.create_successor(create_authority("22" * 16), "11" * 16)
+    assert (await recover(host)).previous_directory
 
 
 class Killed(BaseException):
