@@ -4,7 +4,7 @@ A part registers a function when it starts, which for a protocol may be long aft
 function returns a reply with only the part's own fields, and all those replies are merged. The node therefore needs to
 know neither the parts nor whether they have started:
 
-    node.reports.status["chunk files"] = lambda: StatusReply(files=len(chunks.names))
+    node.reports.status["postgres"] = lambda: StatusReply(postgres_trouble=member.trouble)
 
 Each function has a name, so that a part that starts again replaces its earlier one.
 """
@@ -23,6 +23,8 @@ class Reports:
     def __init__(self) -> None:
         self.status: dict[str, Callable[[], StatusReply]] = {}
         """Fields of the node's status, which other nodes and `tenfold status` read."""
+        self.count_files: Callable[[], int] = lambda: 0
+        """The chunk files in that status. Heartbeats need them too, and cannot afford the rest."""
         self.counters: dict[str, Callable[[], Mapping[str, int]]] = {}
         """Counters in that status."""
         self.telemetry: dict[str, Callable[[], TelemetryReply]] = {}
@@ -32,7 +34,7 @@ class Reports:
 
     def collect_status(self) -> StatusReply:
         """Return the fields and counters of all parts. A protocol that is not ready counts as `behind`."""
-        reply = StatusReply()
+        reply = StatusReply(files=self.count_files())
         for report in self.status.values():
             reply.MergeFrom(report())
         reply.behind[:] = sorted({*reply.behind, *self.protocols_not_ready()})

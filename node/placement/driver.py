@@ -90,7 +90,6 @@ class PlacementDriver:
         self._quarantined: Collection[ReplicaKey] = frozenset()  # As of the last round.
         self._stuck = ""
         self._stalled = StalledMoves(limits)
-        self._reported_files: dict[str, int] = {}  # By node, from its last status.
         self._quiet_rounds = 0
         self._woken = asyncio.Event()
         self._channels: dict[str, _OpenChannel] = {}  # By node.
@@ -122,8 +121,7 @@ class PlacementDriver:
 
         These files are the chunks of stored objects. A leaving member is removed only when it has none left.
 
-        Raises MEMBER_BUSY if the member sends heartbeats but does not reply. That ends once it counts as unreachable or
-        unresponsive, unless its last reply showed files, of which it may have the only copies.
+        Raises MEMBER_BUSY if the member sends heartbeats but does not reply, unless that lasts and they show no files.
         """
         if node == self._shards.node:
             return self._local_status().files
@@ -132,13 +130,14 @@ class PlacementDriver:
         is_reachable = self._is_reachable(node)
         if is_reachable and (reply := await self._fetch_status(node, self._map.addresses()[node])) is not None:
             return reply.files
-        if self._reported_files.get(node):
-            problem = f"{node} is running but does not reply, and may have the only copies of some objects"
-            raise TenfoldError(Code.MEMBER_BUSY, f"{problem}; repair its network, or stop it to give up its files")
-        if is_reachable and not self._stalled.is_unresponsive(node, self._clock.monotonic()):
+        may_yet_reply = is_reachable and not self._stalled.is_unresponsive(node, self._clock.monotonic())
+        if may_yet_reply or node not in self._heartbeats:
             raise TenfoldError(
                 Code.MEMBER_BUSY, f"{node} has not reported whether it stores files that other nodes need; try again"
             )
+        if not self._heartbeats[node].health.has_no_files:
+            problem = f"{node} is running but does not reply, and may have the only copies of some objects"
+            raise TenfoldError(Code.MEMBER_BUSY, f"{problem}; repair its network, or stop it to give up its files")
         return 0
 
     async def run(self) -> None:
@@ -270,7 +269,6 @@ class PlacementDriver:
             return None
         self._stalled.note_poll(node, self._clock.monotonic(), was_answered=True)
         assert isinstance(reply, node_pb2.StatusReply)
-        self._reported_files[reply.node] = reply.files
         return reply if reply.node == node else None  # Another node may have taken over the address.
 
     async def _channel_to(self, node: str, address: str) -> Channel:

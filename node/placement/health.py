@@ -82,6 +82,7 @@ class HealthMonitor:
         round_trips: RoundTrips,
         clock: Clock,
         busy_s: Callable[[], float | None],
+        count_files: Callable[[], int],
         limits: Limits,
     ) -> None:
         self.report = HealthReport()
@@ -97,6 +98,7 @@ class HealthMonitor:
         self._events = events
         self._round_trips = round_trips
         self._clock = clock
+        self._count_files = count_files
         self._read_busy_s = busy_s
         self._busy_s_at_sample = busy_s()
         self._limits = limits
@@ -248,6 +250,7 @@ class HealthMonitor:
             round_trip_us=int(round_trip_s * MICROSECONDS_PER_S),
             standstill_us=int(standstill_s * MICROSECONDS_PER_S),
             unheard=sorted(set(self._peers.members()) - (reports.keys() & connected)),
+            has_no_files=not self._count_files(),
         )
         self._update_backoffs(reports, now)
 

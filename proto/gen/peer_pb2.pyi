@@ -196,6 +196,7 @@ class HealthReport(_message.Message):
     ROUND_TRIP_US_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
     STANDSTILL_US_FIELD_NUMBER: _builtins.int
+    HAS_NO_FILES_FIELD_NUMBER: _builtins.int
     withdrawn: _builtins.bool
     """its disk hangs or is full: it has stepped down, and sends no more heartbeats"""
     slow: _builtins.bool
@@ -206,6 +207,8 @@ class HealthReport(_message.Message):
     """to a majority, beyond the declared distance between zones"""
     standstill_us: _builtins.int
     """for how long its process stood still since its previous report"""
+    has_no_files: _builtins.bool
+    """it stores no chunks of objects; releases up to 0.8.0 do not say"""
     @_builtins.property
     def unheard(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the peers with which it has no contact"""
@@ -219,10 +222,11 @@ class HealthReport(_message.Message):
         round_trip_us: _builtins.int = ...,
         unheard: _abc.Iterable[_builtins.str] | None = ...,
         standstill_us: _builtins.int = ...,
+        has_no_files: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["round_trip_us", b"round_trip_us", "slow", b"slow", "standstill_us", b"standstill_us", "storage_us", b"storage_us", "unheard", b"unheard", "withdrawn", b"withdrawn"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_no_files", b"has_no_files", "round_trip_us", b"round_trip_us", "slow", b"slow", "standstill_us", b"standstill_us", "storage_us", b"storage_us", "unheard", b"unheard", "withdrawn", b"withdrawn"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

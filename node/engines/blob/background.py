@@ -83,7 +83,7 @@ class BlobTasks(BackgroundTasks):
         self.chunks.turn = host.node.ports.slices.turn
         self.chunks.disk_faults = host.node.faults.disk
         self.chunks.hang = lambda: host.node.health.hang
-        host.node.reports.status["chunk files"] = lambda: StatusReply(files=len(self.chunks.names))
+        host.node.reports.count_files = lambda: len(self.chunks.names)
         host.node.reports.counters["chunk files"] = lambda: self.chunks.counters
         work = [
             repeat(lambda: apply_lifecycle_rules(host), *_scale(LIFECYCLE_EVERY_S, LIFECYCLE_EVERY_MAX_S, factor)),

@@ -174,25 +174,22 @@ async def test_a_running_member_with_files_is_not_removed_when_it_stops_replying
     async with idle_cluster() as (world, _):
         await world.join("n4")
         await advance_time(3)
-        answer, is_replying = Call.answer, True
+        world.nodes["n4"].reports.count_files = lambda: 7
+        answer = Call.answer
 
-        def answer_with_files(call, message):
-            if call.method.name == "Status" and message.node == "n4":
-                message.files = 7
-                if not is_replying:
-                    return
-            answer(call, message)
+        def answer_others(call, message):
+            if call.method.name != "Status" or message.node != "n4":
+                answer(call, message)
 
         async def remove():
             await world.leader(0).service.remove(node_pb2.RemoveRequest(node="n4"), Context())
 
-        monkeypatch.setattr(Call, "answer", answer_with_files)
-        with refused(Code.MEMBER_BUSY, "7 files"):
-            await remove()
-        is_replying = False  # as when those files fill its link
+        monkeypatch.setattr(Call, "answer", answer_others)
         for _ in range(10):
             with refused(Code.MEMBER_BUSY, "n4"):
                 await remove()
+        with refused(Code.MEMBER_BUSY, "only copies"):
+            await remove()
         await world.crash("n4")
         await advance_time(LIMITS.down_after_ms / 1000)
         await remove()
