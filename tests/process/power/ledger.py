@@ -139,7 +139,7 @@ def blob(clients):
 
     def read(keys):
         for key in keys:
-            with suppress(s3.exceptions.NoSuchKey):
+            with suppress(s3.exceptions.ClientError):  # An object is also lost if only its record has survived.
                 if s3.get_object(Bucket="ledger", Key=key)["Body"].read() == body(key):
                     yield key
 
