@@ -13,8 +13,6 @@ from tenfold.chaos.selftest.recovery.contention import read_cpu_waits
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import meta_pb2, node_pb2
 
-pytestmark = pytest.mark.virtual_time
-
 
 @pytest.mark.parametrize(("code", "outcomes"), [(Code.UNKNOWN_CAPABILITY, []), (Code.UNAVAILABLE, ["fail"])])
 async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, outcomes, monkeypatch):
@@ -37,13 +35,12 @@ async def test_only_a_release_without_campaigns_exempts_a_deposed_leader(code, o
 
 @pytest.mark.parametrize(("waiting_share", "starved_s"), [(0.0, 0), (0.2, 0), (0.9, 4)])
 async def test_a_silent_node_is_starved_only_while_it_waits_for_a_cpu(waiting_share, starved_s, monkeypatch):
-    loop = asyncio.get_running_loop()
-    start = loop.time()
-    recorder = MagicMock(now_ns=lambda: round((loop.time() - start) * 1e9))
+    cluster = MagicMock(node_addresses={"n1": "address"}, directory=None)
+    # The clock advances with each sample, because the loop's time includes this process's own stalls.
+    recorder = MagicMock(now_ns=lambda: round(cluster.layout.read_run.call_count * node_watch.POLL_S * 1e9))
     monkeypatch.setattr(node_watch, "NodeClient", lambda dial: AsyncMock(status=AsyncMock(return_value=None)))
     monkeypatch.setattr(node_watch, "read_cpu_waits", lambda pid: {"1": waiting_share * min(recorder.now_ns(), 4e9)})
     monkeypatch.setattr(node_watch, "LocalCluster", MagicMock)
-    cluster = MagicMock(node_addresses={"n1": "address"}, directory=None)
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(
             node_watch.NodeWatch(cluster, recorder, meta_pb2.ShardMap(members=[{"node": "n1"}])).run(), 15
