@@ -31,7 +31,11 @@ def test_every_bug_prefers_a_fault_profile_that_exists():
     ],
 )
 def test_a_failure_has_the_kind_of_the_check_that_found_it(bug, kind):
-    assert find_bug(bug, 12.0, range(1, 33)).failure_kind is kind
+    result = find_bug(bug, 12.0, range(1, 33))
+    while result.reasons[0].startswith("unsafe commit"):  # In some seeds, an early acknowledgement first causes that.
+        assert result.failure_kind is FailureKind.UNSAFE_COMMIT
+        result = find_bug(bug, 12.0, range(result.seed + 1, 33))
+    assert result.failure_kind is kind
 
 
 @pytest.mark.long
