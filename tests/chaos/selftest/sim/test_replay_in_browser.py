@@ -1,5 +1,6 @@
 """The page of a simulated run in Chromium."""
 
+import re
 import shlex
 
 import pytest
@@ -67,9 +68,10 @@ def test_a_lesson_opens_at_its_violation_and_can_be_stepped_through(pages, page,
     sentence = page.get_by_role("status")
     expect(sentence).to_contain_text("Violation: incomplete leader")
     expect(page.locator("section", has_text="Why Raft has this rule")).to_contain_text("section 5.4.1")
-    leader = page.locator(".logs tbody tr", has_text="leader").filter(has_text="term 2")
-    voter = page.locator(".logs tbody tr", has_text="follower").filter(has_text="term 2")
-    assert leader.get_by_title("of term 1").count() < voter.get_by_title("of term 1").count()
+    term = int(re.search(r"in term (\d+)", sentence.inner_text())[1])
+    leader = page.locator(".logs tbody tr", has_text="leader").filter(has_text=f"term {term}")
+    voter = page.locator(".logs tbody tr", has_text="follower").filter(has_text=f"term {term}")
+    assert leader.get_by_title(f"of term {term - 1}").count() < voter.get_by_title(f"of term {term - 1}").count()
     assert voter.locator(".committed").count() > 0
     assert page.locator(".message").count() > 2
     rows, picture = (page.locator(f".rows > {part}").bounding_box() for part in ("ol", "svg"))
@@ -82,7 +84,7 @@ def test_a_lesson_opens_at_its_violation_and_can_be_stepped_through(pages, page,
     election = page.locator(".election:visible").last
     expect(election).to_contain_text("grants its vote, although the candidate's log ends")
     election.get_by_role("button").click()
-    expect(sentence).to_contain_text("becomes candidate in term 2")
+    expect(sentence).to_contain_text(f"becomes candidate in term {term}")
     page.get_by_role("slider").fill("0")
     expect(sentence).to_contain_text("opens its replica in term 0")
     page.get_by_role("button", name="Violation").click()
