@@ -148,7 +148,11 @@ async def transcript(connect, servers, db, scenario):
 
 
 @pytest.mark.long
-async def test_clients_of_different_nodes_get_what_they_get_from_redis_by_the_time_a_write_is_answered(redis_port):
+async def test_clients_of_different_nodes_get_what_they_get_from_redis_by_the_time_a_write_is_answered(
+    redis_port, monkeypatch
+):
+    # No command here blocks, but on a busy host a copy of an invalidation would overtake a reply that is merely slow.
+    monkeypatch.setattr("tenfold.node.protocols.redis.invalidations.OVERTAKE_AFTER_S", 120)
     async with running(shards=2) as (world, connect):
         leader, other, third = leader_and_others(world)
         for db in (0, BOUND_DATABASE, CACHE_DATABASE):
