@@ -22,6 +22,8 @@ from tenfold.proto.gen.node_pb2 import StatusReply
 FAILED_POLLS_MIN = 3
 AVOIDED_TIMEOUTS = 15
 """For how many times `snapshot_idle_ms` the target of a stalled move is chosen last."""
+DOUBLINGS_MAX = 4
+"""Stalls on several targets suggest that moves merely start slowly. Each then doubles the time for later moves."""
 
 
 class _Position(NamedTuple):
@@ -44,6 +46,7 @@ class StalledMoves:
         self._unresponsive_after_s = min(limits.snapshot_idle_ms, limits.down_after_ms) / 1000
         self._positions: dict[ReplicaKey, tuple[_Position, float]] = {}  # each with the time of its first report
         self._stalled_at: dict[str, float] = {}
+        self._doublings = 0
         self._failed_polls: dict[str, tuple[int, float]] = {}  # how many in a row, and the time of the first
 
     def note_poll(self, node: str, now: float, *, was_answered: bool) -> None:
@@ -58,16 +61,22 @@ class StalledMoves:
     def observe(self, shard_map: ShardMap, replies: Iterable[StatusReply], now: float) -> None:
         """Update `learners` and `avoided` from the replies to one poll."""
         before, self._positions = self._positions, {}
-        self.learners = set()
+        stalled_before, self.learners = self.learners, set()
+        timeout_s = self._stalled_after_s * (1 << self._doublings)
         for learner, node, position in _lagging_learners(shard_map, replies):
             last_position, since = before.get(learner, (position, now))
             if position != last_position:
                 since = now
             self._positions[learner] = (position, since)
-            if now - since >= self._stalled_after_s:
+            is_still_stalled = learner in stalled_before and position == last_position
+            if is_still_stalled or now - since >= timeout_s:
                 self.learners.add(learner)
                 self._stalled_at[node] = now
-        forgiven_before = now - AVOIDED_TIMEOUTS * self._stalled_after_s
+        if not self._stalled_at:
+            self._doublings = 0
+        elif len(self._stalled_at) > 1 and self.learners - stalled_before:
+            self._doublings = min(self._doublings + 1, DOUBLINGS_MAX)
+        forgiven_before = now - AVOIDED_TIMEOUTS * timeout_s
         self._stalled_at = {node: at for node, at in self._stalled_at.items() if at >= forgiven_before}
         failed_at = self._stalled_at | {node: now for node in self._failed_polls if self.is_unresponsive(node, now)}
         self.avoided = tuple(sorted(failed_at, key=lambda node: (failed_at[node], node)))
