@@ -68,7 +68,7 @@ PYTEST := $(BIN)/python -m pytest --durations 10 $(PYTEST_OPTIONS)
 # Tests that use Hypothesis are long. Its plugin would still parse every imported module in each worker, for constants.
 QUICK := $(PYTEST_OPTIONS) --stage quick --ignore-slow-files -p no:hypothesispytest
 
-# Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get six.
+# Each worker imports every test, and three keep two cores busy. The long tests wait more, so they get five.
 test: $(READY) ## run the quick tests, and compare their CPU time with its budget
 	@$(BIN)/python -m pytest -n 3 $(QUICK) -p tests.cpu_budget --cpu-budget $(TEST_CPU_SECONDS)
 
@@ -80,7 +80,7 @@ test-experiments: $(READY) ## run the experiments on durability, lock expiry and
 	@$(PYTEST) --stage experiments tests/process
 
 test-long: $(READY) ## run the long tests: sweeps of seeds, and real clusters under load and faults
-	@$(PYTEST) --stage long -n 6
+	@$(PYTEST) --stage long -n 5
 
 test-walkthroughs: $(READY) ## run the demo, the failover tutorial, and unchanged clients across a node kill
 	@$(PYTEST) --stage walkthroughs
@@ -89,7 +89,7 @@ test-adapters: $(READY) ## find a race through the test client of each web frame
 	@UV_CONSTRAINT=$(CURDIR)/tests/compatibility/suites/constraints.txt $(PYTEST) --stage adapters tests/compatibility
 
 test-extended: $(READY) ## run more seeds, older releases' data and slow scenarios
-	@$(PYTEST) --stage extended -n 6
+	@$(PYTEST) --stage extended -n 5
 
 test-extended-alone: $(READY) ## run the extended tests that need the whole machine: experiments, upgrades and benchmarks
 	@$(PYTEST) --stage extended-alone

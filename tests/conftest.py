@@ -36,7 +36,7 @@ HERE = Path(__file__).parent
 collect_ignore = ["container", "languages", "stream_processors"]
 """These need podman, Java, Go, Spark or Flink. They run only when named, as in `make test-container`."""
 
-EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_hosts", "test_sql"})
+EXPERIMENTS = frozenset({"test_bench", "test_chaos", "test_damage", "test_sql"})
 """Modules of tests/process that put a cluster under load or faults, and need most of the machine."""
 
 GROUPS = {
@@ -70,6 +70,9 @@ The tests of one group run one after the other, because too many clusters at onc
 
 PROCESS_GROUPS = ("process-1", "process-2", "process-3")
 """These modules mostly wait. In a single group they would run on long after all other tests have ended."""
+
+GROUPS_AT_ONCE = 3
+"""On two slow cores, the nodes of more groups miss their heartbeats. The remaining workers run the other modules."""
 
 SLOW = frozenset((HERE / "slow.txt").read_text().splitlines()[1:])
 """The node ids of the files and functions whose tests are all marked `long`."""
@@ -161,9 +164,15 @@ class GroupScheduler(LoadScopeScheduling):
         return GROUPS.get(f"{folder}/{stem}", process_group if folder == "process" else module)
 
     def _assign_work_unit(self, node):
-        """Start the groups first. Each takes minutes, so one that starts late would run on with a core idle."""
-        for group in sorted({*GROUPS.values(), *PROCESS_GROUPS} & self.workqueue.keys()):
-            self.workqueue.move_to_end(group, last=False)
+        """Start a group whenever there is room. Each takes minutes, so a late one would run on with a core idle."""
+        groups = {*GROUPS.values(), *PROCESS_GROUPS}
+        running_elsewhere = sum(
+            any(scope in groups and not all(tests.values()) for scope, tests in work.items())
+            for worker, work in self.assigned_work.items()
+            if worker is not node
+        )
+        for group in sorted(groups & self.workqueue.keys()):
+            self.workqueue.move_to_end(group, last=running_elsewhere >= GROUPS_AT_ONCE)
         super()._assign_work_unit(node)
 
 

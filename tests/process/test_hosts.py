@@ -19,7 +19,7 @@ from tests.process.command import REPOSITORY, TENFOLD
 from tests.process.hosts.cluster import PORT, running_hosts
 from tests.process.hosts.network import BRIDGE, SERVICE_NAME, TIMEOUT_S, why_unavailable
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.alone  # Three hosts, their Postgres servers and four programs keep two cores busy.
 
 SLOWEST_CLIENTS = ("sqs", "redis_workers", "s3")
 """These start first, so that the others run while they wait."""

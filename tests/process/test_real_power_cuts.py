@@ -49,7 +49,11 @@ def cut_power(tmp_path):
 
 @pytest.mark.parametrize(
     ("file_system", "nodes", "moments"),
-    [("xfs", 3, ("first-start", "snapshot", "failover", "move")), ("ext4", 1, ("first-start", "compaction"))],
+    [
+        # Writers of every service keep three nodes on two cores busy.
+        pytest.param("xfs", 3, ("first-start", "snapshot", "failover", "move"), marks=pytest.mark.alone),
+        ("ext4", 1, ("first-start", "compaction")),
+    ],
 )
 def test_acknowledged_writes_survive_real_power_cuts(cut_power, file_system, nodes, moments):
     exit_code, output = cut_power(file_system, nodes, moments)
