@@ -80,9 +80,9 @@ def test_the_workflow_of_the_forge_runs_every_stage_and_cannot_hide_a_failure():
 @pytest.mark.parametrize(
     ("arguments", "failing", "exit_code", "targets"),
     [
-        ([], "", 0, ci_targets()),
-        ([], "gate", 1, ["gate"]),
-        (["test-long"], "", 0, ["test-long"]),
+        ([], "", 0, ["setup", *ci_targets()]),
+        ([], "gate", 1, ["setup", "gate"]),
+        (["test-long"], "", 0, ["setup", "test-long"]),
         (["gate", "clean"], "", 64, []),
     ],
 )
