@@ -50,7 +50,7 @@ from tenfold.client.cli.cluster.options import ElectionTimeout, Leaders, ZoneRtt
 from tenfold.client.cli.command import was_passed
 from tenfold.client.cli.lookup import DEFAULT_DIRECTORY, open_cluster
 from tenfold.client.cli.output import Exit, Failure, Output, error_message, exit_code, fail, note
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.faults.commands import RUN
 from tenfold.cluster.remote.target import target_in_environment
 from tenfold.cluster.renamed import standard_fault_name
@@ -215,9 +215,9 @@ async def _run_and_report(
             outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
         advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
-        async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
-            options = await _prepare_running_cluster(cluster, options, context)
-            with _reserving_violation_code():
+        with _reserving_violation_code():
+            async with open_cluster(directory or DEFAULT_DIRECTORY) as cluster:
+                options = await _prepare_running_cluster(cluster, options, context)
                 results = create_results()
                 outcome = await _perform(
                     partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups
@@ -280,7 +280,7 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     faults remain and that the user did not pass --faults.
 
     Raises InvalidArgument if the user passed a cluster size or if a remaining fault cannot be injected into this
-    cluster. Raises ConditionFailed if the cluster holds data.
+    cluster. A cluster that holds data is a usage error too.
     """
     import msgspec
 
@@ -319,7 +319,12 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
         faults = non_process_faults
     options = _with_timeline(options, cluster.nodes, cluster.faults.zones().values())
     require_injectable(cluster, [*faults, *(entry.kind for entry in options.timeline)])
-    await running_cluster.claim_empty_cluster(cluster)
+    try:
+        await running_cluster.claim_empty_cluster(cluster)
+    except TenfoldError as error:
+        if error.code is Code.CONDITION_FAILED:
+            fail(Exit.USAGE, error_message(error))
+        raise
     settings = cluster.settings
     size = {"nodes": len(cluster.nodes), "replicas": settings.replication_factor, "shards": settings.shards}
     return msgspec.structs.replace(

@@ -2,15 +2,19 @@
 
 import asyncio
 import json
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from tenfold.chaos.base import running_cluster
 from tenfold.chaos.cli import app
 from tenfold.chaos.selftest import experiment
 from tenfold.chaos.selftest.history import PROBE, Recorder, make_header
 from tenfold.chaos.selftest.workloads.registry import load_spec
 from tenfold.client.cli.output import run_app
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 
 FILE_ERROR = NotADirectoryError(20, "Not a directory", "chunks")
 
@@ -41,6 +45,27 @@ def run(monkeypatch, tmp_path):
 )
 def test_an_error_of_the_harness_is_no_violation(run, error, code):
     assert run("kill", error) == code
+
+
+@pytest.mark.parametrize(
+    ("stage", "error", "code"),
+    [
+        ("open", FILE_ERROR, 4),
+        ("read", TenfoldError(Code.UNREACHABLE), 4),
+        ("read", asyncio.CancelledError(), 2),
+        ("claim", TenfoldError(Code.DEADLINE_PASSED), 4),
+        ("claim", TenfoldError(Code.CONDITION_FAILED), 64),
+    ],
+)
+def test_an_error_while_a_running_cluster_is_prepared_is_no_violation(run, monkeypatch, stage, error, code):
+    cluster = MagicMock(shard_map=AsyncMock(), close=AsyncMock())
+    stages = {"open": MagicMock(return_value=cluster), "read": cluster.shard_map, "claim": AsyncMock()}
+    stages[stage].side_effect = error
+    monkeypatch.setattr(LocalCluster, "at", stages["open"])
+    monkeypatch.setattr(Topology, "of", lambda shard_map: DEFAULT_TOPOLOGY)
+    monkeypatch.setattr(running_cluster, "claim_empty_cluster", stages["claim"])
+    assert run("kill --dir cluster") == code
+    stages[stage].assert_called_once()
 
 
 @pytest.mark.parametrize(("event", "code", "verdict"), [("ok", 4, "unknown"), ("fail", 1, "violation")])
