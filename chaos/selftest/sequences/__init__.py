@@ -9,6 +9,7 @@ table.py, tables/   the operations of each service
 generator.py        draws the steps of a sequence
 runner.py           runs sequences between the faults
 sequence.py         runs one step on both sides, and records it
+failed_writes.py    repeats failed writes after healing
 lost_replies.py     loses replies, and repeats their requests later
 replies.py          makes replies comparable, and compares them
 findings.py         turns the recorded steps into the results of guarantees

@@ -33,8 +33,17 @@ class Incomparable(Exception):
     """A step has an unknown outcome, or has met an effect of faults that the manual documents."""
 
 
-class NotServed(Incomparable):
+class Failed(Incomparable):
+    """A step has met an outage or a server's error. A healed cluster may cause that at times, but not every time."""
+
+
+class NotServed(Failed):
     """A step has waited out its deadline. Nothing excuses that in a healed cluster."""
+
+
+def is_late_upload(error: Exception) -> bool:
+    """Return whether an upload must start again. With small limits, a slow host can cause that any number of times."""
+    return isinstance(error, TenfoldError) and error.message.startswith("SlowDown")
 
 
 def refusal_or_raise(error: BaseException) -> str:
@@ -42,8 +51,7 @@ def refusal_or_raise(error: BaseException) -> str:
     if not isinstance(error, TenfoldError):
         raise error
     is_unavailable = Code.NOT_LEADER <= error.code < Code.INTERNAL
-    is_late_upload = error.message.startswith("SlowDown")
-    if is_unavailable or is_late_upload or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
+    if is_unavailable or is_late_upload(error) or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
         raise error
     # The rest of a message may have ids and times.
     protocol_name = re.match(r"(?:[A-Z][a-z]+){2,}\b", error.message)

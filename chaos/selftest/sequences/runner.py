@@ -17,11 +17,12 @@ from typing import NamedTuple
 
 from tenfold.chaos.selftest.history import SEQUENCE, Recorder
 from tenfold.chaos.selftest.sequences.dice import Conditions, Dice
+from tenfold.chaos.selftest.sequences.failed_writes import FailedWrites
 from tenfold.chaos.selftest.sequences.generator import draw_rounds
 from tenfold.chaos.selftest.sequences.replies import Incomparable, NotServed
 from tenfold.chaos.selftest.sequences.sequence import Stage, TwinSequence
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, REMOVE, Script, Step
-from tenfold.chaos.selftest.sequences.table import Side, Table
+from tenfold.chaos.selftest.sequences.table import VARIANTS, Side, Table
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, TaskStarter, run_together, start_task
 from tenfold.client.client import Client
 
@@ -74,6 +75,8 @@ class SequenceRunner(BaseWorkload):
         self._sides: list[Side] = []
         self._shared: dict[tuple[str, bool], object] = {}
         self._alive: dict[TwinSequence, Iterator[list[Step]]] = {}  # with their remaining rounds
+        self._failed_writes = FailedWrites(self._begin_again)
+        self._highest_number = 0
         self._began_ns = 0
 
     def _elapsed_s(self) -> float:
@@ -125,7 +128,15 @@ class SequenceRunner(BaseWorkload):
         cluster, twin = (table(side, number, self._shared[table.name, side.is_twin]) for side in self._sides)
         sequence = TwinSequence(self._stage, cluster, twin)
         self._alive[sequence] = rounds
+        self._highest_number = max(self._highest_number, number)
         return sequence
+
+    def _begin_again(self, script: Script) -> TwinSequence:
+        unused_number = (self._highest_number // VARIANTS + 1) * VARIANTS + script.number % VARIANTS
+        return self._begin(self._table_of(script), unused_number, iter(()))
+
+    def _table_of(self, script: Script) -> type[Table]:
+        return next(table for table in self._plan.tables if table.name == script.table)
 
     async def _run_lane(self, table: type[Table], numbers: Iterator[int]) -> None:
         for number in numbers:
@@ -140,6 +151,7 @@ class SequenceRunner(BaseWorkload):
             await self._perform(sequence, Step(REMOVE))
             await sequence.close()
             del self._alive[sequence]
+            self._failed_writes.collect(sequence, is_healed=False)
             await self.wait_for_stop(READ_RETRY_S)
 
     async def _run_round(self, sequence: TwinSequence, steps: Sequence[Step], pace: Random) -> None:
@@ -178,14 +190,17 @@ class SequenceRunner(BaseWorkload):
             await self.wait_for_stop(READ_RETRY_S)
 
     async def _replay(self, script: Script) -> None:
-        table = next(table for table in self._plan.tables if table.name == script.table)
-        sequence = self._begin(table, script.number, iter(()))
+        sequence = self._begin(self._table_of(script), script.number, iter(()))
         for step in script.steps:
             await self.wait_for_stop(step.at_s - self._elapsed_s())
             await sequence.perform(step)
 
     async def read_back(self) -> None:
+        ended_earlier = {sequence for sequence in self._alive if sequence.has_ended}
         await run_together(self._start(self._finish(*alive), "sequences") for alive in self._alive.items())
+        for sequence in self._alive:
+            self._failed_writes.collect(sequence, is_healed=sequence not in ended_earlier)
+        await self._start(self._failed_writes.rerun(), "sequences")
 
     async def _finish(self, sequence: TwinSequence, rounds: Iterator[list[Step]]) -> None:
         """Compare the contents, and take further steps, which show the state that no read returns."""

@@ -11,13 +11,15 @@ import msgspec
 
 from tenfold.chaos.selftest.history import SEQUENCE, EventType, Json, Recorder
 from tenfold.chaos.selftest.sequences.replies import (
+    Failed,
     Incomparable,
     NotServed,
     abbreviate,
     find_difference,
+    is_late_upload,
     to_json,
 )
-from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Loss, Step, sequence_name
+from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Loss, Script, Step, sequence_name
 from tenfold.chaos.selftest.sequences.table import Role, Table, reply_of
 from tenfold.chaos.selftest.workloads.generic.clients import TaskStarter
 from tenfold.client.client import Client
@@ -53,6 +55,9 @@ class TwinSequence:
         self.faults_checked = stage.count_faults()
         """The number of faults before the last comparison of the contents."""
         self.twin_latency_s = 0.0
+        self.up_to_failed_write: Script | None = None
+        """All its writes, if the last one has failed."""
+        self._writes: list[Step] = []
         self._stage = stage
         self._cluster = cluster
         self._twin = twin
@@ -71,11 +76,16 @@ class TwinSequence:
         step = msgspec.structs.replace(step, at_s=round(stage.elapsed_s(), 3))
         faults = stage.count_faults()
         comparison = partial(Comparison, self._twin.name, self._twin.number, step, faults)
-        self.has_ended = step.operation not in self._reads  # until its outcome is known, also if it is cancelled
+        is_write = step.operation not in self._reads
+        if is_write:
+            self._writes.append(Step(step.operation, step.arguments))
+            self.has_ended = True  # until its outcome is known, also if it is cancelled
         try:
             twin, cluster = await self._ask_both(step)
         except Incomparable as reason:
             self._record("info", comparison(), note=str(reason), final=isinstance(reason, inexcusable or ()))
+            if is_write and isinstance(reason, Failed):
+                self.up_to_failed_write = Script(self._twin.name, self._twin.number, tuple(self._writes))
             return False
         if stage.elapsed_s() - self._began_s > AGE_S_MAX:
             self.has_ended = True
@@ -98,7 +108,9 @@ class TwinSequence:
         on_twin = self._stage.start_on_twin(self._ask(self._twin, step), "twin")
         twin, cluster = await asyncio.gather(on_twin, self._ask(self._cluster, step), return_exceptions=True)
         if isinstance(twin, Incomparable):
-            raise Incomparable(f"on the twin: {twin}")
+            # One timeout of the twin says nothing about the cluster, but both may share a write that never works.
+            have_both_failed = isinstance(twin, Failed) and isinstance(cluster, Failed)
+            raise (Failed if have_both_failed else Incomparable)(f"on the twin: {twin}")
         if isinstance(twin, BaseException):  # No fault is involved, so the table is wrong.
             raise twin
         if isinstance(cluster, Incomparable | asyncio.CancelledError):
@@ -114,7 +126,8 @@ class TwinSequence:
             return to_json(reply, table.normalisers)
         except (TenfoldError, OSError) as error:
             has_waited = self._stage.elapsed_s() - step.at_s >= WAITED_OUT_S
-            raise (NotServed if has_waited else Incomparable)(str(error) or type(error).__name__) from None
+            quick_reason = Incomparable if is_late_upload(error) else Failed
+            raise (NotServed if has_waited else quick_reason)(str(error) or type(error).__name__) from None
         finally:
             if table is self._twin:
                 self.twin_latency_s = self._stage.elapsed_s() - step.at_s

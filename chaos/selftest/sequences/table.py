@@ -25,6 +25,8 @@ T = TypeVar("T")
 Method = TypeVar("Method", bound=Callable[..., Awaitable[object]])
 
 LONG_S = 10_000
+VARIANTS = 6
+"""A table may choose settings by a sequence's number. Numbers that are equal modulo this get the same ones."""
 POLLS_MAX = 200
 POLL_S = 0.03
 

@@ -8,7 +8,7 @@ from typing import Any
 
 from botocore.exceptions import BotoCoreError, ClientError
 
-from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.replies import Failed
 from tenfold.chaos.selftest.sequences.table import Side, Table
 from tenfold.chaos.selftest.workloads.generic.aws import AwsClientFactory
 from tenfold.cluster.errors import Code, TenfoldError
@@ -46,15 +46,15 @@ class AwsTable(Table):
         return {INVOCATION: f"{self.prefix}{self._invocations}"}
 
     async def call(self, method: str, **parameters: Any) -> dict[str, Any]:
-        """Return a response. Raises CONDITION_FAILED for a refusal, and Incomparable for any other error."""
+        """Return a response. Raises CONDITION_FAILED for a refusal, and Failed for any other error."""
         try:
             return await asyncio.to_thread(self._call_blocking, method, parameters)
         except ClientError as error:
             if error.response["ResponseMetadata"]["HTTPStatusCode"] >= HTTPStatus.INTERNAL_SERVER_ERROR:
-                raise Incomparable(str(error)) from None
+                raise Failed(str(error)) from None
             raise TenfoldError(Code.CONDITION_FAILED, error.response["Error"]["Code"].rpartition(".")[2]) from None
         except BotoCoreError as error:
-            raise Incomparable(str(error)) from None
+            raise Failed(str(error)) from None
 
     def _call_blocking(self, method: str, parameters: dict[str, Any]) -> dict[str, Any]:
         response: dict[str, Any] = getattr(self.shared, method)(**parameters)

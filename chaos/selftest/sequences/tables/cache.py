@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Dice, Maybe, expand, payload
-from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Incomparable
+from tenfold.chaos.selftest.sequences.replies import UNLESS_FORGOTTEN, WRONG, Failed, Incomparable
 from tenfold.chaos.selftest.sequences.table import (
     LONG_S,
     Role,
@@ -90,7 +90,7 @@ class _SingleAttemptPool(ConnectionPool):
             if connection is None:  # Nothing was sent, so the pool may try again.
                 await asyncio.sleep(RECONNECT_PAUSE_S)
                 raise
-            raise Incomparable(f"the connection failed: {error!r}") from None
+            raise Failed(f"the connection failed: {error!r}") from None
         except InvalidArgument as error:
             _error_text(error)
             raise
@@ -98,7 +98,7 @@ class _SingleAttemptPool(ConnectionPool):
 
 def _error_text(error: Exception) -> str:
     if UNAVAILABLE.search(str(error)):
-        raise Incomparable(str(error))
+        raise Failed(str(error))
     return f"error {error}"
 
 
@@ -421,7 +421,7 @@ class WriteBackKeys(CacheTable):
 
         has_written = replies != [0]
         if has_written and not await eventually(is_stored):
-            raise Incomparable("the write was lost before it was written back")
+            raise Failed("the write was lost before it was written back")
         return replies
 
     @operation(Role.FILLS, 3, key=KEYS, value=VALUE, verb=("SET", "APPEND"))

@@ -14,7 +14,7 @@ from typing import Any
 from kio.schema.errors import ErrorCode
 
 from tenfold.chaos.selftest.sequences.dice import FLAG, Maybe, expand, payload
-from tenfold.chaos.selftest.sequences.replies import Incomparable
+from tenfold.chaos.selftest.sequences.replies import Failed, Incomparable
 from tenfold.chaos.selftest.sequences.table import Role, operation
 from tenfold.chaos.selftest.sequences.tables.stream import COUNT, REMEMBERED_BATCHES, VALUE, TopicTable, moment
 from tenfold.chaos.selftest.workloads.stream.kafka.protocol import (
@@ -88,7 +88,7 @@ class KafkaTopics(TopicTable):
             length = await reader.readexactly(LENGTH_BYTES)
             response = decode_response(*api, length + await reader.readexactly(int.from_bytes(length)))
         except asyncio.IncompleteReadError:
-            raise Incomparable("the broker closed the connection") from None
+            raise Failed("the broker closed the connection") from None
         finally:
             writer.close()
         for error in ErrorCode:

@@ -1,12 +1,17 @@
 """Simulated sequences pass on correct code, find bugs for which they have no script, and shrink."""
 
 import asyncio
+import itertools
+import math
 
 import msgspec
 import pytest
 
 from tenfold.chaos.selftest.bugs.catalogue import ALL_BUGS
 from tenfold.chaos.selftest.bugs.patch import inject_bug
+from tenfold.chaos.selftest.sequences import generator, runner
+from tenfold.chaos.selftest.sequences.steps import Step
+from tenfold.chaos.selftest.sequences.table import VARIANTS
 from tenfold.chaos.selftest.sequences.tables import kv
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.faults.schedule import kinds_for_seed
@@ -49,14 +54,46 @@ def test_lost_replies_show_a_retry_that_takes_effect_again():
 
 @pytest.mark.parametrize(("hangs", "expected"), [(True, "undecided"), (False, "held")])
 def test_a_write_may_be_aborted_after_healing_but_must_not_hang(monkeypatch, hangs, expected):
+    failures = iter(range(3))
+
     async def remove(self):
-        if not self.side.is_twin:
-            if hangs:
-                await asyncio.Event().wait()
+        if not self.side.is_twin and hangs:
+            await asyncio.Event().wait()
+        if not self.side.is_twin and next(failures, None) is not None:
             raise TenfoldError(Code.TRANSACTION_ABORTED)
 
     monkeypatch.setattr(kv.TABLES[0], "remove", remove)
     assert results_of(run_seed(with_failovers("kv"))) == {"kv-fault-transparent": expected}
+
+
+@pytest.mark.parametrize(
+    ("error", "on_twin", "failures", "expected"),
+    [
+        (TenfoldError(Code.UNAVAILABLE), False, math.inf, "undecided"),
+        (TenfoldError(Code.UNAVAILABLE), True, math.inf, "undecided"),
+        (TenfoldError(Code.UNAVAILABLE), False, 4, "held"),
+        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, math.inf, "held"),
+    ],
+)
+def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, error, on_twin, failures, expected):
+    attempts = []
+
+    async def write(self):
+        if self.number % VARIANTS == 1 and (on_twin or not self.side.is_twin):
+            attempts.append(self.prefix)
+            if len(attempts) <= failures:
+                raise error
+
+    def draw_rounds(table, dice):
+        """Only the first sequence has the write, so no last round meets it."""
+        return itertools.chain(first_rounds, generator.draw_rounds(table, dice))
+
+    first_rounds = iter([[Step("increment", {"key": "n"}), Step("write")]])
+    monkeypatch.setattr(kv.Keys, "write", write, raising=False)
+    monkeypatch.setattr(runner, "draw_rounds", draw_rounds)
+    result = run_seed(with_failovers("kv"))
+    assert attempts and results_of(result) == {"kv-fault-transparent": expected}
+    assert result.verdict == "ok" if expected == "held" else "after healing, write()" in result.reasons[0]
 
 
 def lose_tags(monkeypatch):
