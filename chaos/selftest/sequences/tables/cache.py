@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from types import MappingProxyType
 from typing import Any
@@ -68,6 +68,11 @@ READS = MappingProxyType(
         b"stream": "XINFO STREAM {} FULL COUNT 0",
     }
 )
+REPEATABLE = frozenset(
+    command.split()[0].encode()
+    for command in (*READS.values(), "TYPE", "EXISTS", "DUMP", "PTTL", "PEXPIRETIME", "HPTTL", "HPEXPIRETIME")
+)
+"""The reads that writing steps contain. They change nothing, even if they arrive late."""
 BLOCKING_POPS = ("BL", "BR", "BZ")
 UNORDERED = (b"SMEMBERS", b"SPOP", b"KEYS")
 CLOCK_MS_MIN = 10**11
@@ -75,7 +80,18 @@ CLOCK_MS_MIN = 10**11
 
 
 class _SingleAttemptPool(ConnectionPool):
-    """Redis cannot recognise a repeated command, so a broken connection leaves the outcome unknown."""
+    """Redis cannot recognise a repeated command, so a broken connection leaves a write's outcome unknown.
+
+    No read can settle that outcome, because the write may still be on its way from one node to another.
+    """
+
+    async def execute(
+        self, db: int, *commands: RedisCommand, deadline_s: float | None = None, is_write: bool = False
+    ) -> list[RedisReply]:
+        if all(command[0] in REPEATABLE for command in commands):
+            with suppress(Failed):
+                return await super().execute(db, *commands, deadline_s=deadline_s)
+        return await super().execute(db, *commands, deadline_s=deadline_s, is_write=is_write)
 
     @asynccontextmanager
     async def borrow(self, db: int) -> AsyncIterator[Connection]:
@@ -201,7 +217,8 @@ class StoredKeys(CacheTable):
     async def _transact(self, commands: list[str], watches: bool) -> object:
         *_, replies = await self._send(*(["WATCH @a"] if watches else []), "MULTI", *commands, "EXEC")
         if replies is None and watches:
-            raise Incomparable("a failover or an invalidation after WATCH has aborted the transaction")
+            # A failover or another sequence's invalidation has aborted it, so none of its commands may have run.
+            return await self._transact(commands, watches=False)
         return list(map(_tidy, map(self._words, commands), replies)) if isinstance(replies, list) else replies
 
     @operation(Role.FILLS, 8, commands=_draw_filling)
