@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 from types import MappingProxyType
 from typing import Any
@@ -89,8 +89,11 @@ class _SingleAttemptPool(ConnectionPool):
         self, db: int, *commands: RedisCommand, deadline_s: float | None = None, is_write: bool = False
     ) -> list[RedisReply]:
         if all(command[0] in REPEATABLE for command in commands):
-            with suppress(Failed):
+            try:
                 return await super().execute(db, *commands, deadline_s=deadline_s)
+            except Failed as failure:
+                if isinstance(failure.__cause__, TimeoutError):  # More waiting would make a slow host look like a hang.
+                    raise
         return await super().execute(db, *commands, deadline_s=deadline_s, is_write=is_write)
 
     @asynccontextmanager
@@ -106,7 +109,7 @@ class _SingleAttemptPool(ConnectionPool):
             if connection is None:  # Nothing was sent, so the pool may try again.
                 await asyncio.sleep(RECONNECT_PAUSE_S)
                 raise
-            raise Failed(f"the connection failed: {error!r}") from None
+            raise Failed(f"the connection failed: {error!r}") from error
         except InvalidArgument as error:
             _error_text(error)
             raise

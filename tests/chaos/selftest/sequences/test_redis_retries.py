@@ -28,6 +28,13 @@ async def test_a_read_within_a_writing_step_is_repeated():
     assert sent() == b"SET GET GET"
 
 
+async def test_a_read_that_timed_out_is_not_repeated():
+    keys, sent = keys_with_replies(TimeoutError())
+    with pytest.raises(Failed):
+        await keys._send("GET @a")
+    assert sent() == b"GET"
+
+
 async def test_an_aborted_transaction_is_repeated_without_watch():
     keys, sent = keys_with_replies([b"OK", b"OK", b"QUEUED", None], [b"OK", b"QUEUED", [1]])
     assert await keys.transaction(["INCR @a"], watches=True) == [1]
