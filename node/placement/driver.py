@@ -185,7 +185,7 @@ class PlacementDriver:
         self._stalled.observe(shard_map, replies, self._clock.monotonic())
         for node in sorted(set(self._stalled.avoided) - set(avoided_before)):
             log.warning("replicas cannot be moved to this member; other members are preferred", member=node)
-        status = ClusterStatus(shard_map, replies, self._stalled.learners)
+        status = ClusterStatus(shard_map, replies, self._stalled.learners, self._stalled.avoided)
         self._quarantined = frozenset(status.quarantined)
         decision = decide(shard_map, self.plan(shard_map), status, self._limits)
         self._stuck = decision.stuck

@@ -51,13 +51,18 @@ class ClusterStatus:
 
     `nodes` holds the nodes that replied. `lost` holds those of them that lost their disk and have not rejoined yet, so
     a replica placed there would count as lost too. Each reported replica is either `healthy` or `quarantined`.
-    `stalled` holds the learners that make no progress (stalled_moves.py).
+    `stalled` holds the learners that make no progress, and `avoided` the nodes to choose last (stalled_moves.py).
     """
 
     def __init__(
-        self, shard_map: ShardMap, replies: Iterable[StatusReply], stalled: Collection[ReplicaKey] = ()
+        self,
+        shard_map: ShardMap,
+        replies: Iterable[StatusReply],
+        stalled: Collection[ReplicaKey] = (),
+        avoided: Collection[str] = (),
     ) -> None:
         self.stalled = stalled
+        self.avoided = avoided
         self.nodes: set[str] = set()
         self.lost: set[str] = set()
         self.healthy: set[ReplicaKey] = set()
@@ -121,8 +126,12 @@ def decide(shard_map: ShardMap, plan: Plan, status: ClusterStatus, limits: Limit
     for shard in shard_map.shards:
         if is_changing(shard):
             builder.advance_change(shard)
+    urgent_shards = {move.shard for move in plan.moves if move.reason is not MoveReason.REBALANCE}
     for move in plan.moves:
-        builder.start_move(move)
+        # A shard has one change at a time, so a repair that waits for its turn would also have to wait for the stall.
+        is_doubtful_rebalance = move.reason is MoveReason.REBALANCE and move.to in status.avoided
+        if not (is_doubtful_rebalance and move.shard in urgent_shards):
+            builder.start_move(move)
     for shard_id, nodes in plan.orders.items():
         builder.reorder(shard_map.shards[shard_id], nodes)
     has_rebalance_moves = any(move.reason is MoveReason.REBALANCE for move in plan.moves)

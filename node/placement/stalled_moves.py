@@ -5,17 +5,22 @@ counts, because the learner may be waiting for its turn. A move is *stalled* aft
 progress, however long it has run before. The driver then abandons the learner, and plans choose its node last. They
 also do so with a node that is *unresponsive*, which keeps failing to answer the driver's polls.
 
+A healthy target may merely be slow, so each stall doubles the timeout for that shard on that node. A repair or a drain
+must not wait that long behind a faulty target. The timeouts are therefore reset when the *demands* on placement change.
+
 Only the metadata leader knows this, and its successor starts again.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from tenfold.cluster.limits import Limits
+from tenfold.cluster.membership.state import ELIGIBLE_STATES, state_of
 from tenfold.cluster.ring.placement import ReplicaKey
-from tenfold.cluster.ring.shard_map import LEARNER
+from tenfold.cluster.ring.shard_map import LEARNER, is_changing
 from tenfold.proto.gen.meta_pb2 import Member, ShardMap
 from tenfold.proto.gen.node_pb2 import StatusReply
 
@@ -23,7 +28,7 @@ FAILED_POLLS_MIN = 3
 AVOIDED_TIMEOUTS = 15
 """For how many times `snapshot_idle_ms` the target of a stalled move is chosen last."""
 DOUBLINGS_MAX = 4
-"""Stalls on several targets suggest that moves merely start slowly. Each then doubles the time for later moves."""
+"""How often the timeout of a move may double."""
 
 
 class _Position(NamedTuple):
@@ -32,6 +37,14 @@ class _Position(NamedTuple):
     term: int
     match_index: int
     snapshot_steps: int
+
+
+class _Demands(NamedTuple):
+    """What decides which moves are needed, and which targets they can have."""
+
+    eligible_nodes: set[str]
+    quarantined: set[tuple[int, str]]  # by shard and node
+    replication_factor: int
 
 
 class StalledMoves:
@@ -46,7 +59,8 @@ class StalledMoves:
         self._unresponsive_after_s = min(limits.snapshot_idle_ms, limits.down_after_ms) / 1000
         self._positions: dict[ReplicaKey, tuple[_Position, float]] = {}  # each with the time of its first report
         self._stalled_at: dict[str, float] = {}
-        self._doublings = 0
+        self._stall_counts: Counter[tuple[int, str]] = Counter()  # by shard and target
+        self._demands: _Demands | None = None
         self._failed_polls: dict[str, tuple[int, float]] = {}  # how many in a row, and the time of the first
 
     def note_poll(self, node: str, now: float, *, was_answered: bool) -> None:
@@ -58,28 +72,41 @@ class StalledMoves:
         count, since = self._failed_polls.get(node, (0, now))
         return count >= FAILED_POLLS_MIN and now - since >= self._unresponsive_after_s
 
-    def observe(self, shard_map: ShardMap, replies: Iterable[StatusReply], now: float) -> None:
+    def observe(self, shard_map: ShardMap, replies: Collection[StatusReply], now: float) -> None:
         """Update `learners` and `avoided` from the replies to one poll."""
+        self._forget_old_stalls(shard_map, replies, now)
         before, self._positions = self._positions, {}
         stalled_before, self.learners = self.learners, set()
-        timeout_s = self._stalled_after_s * (1 << self._doublings)
         for learner, node, position in _lagging_learners(shard_map, replies):
             last_position, since = before.get(learner, (position, now))
             if position != last_position:
                 since = now
             self._positions[learner] = (position, since)
+            timeout_s = self._stalled_after_s * (1 << min(self._stall_counts[learner.shard, node], DOUBLINGS_MAX))
             is_still_stalled = learner in stalled_before and position == last_position
             if is_still_stalled or now - since >= timeout_s:
                 self.learners.add(learner)
                 self._stalled_at[node] = now
-        if not self._stalled_at:
-            self._doublings = 0
-        elif len(self._stalled_at) > 1 and self.learners - stalled_before:
-            self._doublings = min(self._doublings + 1, DOUBLINGS_MAX)
-        forgiven_before = now - AVOIDED_TIMEOUTS * timeout_s
-        self._stalled_at = {node: at for node, at in self._stalled_at.items() if at >= forgiven_before}
+                self._stall_counts[learner.shard, node] += not is_still_stalled
         failed_at = self._stalled_at | {node: now for node in self._failed_polls if self.is_unresponsive(node, now)}
         self.avoided = tuple(sorted(failed_at, key=lambda node: (failed_at[node], node)))
+
+    def _forget_old_stalls(self, shard_map: ShardMap, replies: Iterable[StatusReply], now: float) -> None:
+        forgiven_before = now - AVOIDED_TIMEOUTS * self._stalled_after_s
+        self._stalled_at = {node: at for node, at in self._stalled_at.items() if at >= forgiven_before}
+        demands_before, self._demands = self._demands, _demands_of(shard_map, replies)
+        # A long move needs its timeout until it ends, even if its target is no longer avoided.
+        may_need_more_time = bool(self._stalled_at) or any(is_changing(row) for row in shard_map.shards)
+        if self._demands != demands_before or not may_need_more_time:
+            self._stall_counts.clear()
+
+
+def _demands_of(shard_map: ShardMap, replies: Iterable[StatusReply]) -> _Demands:
+    return _Demands(
+        {member.node for member in shard_map.members if state_of(member) in ELIGIBLE_STATES},
+        {(report.shard, reply.node) for reply in replies for report in reply.replicas if report.role == "quarantined"},
+        shard_map.replication_factor,
+    )
 
 
 def _lagging_learners(

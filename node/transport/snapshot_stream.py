@@ -83,7 +83,7 @@ class SnapshotCounters:
     bytes: int = 0
     resumed: int = 0
     steps: int = 0
-    """Signs of progress: chunks sent for the first time, and acknowledgements, which continue during installation."""
+    """Signs of progress: new chunks, their waits for the rate limit, and acknowledgements, also during installation."""
     furthest_chunks: WeakKeyDictionary[ChunkSource, int] = field(default_factory=WeakKeyDictionary)
 
 
@@ -134,17 +134,18 @@ class SendAttempt:
                 reply = await self._read_acknowledgement(source)
                 if reply.done:
                     return reply
+            is_new = chunk.number > self._counters.furthest_chunks.get(source, -1)
+            await self._wait_for_rate_limit(len(chunk.pairs), counts_as_progress=is_new)
             await self._send_chunk(chunk)
-            if chunk.number > self._counters.furthest_chunks.get(source, 0):
+            if is_new:
                 self._counters.furthest_chunks[source] = chunk.number
-                self._counters.steps += 1
+                self._counters.steps += chunk.number > 0  # Even a transfer that always fails sends its first chunk.
             if chunk.last:
                 return await self._read_final_reply(source)
 
     async def _send_chunk(self, chunk: peer_pb2.SnapshotChunk) -> None:
-        """Send one chunk once the rate limit allows it, and count it as unacknowledged."""
+        """Send one chunk, and count it as unacknowledged."""
         size = len(chunk.pairs)
-        await self._sleep_with_keepalive(self._rate_limiter.reserve(size))
         await self._write(chunk)
         self._unacknowledged.append(_SentChunk(chunk.number, size))
         self._unacknowledged_bytes += size
@@ -157,12 +158,18 @@ class SendAttempt:
             if reply.done:
                 return reply
 
-    async def _sleep_with_keepalive(self, seconds: float) -> None:
-        """Sleep for the rate limit, sending empty chunks so that the receiver does not time out."""
+    async def _wait_for_rate_limit(self, size: int, *, counts_as_progress: bool) -> None:
+        """Sleep until `size` bytes may be sent.
+
+        The sender causes this delay, so neither the receiver nor the placement driver may take it for a stall. Empty
+        chunks show that to the receiver, and steps to the driver.
+        """
+        seconds = self._rate_limiter.reserve(size)
         interval_s = self._idle_s / KEEPALIVES_PER_TIMEOUT
         while seconds > interval_s:
             await asyncio.sleep(interval_s)
             await self._write(peer_pb2.SnapshotChunk())
+            self._counters.steps += counts_as_progress
             seconds -= interval_s
         await asyncio.sleep(seconds)
 

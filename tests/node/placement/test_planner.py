@@ -8,7 +8,7 @@ import pytest
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState, state_of
-from tenfold.cluster.ring.placement import EXPECTED_STATES, Planner, moves_in_progress
+from tenfold.cluster.ring.placement import EXPECTED_STATES, Move, MoveReason, Plan, Planner, moves_in_progress
 from tenfold.cluster.ring.shard_map import shards_on
 from tenfold.node.placement.planner import ClusterStatus, decide
 from tenfold.proto.gen.meta_pb2 import MetaCommand, SettleShard
@@ -283,3 +283,15 @@ def heal(model):
     until_settled(model)
     model.check_reached()
     assert not model.map.rebalancing
+
+
+@pytest.mark.parametrize(("avoided", "targets"), [((), ["n5"]), (("n5",), [])])
+def test_a_rebalance_to_an_avoided_node_does_not_overtake_a_repair_of_its_shard(avoided, targets):
+    model = cluster(new="n4")
+    model.join("n5")
+    model.detect("n5")
+    moves = [Move(shard, 3, "n3", "n4", MoveReason.REPAIR) for shard in (3, 2, 1)]  # n4 takes two at a time.
+    moves.append(Move(1, 1, "n1", "n5", MoveReason.REBALANCE))
+    status = ClusterStatus(model.map, [model.answer(node) for node in model.names], avoided=avoided)
+    decision = decide(model.map, Plan(moves, "", {}), status, LIMITS)
+    assert [addition.node for addition in additions(decision)] == targets

@@ -15,6 +15,7 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.raft.state import APPEND
 from tenfold.cluster.ring.shard_map import is_changing, shards_on
+from tenfold.node.replication.snapshot_sender import SnapshotSender
 from tenfold.node.storage.memory import MemoryFile
 from tenfold.node.transport.link import Link
 from tenfold.proto.gen import meta_pb2, node_pb2
@@ -25,6 +26,7 @@ from tests.waiting import advance_time
 pytestmark = [pytest.mark.virtual_time, pytest.mark.long]
 
 LIMITS = replace(DEFAULT, down_after_ms=5000)
+IMPATIENT = replace(LIMITS, snapshot_idle_ms=750, log_entries_kept_max=16)
 
 
 @asynccontextmanager
@@ -219,3 +221,52 @@ async def test_a_slow_move_keeps_its_target():
         await world.until(lambda: is_repaired_on(world, "n4"), "the repair is done", timeout_s=40)
         assert world.loop.time() - began_at > 2 * limits.snapshot_idle_ms / 1000
         assert learner in {replica.id for replica in world.row(1).replicas}
+
+
+async def replace_n3_with_the_only_spare(world):
+    """Return how many learners the repair of shard 1 has taken."""
+    for number in range(30):
+        await world.put(b"padding-%d" % number, world.random.randbytes(200))
+    await world.join("n4")
+    first_id = world.row(1).next_replica_id
+    await world.crash("n3")
+    await world.until(lambda: is_repaired_on(world, "n4"), "the repair is done", timeout_s=60)
+    return world.row(1).next_replica_id - first_id
+
+
+async def test_a_target_is_not_blamed_for_the_rate_limit_of_its_sender():
+    limits = replace(IMPATIENT, snapshot_bytes_per_s=1000, snapshot_chunk_bytes=4096)
+    async with idle_cluster(limits) as (world, _):
+        assert await replace_n3_with_the_only_spare(world) == 1
+
+
+async def test_the_only_spare_gets_more_time_until_its_snapshot_begins(monkeypatch):
+    freeze = SnapshotSender._freeze
+
+    async def freeze_slowly(*arguments):
+        await advance_time(3)
+        return await freeze(*arguments)
+
+    monkeypatch.setattr(SnapshotSender, "_freeze", freeze_slowly)
+    async with idle_cluster(IMPATIENT) as (world, _):
+        assert await replace_n3_with_the_only_spare(world) > 1
+
+
+@pytest.mark.parametrize(("action", "node"), [("crash", "n3"), ("drain", "n3"), ("drain", "n5")])
+async def test_a_rebalance_that_keeps_stalling_delays_no_repair_drain_or_removal(monkeypatch, action, node):
+    async with idle_cluster(replace(LIMITS, snapshot_idle_ms=2000), nodes=4, shards=3) as (world, _):
+        await world.join("n5")
+        await world.until(lambda: shards_on(world.map(), "n5"), "n5 gets a replica of the metadata")
+        await advance_time(5)
+        monkeypatch.setattr(world.nodes["n5"].peers.handler, "on_messages", lambda *_: None)
+        await world.leader(0).service.rebalance(node_pb2.RebalanceRequest(), Context())
+        await world.until(
+            lambda: any(row.next_replica_id > 8 for row in world.map().shards[1:]), "four stalls", timeout_s=60
+        )
+        if action == "crash":
+            await world.crash(node)
+        else:
+            await world.leader(0).service.drain(node_pb2.DrainRequest(node=node), Context())
+        await world.until(lambda: not shards_on(world.map(), node), "its replicas have moved", timeout_s=20)
+        await (await world.wait_for_leader(0)).service.remove(node_pb2.RemoveRequest(node=node), Context())
+        await world.check()
