@@ -103,6 +103,7 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
 
         first.start()  # One old host is back before the new cluster starts, and the other afterwards.
         first.wait_for(first.status, "the old host did not start")
+        assert "`tenfold recover` shows" in run_text(first.directory, "status")
         assert "stop `tenfold serve` first" in run_failing(first.directory, "recover", "--yes")
         survivor.start("--join", first.address, token=old_token)
         check(survivor, fencing_token, has_sql)

@@ -44,6 +44,7 @@ VOLATILE_REDIS_WARNING = (
     "`tenfold cache configure 0 --write durable` makes it durable, and discards the keys that it holds now."
 )
 RECOVERY_HINT = "if a majority of a shard's nodes is lost for good, `tenfold recover` shows what can be saved"
+HOST_RECOVERY_HINT = f"{RECOVERY_HINT}; run it on a surviving host, after stopping `tenfold serve` there"
 
 app = typer.Typer()
 
@@ -454,8 +455,8 @@ async def status(cluster: ClusterHandle, output: Output) -> None:
             *view.degraded_objects_text(statuses),
             *view.faults_text(faults),
         ]
-        if cluster.is_local and leader_count < shard_count:
-            footer.append(RECOVERY_HINT)
+        if leader_count < shard_count:
+            footer.append(RECOVERY_HINT if cluster.is_local else HOST_RECOVERY_HINT)
     footer += view.endpoints_text(definition.protocols, endpoints, unavailable)
     if volatile_redis:
         footer.append(VOLATILE_REDIS_WARNING)
