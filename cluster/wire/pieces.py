@@ -15,7 +15,10 @@ from tenfold.cluster.errors import invalid
 from tenfold.proto.gen.node_pb2 import CallFrame
 
 PIECE_BYTES = 32 * 1024
-"""At 128 kbit/s, a piece still arrives within the timeout of an attempt. Smaller ones would cost more CPU."""
+"""At 128 kbit/s, a piece still arrives within the timeout of an attempt. Smaller ones would cost more CPU.
+
+Pieces cannot grow when writes are fast, because buffers accept them at once even on a slow link.
+"""
 RECEIPT_INTERVAL_S = 0.25
 
 
