@@ -19,7 +19,8 @@ from typing import NamedTuple
 
 from tenfold.bench.studies.load.costs import median_costs
 from tenfold.bench.studies.load.curve import Curve
-from tenfold.bench.studies.load.limits import Limit, Resource
+from tenfold.bench.studies.load.limits import EXHAUSTED_SHARE, Limit, Resource
+from tenfold.bench.studies.load.utilization import ShardLoad
 from tenfold.cluster.formats.counts import format_count
 
 NOTABLE_FACTOR = 1.15
@@ -65,22 +66,32 @@ class Capacity(NamedTuple):
 
     @property
     def hot_shard(self) -> HotShard | None:
-        """The shard that got far more calls at the peak than chance explains, if that made its leader stand out."""
+        """The shard that got far more calls at the peak than chance explains, if they kept its leader busy."""
         calls: Counter[int] = Counter()
-        leaders = {}
+        loads: dict[int, ShardLoad] = {}
         for step in self.curve.peak_steps:
-            for shard, load in step.utilization.shards.items():
-                calls[shard] += load.calls
-                leaders[shard] = load.leader
+            loads.update(step.utilization.shards)
+            calls.update({shard: load.calls for shard, load in step.utilization.shards.items()})
         if calls.total() <= 0:
             return None
         ((shard, most),) = calls.most_common(1)
         even = calls.total() / min(len(calls), self.curve.setup.nodes)
         has_most_calls = most >= max(HOT_FACTOR * even, even + HOT_DEVIATIONS * math.sqrt(even))
-        cpu = self.curve.cpu_by_node
-        # A bucket's calls all go to one shard, but most of its work may be in the files on other nodes.
-        is_hot = has_most_calls and cpu.get(leaders[shard], 0.0) > BUSY_LEADER_FACTOR * fmean(cpu.values())
-        return HotShard(shard, leaders[shard], most / calls.total()) if is_hot else None
+        is_hot = has_most_calls and self._burdens_its_leader(loads[shard])
+        return HotShard(shard, loads[shard].leader, most / calls.total()) if is_hot else None
+
+    def _burdens_its_leader(self, shard: ShardLoad) -> bool:
+        """Calls alone do not show that: a bucket's all go to one shard, but its files are written on every node.
+
+        The followers of a hot shard can be as busy as its leader, so the leader is compared with the remaining nodes.
+        If there are none, a small leader must have used up its share, and any other be busier than the average.
+        """
+        cpu, node_cpu = self.curve.cpu_by_node, self.curve.setup.node_cpu
+        leader_cpu = cpu.get(shard.leader, 0.0)
+        uninvolved = [share for node, share in cpu.items() if node not in (shard.leader, *shard.followers)]
+        if node_cpu and not uninvolved:
+            return leader_cpu >= EXHAUSTED_SHARE * node_cpu
+        return leader_cpu > BUSY_LEADER_FACTOR * fmean(uninvolved or cpu.values())
 
     def explain_hot_shard(self) -> str:
         hot, cpu = self.hot_shard, self.curve.cpu_by_node

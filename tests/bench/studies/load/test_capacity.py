@@ -139,6 +139,14 @@ def test_a_shard_is_not_hot_if_its_leader_works_no_more_than_the_others():
     assert report(small(12, 3, 200, calls=[900] + [0] * 11))["curves"][0]["hot_shard"] is None
 
 
+@pytest.mark.parametrize(
+    ("calls", "cpu", "is_hot"), [([900, 0], 0.1, True), ([900, 0], 0.05, False), ([460, 440], 0.1, False)]
+)
+def test_a_shard_that_every_node_holds_is_hot_if_its_calls_use_up_its_leaders_share(calls, cpu, is_hot):
+    (curve,) = report(small(2, 2, 200, cpu=cpu, calls=calls))["curves"]
+    assert bool(curve["hot_shard"]) == is_hot
+
+
 def test_costs_by_role_are_known_only_from_a_load_on_one_shard():
     shards = {1: ShardLoad("n2", ["n1", "n3"], 100), 2: ShardLoad("n1", ["n2", "n4"], 1)}
     use = replace(QUIET, processes={"n1": 0.03, "n2": 0.08, "n3": 0.01, "n4": 0.0}, shards=shards)
