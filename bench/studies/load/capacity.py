@@ -65,6 +65,12 @@ class Capacity(NamedTuple):
         return 1 + self.logged_share * (self.curve.setup.replicas - 1)
 
     @property
+    def spare_nodes(self) -> int:
+        """The nodes beyond the number of shards, which have none to lead."""
+        shards = max(len(step.utilization.shards) for step in self.curve.peak_steps)
+        return max(0, self.curve.setup.nodes - shards) if shards else 0
+
+    @property
     def hot_shard(self) -> HotShard | None:
         """The shard that got far more calls at the peak than chance explains, if they kept its leader busy."""
         calls: Counter[int] = Counter()
@@ -121,16 +127,35 @@ class Comparison:
         return f"Capacity by replicas, with {nodes}"
 
     @property
-    def conclusion(self) -> str:
-        """What the last member shows against the baseline, or "" if they cannot be compared."""
+    def _ratio(self) -> float | None:
+        """The last member's peak divided by the baseline's, if they can be compared."""
         first, last = self.members[0], self.members[-1]
         if first is last or not (first.is_comparable and last.is_comparable):
+            return None
+        return last.curve.peak_per_s / first.curve.peak_per_s
+
+    @property
+    def conclusion(self) -> str:
+        """What the last member shows against the baseline, or "" if they cannot be compared."""
+        first, last, ratio = self.members[0], self.members[-1], self._ratio
+        if ratio is None:
             return ""
-        ratio = last.curve.peak_per_s / first.curve.peak_per_s
-        if not (_is_notable(ratio) and last.curve.peak.differs_from(first.curve.peak)):
+        if not _is_notable(ratio):
             return f"{self.label(last)} serve about as much as {self.size(first)}"
+        if not last.curve.peak.differs_from(first.curve.peak):
+            return f"{self.label(last)} and {self.size(first)} vary too much to compare"
         amount = f"{ratio:.1f} times" if ratio > 1 else f"{ratio:.0%}"
         return f"{self.label(last)} serve {amount} as much as {self.size(first)}"
+
+    @property
+    def trend(self) -> str:
+        """The conclusion in general terms, or "" unless the peaks clearly rise or fall throughout."""
+        peaks, ratio = [member.curve.peak for member in self.members], self._ratio
+        if ratio is None or not (_is_notable(ratio) and peaks[-1].differs_from(peaks[0])):
+            return ""
+        if peaks != sorted(peaks, reverse=ratio < 1):
+            return ""
+        return f"More {'nodes' if self.is_by_nodes else 'replicas'} {'add' if ratio > 1 else 'cost'} capacity"
 
     def size(self, member: Capacity) -> int:
         return member.curve.setup.nodes if self.is_by_nodes else member.curve.setup.replicas
@@ -164,6 +189,8 @@ class Comparison:
         ]
         if hot := member.hot_shard:
             sentences.append(f"One hot shard got {hot.share:.0%} of the calls.")
+        elif ratio < 1 and member.spare_nodes:
+            sentences.append(f"{format_count(member.spare_nodes, 'node')} had no shard to lead; raise --shards.")
         elif _is_notable(cost_us / before_us):
             sentences += self._explain_cost(member, is_cheaper=cost_us < before_us)
         return " ".join(sentences)

@@ -25,7 +25,8 @@ CAPTION_WIDTH = 130
 PANEL_INCHES = (4.6, 3.9)
 BAR_COLOUR = "#9ecae9"
 BAR_WIDTH = 0.6
-HEADROOM = 1.12
+HEADROOM = 1.3
+"""Leaves room for the legend above the bars."""
 
 
 class Bar(msgspec.Struct):
@@ -42,6 +43,8 @@ class CapacityChart(msgspec.Struct):
     conclusion: str
     conditions: str
     bars: list[Bar]
+    trend: str
+    is_by_nodes: bool
 
     @classmethod
     def of(cls, comparison: Comparison, conditions: str) -> CapacityChart:
@@ -51,7 +54,7 @@ class CapacityChart(msgspec.Struct):
         ]
         has_lower_bound = any(bar.is_lower_bound for bar in bars)
         conclusion = comparison.conclusion or ("Lower bounds cannot be compared" if has_lower_bound else "")
-        return cls(comparison.title, conclusion, conditions, bars)
+        return cls(comparison.title, conclusion, conditions, bars, comparison.trend, comparison.is_by_nodes)
 
 
 def write_plot(path: Path, charts: Sequence[CapacityChart], curves: Sequence[Curve] = ()) -> bool:
@@ -77,6 +80,9 @@ def write_plot(path: Path, charts: Sequence[CapacityChart], curves: Sequence[Cur
 
 
 def _draw_capacity(panel: Any, chart: CapacityChart) -> None:
+    ideal = (
+        "if capacity grew in proportion to the nodes" if chart.is_by_nodes else "if every copy of a write cost the same"
+    )
     for position, bar in enumerate(chart.bars):
         peak, low, high = bar.peak_per_s
         panel.bar(
@@ -93,11 +99,13 @@ def _draw_capacity(panel: Any, chart: CapacityChart) -> None:
         panel.annotate(figure, (position, 0), (0, 5), textcoords="offset points", ha="center", weight="bold")
         if bar.ideal_per_s and position:
             ends = (position - BAR_WIDTH / 2, position + BAR_WIDTH / 2)
-            label = "ideal scaling from the first bar" if position == 1 else None
+            label = ideal if position == 1 else None
             panel.plot(ends, [bar.ideal_per_s] * 2, color=COLOURS[1], linestyle="--", label=label)
     panel.set_xticks(range(len(chart.bars)), [bar.label for bar in chart.bars])
-    panel.set(xlabel=chart.title, ylabel="most requests served a second")
-    panel.set_title(chart.conclusion, fontsize="medium", weight="bold")
+    panel.set(xlabel=chart.title, ylabel="peak requests a second")
+    heading = f"{chart.trend}:\n{chart.conclusion}" if chart.trend else chart.conclusion
+    panel.set_title(heading, fontsize="medium", weight="bold")
+    panel.legend(fontsize="small")
 
 
 def _draw_latency(panel: Any, curves: Sequence[Curve]) -> None:

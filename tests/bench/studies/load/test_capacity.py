@@ -1,11 +1,13 @@
 """How `tenfold bench load` takes turns, compares capacities, and explains them."""
 
 import asyncio
+import json
 from dataclasses import replace
 from functools import partial
 
 import pytest
 
+from tenfold.bench.studies.load import plot
 from tenfold.bench.studies.load.clusters import ClusterOptions, plan_clusters
 from tenfold.bench.studies.load.costs import RoleCosts, attribute_costs
 from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Setup
@@ -92,6 +94,29 @@ def test_a_gain_above_the_ideal_is_explained_by_measured_causes():
 def test_larger_batches_do_not_explain_a_loss():
     _, curve = report(small(3, 3, 200, syncs_per_s=100), small(12, 3, 400, syncs_per_s=100))["curves"]
     assert "50% of the ideal" in curve["summary"] and "Batches" not in curve["summary"]
+
+
+def test_too_few_shards_explain_a_loss():
+    _, curve = report(small(12, 3, 200), small(24, 3, 220))["curves"]
+    assert "12 nodes had no shard to lead" in curve["summary"]
+
+
+def test_noisy_peaks_are_not_called_equal():
+    noisy = small(12, 3, 600)
+    noisy.rounds[0] = replace(noisy.rounds[0], served_per_s=150)
+    (chart,) = report(small(3, 3, 200), noisy)["charts"]
+    assert (chart["trend"], chart["conclusion"]) == ("", "12 nodes and 3 vary too much to compare")
+
+
+def test_the_chart_of_two_runs_states_both_trends(tmp_path, monkeypatch):
+    pytest.importorskip("matplotlib")
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "a.json").write_text(json.dumps(report(small(6, 1, 1000), small(6, 5, 300))))
+    (tmp_path / "b.json").write_text(json.dumps(report(small(3, 3, 200), small(12, 3, 600))))
+    monkeypatch.setattr("sys.argv", ["plot", "both.svg", "a.json", "b.json"])
+    plot.main()
+    for words in ("More replicas cost capacity", "More nodes add capacity", "3.0 times"):
+        assert words in (tmp_path / "both.svg").read_text()
 
 
 def test_ideally_reads_cost_no_further_replica():
