@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -265,6 +265,22 @@ class Sample(msgspec.Struct, array_like=True, gc=False):
     @property
     def latency_s(self) -> float:
         return self.ended - self.due
+
+
+def through_idle_client(operations: Sequence[Operation]) -> Operation:
+    """Return an operation that waits until one of `operations` is not running, and runs it. Callers form a queue."""
+    idle = deque(operations)
+    vacancies = asyncio.Semaphore(len(operations))
+
+    async def run_on_idle_client() -> int:
+        async with vacancies:
+            operation = idle.popleft()
+            try:
+                return await operation()
+            finally:
+                idle.append(operation)
+
+    return run_on_idle_client
 
 
 async def record_open_loop(

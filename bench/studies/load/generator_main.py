@@ -15,7 +15,6 @@ import resource
 import socket
 import sys
 import time
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from enum import Enum, auto
@@ -27,7 +26,7 @@ import uvloop
 from msgspec.structs import replace
 
 from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load
-from tenfold.bench.harness.load import FAILURE_PAUSE_S, Operation, Sample, record_open_loop
+from tenfold.bench.harness.load import FAILURE_PAUSE_S, Operation, Sample, record_open_loop, through_idle_client
 from tenfold.bench.studies.load.workload_file import FileLoad, FileSteps
 from tenfold.client.client import Client
 from tenfold.client.clusters import create_client
@@ -122,22 +121,6 @@ async def receive_message(reader: asyncio.StreamReader, kind: type[Message]) -> 
     return msgspec.msgpack.decode(await reader.readexactly(length), type=kind)
 
 
-def take_turns(operations: Sequence[Operation]) -> Operation:
-    """Return an operation that waits until one of `operations` is not running, and runs it. Callers form a queue."""
-    idle = deque(operations)
-    vacancies = asyncio.Semaphore(len(operations))
-
-    async def run_on_idle_client() -> int:
-        async with vacancies:
-            operation = idle.popleft()
-            try:
-                return await operation()
-            finally:
-                idle.append(operation)
-
-    return run_on_idle_client
-
-
 class _Requests(NamedTuple):
     """The operation for an `Offer`, and those of the clients for each kind of `Repeat`."""
 
@@ -151,7 +134,7 @@ def _create_requests(clients: Sequence[Client], start: Start) -> _Requests:
     def combine(operations: Sequence[Operation], warm_ups: Sequence[Operation], probe: Operation) -> _Requests:
         probes = [probe] if start.generator == 0 else []
         repeats = {Purpose.WARM_UP: warm_ups, Purpose.SATURATE: operations, Purpose.PROBE: probes}
-        return _Requests(take_turns(operations) if start.clients else operations[0], repeats)
+        return _Requests(through_idle_client(operations) if start.clients else operations[0], repeats)
 
     if isinstance(start.load, FileLoad):
         steps = FileSteps(start.load, start.generator, start.generators)

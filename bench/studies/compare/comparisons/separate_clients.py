@@ -7,13 +7,20 @@ connections and one request at a time, so neither side can merge any. All client
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 
 from tenfold.bench.harness.cluster import SHARDS, BenchCluster, RandomData
-from tenfold.bench.harness.load import Figures, Measurement, Operation, ProcessUsage, measure_round, measure_window
+from tenfold.bench.harness.load import (
+    Figures,
+    Measurement,
+    Operation,
+    ProcessUsage,
+    measure_round,
+    measure_window,
+    through_idle_client,
+)
 from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.peers.servers import enter_temporary_directory
 from tenfold.bench.studies.compare.guards import Comparison, higher_is_better
@@ -30,20 +37,6 @@ async def compare_with_etcd(rounds: int, seconds: float) -> list[Comparison]:
     name = f"single puts, {CLIENTS} separate clients, against etcd"
     label = f"Keys: puts a second of {CLIENTS} separate clients ÷ etcd's, called from Python"
     return [higher_is_better(name, "tenfold", "etcd", results, skip_reason, label=label)]
-
-
-def through_idle_client(operations: Sequence[Operation]) -> Operation:
-    """Combine one operation for each client into one for as many callers. No client gets two requests at a time."""
-    idle = deque(operations)
-
-    async def operation() -> int:
-        send = idle.popleft()
-        try:
-            return await send()
-        finally:
-            idle.append(send)
-
-    return operation
 
 
 async def _warm_up(puts: Sequence[Operation], usage: ProcessUsage, seconds: float) -> Measurement:

@@ -9,12 +9,12 @@ from itertools import cycle, islice, product
 import pytest
 
 from tenfold import compose
+from tenfold.bench.harness.load import through_idle_client
 from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.targets import Target
 from tenfold.bench.studies.compare import bounds
 from tenfold.bench.studies.compare import command as compare
 from tenfold.bench.studies.compare.comparisons import resources
-from tenfold.bench.studies.compare.comparisons.separate_clients import through_idle_client
 from tenfold.bench.studies.compare.guards import Guard, Verdict, higher_is_better, lower_is_better
 from tenfold.client.cli.output import run_app
 from tests.tidy import tree

@@ -7,11 +7,11 @@ from functools import partial
 
 import pytest
 
+from tenfold.bench.harness.load import through_idle_client
 from tenfold.bench.studies.load import plot
 from tenfold.bench.studies.load.clusters import ClusterOptions, plan_clusters
 from tenfold.bench.studies.load.costs import RoleCosts, attribute_costs
 from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Setup
-from tenfold.bench.studies.load.generator_main import take_turns
 from tenfold.bench.studies.load.results import Results
 from tenfold.bench.studies.load.runner import measure_in_turns
 from tenfold.bench.studies.load.utilization import LoopTime, ShardLoad
@@ -75,7 +75,7 @@ async def test_each_client_has_one_request_at_a_time():
         running.remove(client)
         raise KeyError  # A failure frees the client too.
 
-    operation = take_turns([partial(send, client) for client in "abc"])
+    operation = through_idle_client([partial(send, client) for client in "abc"])
     await asyncio.gather(*(operation() for _ in range(20)), return_exceptions=True)
     assert len(seen) == 20 and max(map(len, seen)) == 3 and all(len(set(busy)) == len(busy) for busy in seen)
 
