@@ -6,13 +6,16 @@ import os
 import signal
 import sys
 import time
+from collections import Counter
 from contextlib import AsyncExitStack
 
 import psutil
 import pytest
 
 from tenfold import Client, LocalCluster
+from tenfold.bench.harness.drivers.workloads import default_load
 from tenfold.bench.studies.load.ramp import limit_cpu
+from tenfold.bench.studies.load.runner import Plan, measure_clusters
 from tenfold.cluster.local.node_client import NodeClient
 
 LIMIT_S = 300.0
@@ -115,6 +118,15 @@ async def test_small_nodes_are_the_limit_and_a_hot_key_is_named(tmp_path):
         assert (curve["limit"], curve["elections"], curve["hot_shard"]["share"]) == ("node-cpu", 0, 1)
         assert max(curve["cpu_by_node"].values()) == pytest.approx(0.05, rel=0.1)
         assert curve["leader_cpu_us"] > curve["follower_cpu_us"] > 0
+
+
+@pytest.mark.extended
+async def test_every_node_leads_as_many_shards_as_the_others():
+    plan = Plan(default_load("lock"), "", 1, seconds=0.1, rounds=1, clients=1, node_cpu=None, is_temporary=True)
+    async with LocalCluster(6, replicas=1, shards=12) as cluster:  # The hash ring gives each node one or three.
+        (curve,), _ = await measure_clusters([cluster], plan)
+    leaders = Counter(shard.leader for shard in curve.rounds[0].utilization.shards.values())
+    assert list(leaders.values()) == [2] * 6
 
 
 @pytest.mark.extended
