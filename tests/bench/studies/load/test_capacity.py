@@ -108,6 +108,7 @@ def test_noisy_peaks_are_not_called_equal():
     assert (chart["trend"], chart["conclusion"]) == ("", "12 nodes and 3 vary too much to compare")
 
 
+@pytest.mark.long
 def test_the_chart_of_two_runs_states_both_trends(tmp_path, monkeypatch):
     pytest.importorskip("matplotlib")
     monkeypatch.chdir(tmp_path)
