@@ -11,7 +11,7 @@ import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Mapping
 from copy import copy
-from itertools import count
+from itertools import count, cycle
 from random import Random
 from types import MappingProxyType
 from typing import ClassVar, NamedTuple, Self
@@ -20,6 +20,7 @@ import msgspec
 
 from tenfold.bench.harness.cluster import FILL_BATCH, FILL_CALLERS, VALUE_BYTES, write_batch
 from tenfold.bench.harness.drivers.distributions import Distribution, create_chooser
+from tenfold.bench.harness.load import Operation
 from tenfold.client.cache.settings import MAIN_DATABASE
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import map_concurrently
@@ -27,6 +28,7 @@ from tenfold.client.kv import Consistency
 from tenfold.client.kv.results import Delete, Put
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
+from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.cache.sharding.leader_table import MEMORY_BYTES_MAX
 
 SCAN_KEYS_MAX = 100
@@ -109,6 +111,8 @@ class Workload(ABC):
     value_bytes_max: ClassVar[int] = 256 * KIB
     stores_every_key: ClassVar[bool] = False
     """Whether `prepare` writes a value for each key."""
+    warm_ups_per_shard: ClassVar[int] = 4
+    """With random keys, this many open 98% of a client's sessions."""
 
     def __init__(self, client: Client, load: Load, generator: int = 0) -> None:
         self._client = client
@@ -137,7 +141,11 @@ class Workload(ABC):
         other._client = client
         return other
 
-    async def warm_up(self) -> int:
+    def plan_warm_up(self, shards: int) -> Operation:
+        """Return an operation that opens this client's sessions if it runs `warm_ups_per_shard` times per shard."""
+        return self._send_each_kind
+
+    async def _send_each_kind(self) -> int:
         """Send each kind of request that the load has, however rare it is. Only a write opens a session."""
         if self._load.read_share < 1:
             await self.write()
@@ -169,6 +177,7 @@ class Keys(Workload):
     default_keys = 10_000
     value_bytes_max = DEFAULT.value_bytes_max
     stores_every_key = True
+    warm_ups_per_shard = 1
 
     def __init__(self, client: Client, load: Load, generator: int = 0) -> None:
         super().__init__(client, load, generator)
@@ -181,6 +190,25 @@ class Keys(Workload):
             await self._write_all([Put(name, self.draw_value()) for name in self.names[start : start + size]])
 
         await map_concurrently(fill, range(0, len(self.names), size), FILL_CALLERS)
+
+    def plan_warm_up(self, shards: int) -> Operation:
+        """Visit each shard once. Clients differ in their order, so that they do not all wait for the same node."""
+        by_shard: dict[int, str] = {}
+        for name in self.names:
+            by_shard[shard_of(name.encode(), shards)] = name
+            if len(by_shard) == shards:
+                break
+        names = cycle(self._random.sample(list(by_shard.values()), len(by_shard)))
+
+        async def visit_next_shard() -> int:
+            name = next(names)
+            if self._load.read_share < 1:
+                await self._client.kv.put(name, self.draw_value())
+            if self._load.read_share > 0:
+                await self._client.kv.get(name, consistency=self._load.consistency)
+            return 1
+
+        return visit_next_shard
 
     async def _write_all(self, entries: list[Put] | list[Delete]) -> None:
         await write_batch(self._client, entries, FILL_DEADLINE_S)

@@ -67,6 +67,7 @@ class Start(msgspec.Struct):
     """Be number `generator` of `generators`, in `zone`. `clients` counts the separate clients of all generators."""
 
     location: Location
+    shards: int
     load: Load | FileLoad
     zone: str
     clients: int | None
@@ -146,7 +147,7 @@ def _create_requests(clients: Sequence[Client], start: Start) -> _Requests:
     workloads = [shared.with_client(client) for client in clients]
     return combine(
         [workload.operation for workload in workloads],
-        warm_ups=[workload.warm_up for workload in workloads],
+        warm_ups=[workload.plan_warm_up(start.shards) for workload in workloads],
         probe=kind(clients[0], replace(start.load, keys=1)).operation,
     )
 

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from statistics import fmean, median
 
-from tenfold.bench.harness.drivers.workloads import Load
+from tenfold.bench.harness.drivers.workloads import WORKLOADS, Load, Workload
 from tenfold.bench.harness.load import default_warmup_s
 from tenfold.bench.studies.load.costs import attribute_costs
 from tenfold.bench.studies.load.curve import UNLIMITED, Curve, Step, summarize_step
@@ -45,9 +45,8 @@ LEAD_S = 0.1
 """The generators get this long to draw the times of a step's requests."""
 GIVE_UP_S = DEFAULT.deadline_ms_default / 1000 + 2
 """A request that has not ended this long after its step is cancelled. Most reach their own deadline before."""
-FIRST_REQUESTS_PER_SHARD = 4
 FIRST_REQUESTS_WINDOWS = 10
-"""A separate client first sends this many requests, for at most this many windows, to open 98% of its sessions."""
+"""Separate clients get at most this many windows to open their sessions."""
 PROBE_S = 0.4
 BUSY_CLIENTS_WINDOWS = 2
 """While all separate clients are busy, their replies come in bursts. A window is then this many times as long."""
@@ -87,7 +86,8 @@ class Ramp:
         """Let separate clients open their sessions, and measure the latency of single requests."""
         if self.curve.setup.clients:
             end = time.perf_counter() + FIRST_REQUESTS_WINDOWS * self.seconds
-            count = FIRST_REQUESTS_PER_SHARD * self.cluster.settings.shards
+            kind = Workload if isinstance(self.load, FileLoad) else WORKLOADS[self.load.service]
+            count = kind.warm_ups_per_shard * self.cluster.settings.shards
             await self.generators.repeat(Repeat(Purpose.WARM_UP, end, end + GIVE_UP_S, count))
         async with limit_cpu(self.cluster, self.node_client, self.curve.setup.node_cpu):
             self.latency_s = await self._time_single_requests()

@@ -122,7 +122,7 @@ async def _start_ramp(cluster: ClusterHandle, client: Client, plan: Plan, stack:
     note(f"bench: {setup.describe()}: connecting the clients")
     node_client = NodeClient(cluster.dial)
     stack.push_async_callback(node_client.close)
-    start = Start(Location.of(cluster), plan.load, plan.zone, plan.clients, plan.generators)
+    start = Start(Location.of(cluster), cluster.settings.shards, plan.load, plan.zone, plan.clients, plan.generators)
     generators = await stack.enter_async_context(start_generators(start))
     ramp = Ramp(Curve(setup), cluster, node_client, client, generators, plan.load, plan.seconds)
     await ramp.calibrate()

@@ -4,9 +4,11 @@ import asyncio
 import json
 from dataclasses import replace
 from functools import partial
+from unittest.mock import AsyncMock
 
 import pytest
 
+from tenfold.bench.harness.drivers.workloads import Keys, default_load
 from tenfold.bench.harness.load import through_idle_client
 from tenfold.bench.studies.load import plot
 from tenfold.bench.studies.load.clusters import ClusterOptions, plan_clusters
@@ -17,6 +19,7 @@ from tenfold.bench.studies.load.runner import measure_in_turns
 from tenfold.bench.studies.load.utilization import LoopTime, ShardLoad
 from tenfold.chaos.programs.runtime.cpu_meter import CpuMeter
 from tenfold.cluster.errors import InvalidArgument
+from tenfold.cluster.ring.ring import shard_of
 from tests.bench.studies.load.model import QUIET, step
 
 
@@ -78,6 +81,14 @@ async def test_each_client_has_one_request_at_a_time():
     operation = through_idle_client([partial(send, client) for client in "abc"])
     await asyncio.gather(*(operation() for _ in range(20)), return_exceptions=True)
     assert len(seen) == 20 and max(map(len, seen)) == 3 and all(len(set(busy)) == len(busy) for busy in seen)
+
+
+async def test_the_warm_up_of_keys_writes_once_to_each_shard():
+    client = AsyncMock()
+    warm_up = Keys(client, default_load("kv")).plan_warm_up(shards=12)
+    for _ in range(12 * Keys.warm_ups_per_shard):
+        await warm_up()
+    assert sorted(shard_of(call.args[0].encode(), 12) for call in client.kv.put.await_args_list) == [*range(1, 13)]
 
 
 def test_a_gain_above_the_ideal_is_explained_by_measured_causes():
