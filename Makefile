@@ -76,7 +76,7 @@ test-readme: $(READY) ## install the wheel outside the checkout, without extras,
 	@echo "test: the README's commands, from the wheel"
 	@$(PYTEST) --stage readme tests/readme --capture no
 
-test-experiments: $(READY) ## run the experiments on durability, lock expiry and the upgrade from the last release
+test-experiments: $(READY) ## run the experiments on durability, lock expiry, several hosts and the upgrade from the last release
 	@$(PYTEST) --stage experiments tests/process
 
 test-long: $(READY) ## run the long tests: sweeps of seeds, and real clusters under load and faults
