@@ -168,6 +168,10 @@ class ClusterHandle(PlacementOperations, ABC):
     async def status(self, timeout_s: float = STATUS_TIMEOUT_S) -> list[NodeStatus]:
         """Return the status of every node. Each gets `timeout_s` seconds to answer."""
 
+    async def _status_of(self, node: str) -> node_pb2.StatusReply | None:
+        """Return what one node reports, or None if it does not answer in time."""
+        return await self._node_client.status(self.node_addresses[node])
+
     @abstractmethod
     async def kill(self, *nodes: str) -> None:
         """Kill the nodes without warning.

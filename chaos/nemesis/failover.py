@@ -95,12 +95,12 @@ class Failover:
         """Note what the resumed victim claims to lead, and wait until it has answered the probes.
 
         A victim that has stepped down refuses their reads, faulty or not. A read that arrived first takes one
-        round of the node's ready loop and a status request does not, so only a second status counts.
+        round of the node's ready loop and a status request does not, so only a second status counts. The victim
+        steps down within an election timeout, which leaves a busy host no time to ask the other nodes too.
         """
-        await cluster.status()
-        for status in await cluster.status():
-            if status.node == self.node and status.reply is not None:
-                self.claimed_shards = [replica.shard for replica in status.reply.replicas if replica.role == "leader"]
+        await cluster._status_of(self.node)
+        if reply := await cluster._status_of(self.node):
+            self.claimed_shards = [replica.shard for replica in reply.replicas if replica.role == "leader"]
         self.resumed.set()
         await self.answered.wait()
 
