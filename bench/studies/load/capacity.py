@@ -107,7 +107,7 @@ class Capacity(NamedTuple):
             f"Shard {hot.shard} is hot: with {format_count(self.curve.setup.nodes, 'node')}, it got {hot.share:.0%} of "
             f"the calls. Its leader {hot.leader} used {cpu[hot.leader]:.1%} of a core, and the average node "
             f"{fmean(cpu.values()):.1%}. A key, a queue, a bucket or a durable cache database is in one shard with "
-            "one leader, whose work more nodes cannot share. Spread the load over more of them."
+            "one leader, whose work more nodes cannot share. Spread the load over more keys, queues or the like."
         )
 
 
@@ -182,14 +182,14 @@ class Comparison:
         pair = (member, baseline)
         busy, busy_before = (fmean(side.curve.cpu_by_node.values()) for side in pair)
         cost_us, before_us = ((side.curve.cpu_us_per_request or 0) / side.replicas_per_request for side in pair)
-        sentences = [
+        usage = (
             f"{self.label(member)} reach {ratio:.0%} of the ideal. Compared with {self.label(baseline)}, the average "
-            f"node used {busy:.1%} of a core instead of {busy_before:.1%}, and a request cost each replica "
-            f"{cost_us:,.0f} µs instead of {before_us:,.0f}."
-        ]
-        if hot := member.hot_shard:
-            sentences.append(f"One hot shard got {hot.share:.0%} of the calls.")
-        elif ratio < 1 and member.spare_nodes:
+            f"node used {busy:.1%} of a core instead of {busy_before:.1%}"
+        )
+        if hot := member.hot_shard:  # The cost of a replica would include the CPU time of all the idle nodes.
+            return f"{usage}. One hot shard got {hot.share:.0%} of the calls."
+        sentences = [f"{usage}, and a request cost each replica {cost_us:,.0f} µs instead of {before_us:,.0f}."]
+        if ratio < 1 and member.spare_nodes:
             sentences.append(f"{format_count(member.spare_nodes, 'node')} had no shard to lead; raise --shards.")
         elif _is_notable(cost_us / before_us):
             sentences += self._explain_cost(member, is_cheaper=cost_us < before_us)
@@ -251,5 +251,8 @@ def _size_cluster(members: Sequence[Capacity], target_per_s: float) -> Sizing:
     largest = members[-1]
     if largest.limit.resource is Resource.NODE_CPU and largest.is_comparable and not largest.hot_shard:
         estimate = max(nodes + 1, math.ceil(nodes * target_per_s / peak.median))
-        shortfall += f" Ideal scaling would need {estimate:,} nodes; measure that with at least as many --shards."
+        shortfall += (
+            f" Even ideal scaling from there would need {estimate:,} nodes. "
+            "Measure a larger cluster, with at least as many --shards as --nodes."
+        )
     return Sizing(replicas, None, f"{subject}, no measured cluster was shown to suffice. {shortfall}")
