@@ -41,17 +41,13 @@ class NotServed(Failed):
     """A step has waited out its deadline. Nothing excuses that in a healed cluster."""
 
 
-def is_late_upload(error: Exception) -> bool:
-    """Return whether an upload must start again. With small limits, a slow host can cause that any number of times."""
-    return isinstance(error, TenfoldError) and error.message.startswith("SlowDown")
-
-
 def refusal_or_raise(error: BaseException) -> str:
     """Return an error as a reply if the data has caused it. Raise it if a fault can have."""
     if not isinstance(error, TenfoldError):
         raise error
     is_unavailable = Code.NOT_LEADER <= error.code < Code.INTERNAL
-    if is_unavailable or is_late_upload(error) or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
+    is_late_upload = error.message.startswith("SlowDown")
+    if is_unavailable or is_late_upload or error.code in (Code.TRANSACTION_CONFLICT, Code.TRANSACTION_ABORTED):
         raise error
     # The rest of a message may have ids and times.
     protocol_name = re.match(r"(?:[A-Z][a-z]+){2,}\b", error.message)

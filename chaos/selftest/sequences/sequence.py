@@ -16,7 +16,6 @@ from tenfold.chaos.selftest.sequences.replies import (
     NotServed,
     abbreviate,
     find_difference,
-    is_late_upload,
     to_json,
 )
 from tenfold.chaos.selftest.sequences.steps import CONTENTS, Comparison, Loss, Script, Step, sequence_name
@@ -126,8 +125,7 @@ class TwinSequence:
             return to_json(reply, table.normalisers)
         except (TenfoldError, OSError) as error:
             has_waited = self._stage.elapsed_s() - step.at_s >= WAITED_OUT_S
-            quick_reason = Incomparable if is_late_upload(error) else Failed
-            raise (NotServed if has_waited else quick_reason)(str(error) or type(error).__name__) from None
+            raise (NotServed if has_waited else Failed)(str(error) or type(error).__name__) from None
         finally:
             if table is self._twin:
                 self.twin_latency_s = self._stage.elapsed_s() - step.at_s

@@ -53,6 +53,8 @@ STORES = MappingProxyType(
 SMALL_MEMORY_BYTES = 1000
 RECONNECT_PAUSE_S = 0.2
 SETTINGS_CONFIRMATIONS = 12
+WATCH_ATTEMPTS = 3
+"""A failover or another sequence's invalidation aborts a transaction. Repeating it shows that it had no effect."""
 VALUE = payload(2048, 4096)
 TTL = Maybe(lambda dice: None if dice.conditions.has_clock_faults else VALUES["ttl"](dice))
 TAGS = ("red", "blue")
@@ -218,11 +220,12 @@ class StoredKeys(CacheTable):
     """The operations of databases that lose nothing."""
 
     async def _transact(self, commands: list[str], watches: bool) -> object:
-        *_, replies = await self._send(*(["WATCH @a"] if watches else []), "MULTI", *commands, "EXEC")
-        if replies is None and watches:
-            # A failover or another sequence's invalidation has aborted it, so none of its commands may have run.
-            return await self._transact(commands, watches=False)
-        return list(map(_tidy, map(self._words, commands), replies)) if isinstance(replies, list) else replies
+        for _attempt in range(WATCH_ATTEMPTS):
+            *_, replies = await self._send(*(["WATCH @a"] if watches else []), "MULTI", *commands, "EXEC")
+            is_aborted = watches and replies is None
+            if not is_aborted:
+                return list(map(_tidy, map(self._words, commands), replies)) if isinstance(replies, list) else replies
+        raise Failed(f"WATCH aborted the transaction {WATCH_ATTEMPTS} times, although its key had not changed")
 
     @operation(Role.FILLS, 8, commands=_draw_filling)
     async def fill(self, commands: list[str]) -> object:

@@ -7,7 +7,9 @@ import pytest
 from tenfold.chaos.selftest.sequences.dice import Conditions
 from tenfold.chaos.selftest.sequences.replies import Failed
 from tenfold.chaos.selftest.sequences.table import Side
-from tenfold.chaos.selftest.sequences.tables.cache import DurableKeys
+from tenfold.chaos.selftest.sequences.tables.cache import WATCH_ATTEMPTS, DurableKeys
+
+ABORTED = [b"OK", b"OK", b"QUEUED", None]
 
 
 def keys_with_replies(*replies):
@@ -35,10 +37,16 @@ async def test_a_read_that_timed_out_is_not_repeated():
     assert sent() == b"GET"
 
 
-async def test_an_aborted_transaction_is_repeated_without_watch():
-    keys, sent = keys_with_replies([b"OK", b"OK", b"QUEUED", None], [b"OK", b"QUEUED", [1]])
+async def test_an_aborted_transaction_is_repeated():
+    keys, sent = keys_with_replies(ABORTED, [b"OK", b"OK", b"QUEUED", [1]])
     assert await keys.transaction(["INCR @a"], watches=True) == [1]
-    assert sent() == b"WATCH MULTI INCR EXEC MULTI INCR EXEC"
+    assert sent() == b"WATCH MULTI INCR EXEC WATCH MULTI INCR EXEC"
+
+
+async def test_a_transaction_that_is_always_aborted_is_a_failed_write():
+    keys, _ = keys_with_replies(*[ABORTED] * WATCH_ATTEMPTS)
+    with pytest.raises(Failed, match="WATCH aborted"):
+        await keys.transaction(["INCR @a"], watches=True)
 
 
 async def test_a_write_of_unknown_outcome_is_not_repeated():

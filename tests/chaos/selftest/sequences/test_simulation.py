@@ -72,7 +72,8 @@ def test_a_write_may_be_aborted_after_healing_but_must_not_hang(monkeypatch, han
         (TenfoldError(Code.UNAVAILABLE), False, math.inf, "undecided"),
         (TenfoldError(Code.UNAVAILABLE), True, math.inf, "undecided"),
         (TenfoldError(Code.UNAVAILABLE), False, 4, "held"),
-        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, math.inf, "held"),
+        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, math.inf, "undecided"),
+        (TenfoldError(Code.CONDITION_FAILED, "SlowDown"), False, 4, "held"),
     ],
 )
 def test_a_write_that_failed_under_faults_must_work_after_healing(monkeypatch, error, on_twin, failures, expected):
