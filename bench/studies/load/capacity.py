@@ -182,9 +182,10 @@ class Comparison:
         pair = (member, baseline)
         busy, busy_before = (fmean(side.curve.cpu_by_node.values()) for side in pair)
         cost_us, before_us = ((side.curve.cpu_us_per_request or 0) / side.replicas_per_request for side in pair)
+        contrast = "in both" if f"{busy:.1%}" == f"{busy_before:.1%}" else f"instead of {busy_before:.1%}"
         usage = (
             f"{self.label(member)} reach {ratio:.0%} of the ideal. Compared with {self.label(baseline)}, the average "
-            f"node used {busy:.1%} of a core instead of {busy_before:.1%}"
+            f"node used {busy:.1%} of a core {contrast}"
         )
         if hot := member.hot_shard:  # The cost of a replica would include the CPU time of all the idle nodes.
             return f"{usage}. One hot shard got {hot.share:.0%} of the calls."
