@@ -1,4 +1,4 @@
-"""Starts the cache engine of a node and serves Redis clients. docs/services/redis.md describes the kinds of database.
+"""Starts the cache engine of a node and serves Redis clients. docs/services/cache.md describes the kinds of database.
 
 The engine stores the keys and executes the commands on them. Keys are spread over shards, which are Raft groups, and
 the keys of a cache database may exist only in the memory of their shard's leader. In a handover, a stopping node lets
