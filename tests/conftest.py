@@ -187,3 +187,11 @@ def postgres(tmp_path_factory):
         return find(tmp_path_factory.mktemp("no-cluster"))
     except LookupError as error:
         pytest.skip(str(error))
+
+
+@pytest.fixture
+def without_garbage_collection():
+    """For tests that reach the recursion limit. A collection there would make the finalizers of older garbage fail."""
+    gc.disable()
+    yield
+    gc.enable()

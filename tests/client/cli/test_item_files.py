@@ -74,6 +74,7 @@ def test_every_format_yields_the_same_items(read, text, count):
         (b'{"id": ' + b"[" * 100_000, "line 1: not JSON"),
     ],
 )
+@pytest.mark.usefixtures("without_garbage_collection")
 def test_an_invalid_item_is_reported_with_its_line(read, content, message):
     with pytest.raises(BadLine, match=message):
         read(content)

@@ -56,6 +56,7 @@ async def test_an_omitted_column_is_deleted_unless_it_defaults_to_unset(node):
     ],
     ids=lambda value: value[:25],
 )
+@pytest.mark.usefixtures("without_garbage_collection")
 async def test_an_invalid_document_is_refused(node, document, words):
     await node.run(TABLE)
     error = await node.refusal(f"INSERT INTO t JSON '{document}'")

@@ -36,6 +36,7 @@ def wrapped(text):
     return {"wrapper": {"query": base64.b64encode(text.encode()).decode()}}
 
 
+@pytest.mark.usefixtures("without_garbage_collection")
 async def test_a_wrapped_query_is_that_query(world):
     assert await ids(world, wrapped('{"match": {"text": "owl"}}')) == ["0", "4"]
     assert len(await ids(world, wrapped('{"term": {"_index": "lines"}}'))) == len(TEXTS)

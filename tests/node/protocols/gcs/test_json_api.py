@@ -553,6 +553,7 @@ def test_an_etag_has_the_form_of_the_real_service_and_one_of_an_earlier_release_
     ],
     ids=lambda value: str(value)[:20],
 )
+@pytest.mark.usefixtures("without_garbage_collection")
 def test_a_refusal_names_its_cause_and_changes_nothing(bucket, path, options, named):
     error = send(bucket, "POST", path, **options).json()["error"]
     assert (error["code"], named in error["message"], names(bucket)) == (400, True, [])

@@ -73,6 +73,7 @@ def test_a_dot_in_a_key_means_nesting():
     ],
     ids=range(10),
 )
+@pytest.mark.usefixtures("without_garbage_collection")
 def test_an_invalid_policy_is_refused_with_the_reason(policy, reason):
     with pytest.raises(PolicyError, match=reason):
         parse_policy(policy, allows_nesting=False)
