@@ -54,6 +54,7 @@ class Hello(_message.Message):
     RECOVERED_ROUND_FIELD_NUMBER: _builtins.int
     COMMITTED_FIELD_NUMBER: _builtins.int
     ELECTION_TIMEOUT_MS_FIELD_NUMBER: _builtins.int
+    UPGRADED_PEERS_FIELD_NUMBER: _builtins.int
     cluster_id: _builtins.bytes
     node: _builtins.str
     incarnation: _builtins.int
@@ -82,6 +83,10 @@ class Hello(_message.Message):
     def committed(self) -> _containers.RepeatedCompositeFieldContainer[Global___CommittedEntry]:
         """of each replica"""
 
+    @_builtins.property
+    def upgraded_peers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """known to support all of `knows`; releases up to 0.8.0 send none"""
+
     def __init__(
         self,
         *,
@@ -97,10 +102,11 @@ class Hello(_message.Message):
         recovered_round: _builtins.int = ...,
         committed: _abc.Iterable[Global___CommittedEntry] | None = ...,
         election_timeout_ms: _builtins.int = ...,
+        upgraded_peers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "committed", b"committed", "doors", b"doors", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol", "recovered_round", b"recovered_round", "start_id", b"start_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "cluster_id", b"cluster_id", "committed", b"committed", "doors", b"doors", "election_timeout_ms", b"election_timeout_ms", "epoch", b"epoch", "incarnation", b"incarnation", "knows", b"knows", "node", b"node", "protocol", b"protocol", "recovered_round", b"recovered_round", "start_id", b"start_id", "upgraded_peers", b"upgraded_peers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,6 +1,7 @@
 """Tests of which node answers a request, and of full and failing disks."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -117,6 +118,22 @@ async def test_an_older_node_gets_no_delta_that_it_cannot_read(world):
     await world.start(crashed)
     await world.until(lambda: leader.peers.all_support(FEATURE_LZ4_DELTAS), "it is back")
     assert await writes_lz4_delta(b"e")
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+async def test_a_restarted_node_learns_the_features_of_a_dead_one_from_the_others(world, is_upgraded):
+    dead, first, second = world.names
+    await world.until(lambda: world.nodes[second].peers.all_support(FEATURE_LZ4_DELTAS), "it has met both peers")
+    hello = world.nodes[dead].peers.identity.hello()
+    await world.crash(dead)
+    if not is_upgraded:
+        hello.knows.remove(FEATURE_LZ4_DELTAS)
+        world.nodes[second].peers.admit(hello)
+    for restarted, witness in ((first, second), (second, first)):
+        await world.restart(restarted)
+        peers = world.nodes[restarted].peers
+        await world.until(partial(peers.supports, witness, FEATURE_LZ4_DELTAS), "the witness has connected")
+        assert peers.all_support(FEATURE_LZ4_DELTAS) == is_upgraded
 
 
 async def test_the_replies_of_one_call_fit_into_a_message(world):
