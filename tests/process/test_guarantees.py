@@ -104,7 +104,9 @@ def test_nodes_that_hang_without_a_fault_are_not_taken_for_a_starved_host(tmp_pa
     with start_command("chaos", "run", file, *SMALL, "--rate", 100, "--out", history.parent) as process:
         wait_until(lambda: history.exists() and b'"canary"' in history.read_bytes(), "the canary did not start")
         children = psutil.Process(process.pid).children(recursive=True)
-        hung = [child for child in children if "tenfold.node" in child.cmdline()][:2]
+        # Not n1, which is also the name of the twin's only node.
+        hung = [child for child in children if any(word.endswith(("/n2", "/n3")) for word in child.cmdline())]
+        assert len(hung) == 2
         for node in hung:
             node.suspend()
         keep_fault_for(15)
