@@ -98,9 +98,9 @@ def find_fault_outages(
     """
     # Several workloads may use one shard. Their waits are found separately, and the longest counts.
     waits_by_part = [
-        (part, _find_waits([*period], min(until_ns, end_ns)))
+        (part, waits)
         for part, part_requests in _split_by_part(requests)
-        for until_ns, period in groupby(part_requests, lambda request: _first_after(idle_ns, request.done_ns))
+        for waits in _find_waits_between_rests(part_requests, idle_ns, end_ns)
     ]
     fault_starts_ns = sorted(fault.start_ns for fault in faults)
     outages = []
@@ -184,7 +184,25 @@ def _overlapping(waits: Sequence[_Wait], fault: FaultPeriod) -> Sequence[_Wait]:
     return waits[first:after_last]
 
 
-def _find_waits(requests: Sequence[Operation], end_ns: int) -> list[_Wait]:
+def _was_answered(request: Operation) -> bool:
+    return request.type != "info" and not counts_as_failed(request)
+
+
+def _find_waits_between_rests(
+    requests: Sequence[Operation], idle_ns: Sequence[int], end_ns: int
+) -> Iterator[list[_Wait]]:
+    """Yield the waits of each period between the times `idle_ns`.
+
+    The last answer carries over, because a request of the next period may have been waiting for a lock long before it.
+    """
+    last_answer_ns = 0
+    for until_ns, group in groupby(requests, lambda request: _first_after(idle_ns, request.done_ns)):
+        period = list(group)
+        yield _find_waits(period, min(until_ns, end_ns), last_answer_ns)
+        last_answer_ns = max((request.done_ns for request in period if _was_answered(request)), default=last_answer_ns)
+
+
+def _find_waits(requests: Sequence[Operation], end_ns: int, previous_answer_ns: int = 0) -> list[_Wait]:
     """Return the waits between answers, in order. If the last requests got no answer, their wait ends at `end_ns`.
 
     A wait begins at the previous answer. If no request was in progress then, it begins at the next invocation instead,
@@ -194,12 +212,11 @@ def _find_waits(requests: Sequence[Operation], end_ns: int) -> list[_Wait]:
     earliest_invocations_ns = list(accumulate((request.invoked_ns for request in reversed(requests)), min))
     earliest_invocations_ns.reverse()
     waits = []
-    previous_answer_ns = 0
     waiting_since_ns: int | None = None
     for request, earliest_invocation_ns in zip(requests, earliest_invocations_ns, strict=True):
         if waiting_since_ns is None:
             waiting_since_ns = max(previous_answer_ns, earliest_invocation_ns)
-        if request.type != "info" and not counts_as_failed(request):
+        if _was_answered(request):
             waits.append(_Wait(waiting_since_ns, request.done_ns))
             previous_answer_ns = request.done_ns
             waiting_since_ns = None

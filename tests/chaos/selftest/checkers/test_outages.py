@@ -77,3 +77,10 @@ def test_an_abandoned_request_starts_no_outage_while_the_clients_rest(idle_ms, l
     history = history_with_a_kill([(10, 11, "info"), (5000, 5001)])
     history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=idle_ms * MS)]
     assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
+
+
+@pytest.mark.parametrize(("others", "longest_ms"), [("ok", 100), ("info", 4990)])
+def test_a_request_that_lasts_into_a_rest_is_an_outage_only_if_no_other_was_answered(others, longest_ms):
+    history = history_with_a_kill([(10, 5000), *((start, start + 100, others) for start in range(50, 3900, 100))])
+    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=4000 * MS)]
+    assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
