@@ -54,11 +54,15 @@ FILES_AT_ONCE = 8
 """Each copy of a file waits for a turn of the event loop, which the workloads keep busy."""
 
 
-class _ReadOnlyFolder(RealFolder):
+class _UnlistedFolder(RealFolder):
     """The folder of a running node, opened for inspection."""
 
-    def remove(self, name: str) -> None:
-        """Do nothing. ChunkFiles removes temporary files when it is created, but the node is still writing them."""
+    def names(self) -> list[str]:
+        """List nothing, because a new ChunkFiles removes the temporary files, which the node is still writing.
+
+        A listing for each inspected file would also take quadratic time.
+        """
+        return []
 
 
 class ChunkInspector:
@@ -219,7 +223,7 @@ class ChunkInspector:
 
     def _is_intact_on_disk(self, node: str, name: str) -> bool:
         """Read a whole file from a local node's folder, and return whether it exists and has valid checksums."""
-        files = ChunkFiles(_ReadOnlyFolder(self.folder(node)))
+        files = ChunkFiles(_UnlistedFolder(self.folder(node)))
         # The checksums are the node's own code, so a known corruption is also looked for directly.
         offset, original = self.original_bytes.get((node, name), (-1, 0))
         block_number = 0
