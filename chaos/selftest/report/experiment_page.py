@@ -37,7 +37,7 @@ from tenfold.chaos.selftest.checkers.outages import (
     LONG_OUTAGE_MS,
     FaultOutage,
     completed_requests,
-    find_fault_outages,
+    find_outages,
     find_unexplained_outages,
 )
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, counts_as_failed
@@ -70,7 +70,7 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     """Write the report of a checked history to `path`. `timeline` has the shards' leaders and the cluster's events."""
     faults = find_reported_faults(history)
     requests = completed_requests(history)
-    outages = [] if history.program else find_fault_outages(requests, faults, history.end_ns)
+    outages = find_outages(history)
     throughput, latency = throughput_and_latency(requests, history.end_ns)
     page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
     witnesses = _one_of_each_kind(check.witnesses())

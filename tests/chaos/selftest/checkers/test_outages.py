@@ -84,3 +84,12 @@ def test_a_request_that_lasts_into_a_rest_is_an_outage_only_if_no_other_was_answ
     history = history_with_a_kill([(10, 5000), *((start, start + 100, others) for start in range(50, 3900, 100))])
     history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=4000 * MS)]
     assert round(find_outages(history)[0].longest_s * 1000) == longest_ms
+
+
+def test_the_page_also_ends_an_outage_when_the_clients_rest(tmp_path):
+    history = history_with_a_kill([(10, 11, "info"), (5000, 5001)])
+    history.cluster_events = [Event(0, 4500 * MS, "cluster", "info", "faults_while_idle", occurred_ns=800 * MS)]
+    write_experiment_report(tmp_path / "report.html", history, check_history(history, tmp_path), ClusterTimeline())
+    page = (tmp_path / "report.html").read_text()
+    assert "Longest outage</dt><dd>790 ms" in page
+    assert ">5.0 s</td>" not in page  # This is the time until the next answer, which came after the rest.
