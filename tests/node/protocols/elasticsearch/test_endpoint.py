@@ -8,6 +8,7 @@ import pytest
 from tenfold.client.core.http import USER_AGENT
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.node.engines.search.shard_index import ShardIndex
+from tenfold.node.protocols.elasticsearch import coordinator
 from tenfold.proto.gen.search_pb2 import SearchQuery
 from tests.node.protocols.elasticsearch.elastic_world import ElasticWorld, FakeRequest, search
 
@@ -149,16 +150,36 @@ async def test_one_failed_shard_is_reported_and_all_failed_shards_are_an_error(w
     assert (await world("POST", "/lines/_search", {}))[0] == 503
 
 
-@pytest.mark.parametrize(("body", "params"), [({"timeout": "50ms"}, {}), ({}, {"timeout": "50ms", "preference": "x"})])
+@pytest.mark.parametrize(("body", "params"), [({"timeout": "1m"}, {}), ({}, {"timeout": "1m", "preference": "x"})])
 async def test_a_search_that_times_out_returns_the_hits_of_the_other_shards(world, monkeypatch, body, params):
     released = block_shards(world, monkeypatch, lambda shard, kind: shard == 2 and kind == SearchQuery.SEARCH)
-    status, response = await world("POST", "/lines/_search", body, **params)
+    status, response = await time_out_last_shard(world("POST", "/lines/_search", body, **params), monkeypatch)
     assert status == 200 and response["timed_out"] and not response["_shards"]["failed"]
     assert 0 < response["hits"]["total"]["value"] < 40
 
     released.set()
     response = await search(world, timeout="1m")
     assert not response["timed_out"] and response["hits"]["total"]["value"] == 40
+
+
+async def time_out_last_shard(request, monkeypatch):
+    """Await a search, and move the loop's clock on by a minute once only one shard has yet to answer."""
+    loop = asyncio.get_running_loop()
+    clock, wait_until, pending = loop.time, coordinator._wait_until, set()
+
+    async def wait_and_track(shard_search, deadline):
+        pending.add(shard_search)
+        outcome = await wait_until(shard_search, deadline)
+        pending.remove(shard_search)
+        return outcome
+
+    monkeypatch.setattr(coordinator, "_wait_until", wait_and_track)
+    task = asyncio.create_task(request)
+    async with asyncio.timeout(30):
+        while len(pending) != 1:
+            await asyncio.sleep(0)
+    monkeypatch.setattr(loop, "time", lambda: clock() + 60)
+    return await asyncio.wait_for(task, 30)
 
 
 def block_shards(world, monkeypatch, is_blocked):
@@ -176,9 +197,10 @@ def block_shards(world, monkeypatch, is_blocked):
 
 
 async def test_a_page_of_a_scroll_that_times_out_fails_and_can_be_repeated(world, monkeypatch):
-    _, first = await world("POST", "/lines/_search", {"size": 20, "sort": "n"}, scroll="1m", timeout="1s")
+    _, first = await world("POST", "/lines/_search", {"size": 20, "sort": "n"}, scroll="5m", timeout="1m")
     released = block_shards(world, monkeypatch, lambda shard, kind: shard == 2 and kind == SearchQuery.SEARCH)
-    status, response = await world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"]})
+    next_page = world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"]})
+    status, response = await time_out_last_shard(next_page, monkeypatch)
     assert status == 503 and "[timeout]" in response["error"]["reason"]
     released.set()
     _, second = await world("POST", "/_search/scroll", {"scroll_id": first["_scroll_id"]})
