@@ -27,7 +27,7 @@ from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.local.power import cut_power
 from tenfold.cluster.remote.node_control import NO_CONTROL_MESSAGE
 from tenfold.cluster.security.token import ADDRESS_VARIABLE
-from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen import meta_pb2, node_pb2
 
 if TYPE_CHECKING:
     from tenfold.chaos.nemesis.client_links import ClientLinks
@@ -165,12 +165,17 @@ class RealTarget:
         return self._clients.cut(nodes)
 
     async def wait_until_caught_up(self, node: str, faulty_nodes: Container[str]) -> None:
-        voters = voters_by_shard(await self.cluster.shard_map())
-        goal = CatchUpGoal(node, {shard for shard, nodes in voters.items() if node in nodes})
+        shard_map = await self.cluster.shard_map()
+        goal = _catch_up_goal(node, shard_map)
         problem = "no status was received"
         try:
             async with asyncio.timeout(RECOVERY_TIMEOUT_S):
-                while problem := goal.problem(await self.status_replies(faulty_nodes)):
+                while problem := goal.problem(replies := await self.status_replies(faulty_nodes)):
+                    # The cluster replaces the replicas of a node that was away for long. Those never catch up.
+                    if any(reply.epoch > shard_map.epoch for reply in replies.values()):
+                        fetched = await self.cluster.shard_map()
+                        if fetched.epoch > shard_map.epoch:  # Otherwise the nodes did not answer in time.
+                            shard_map, goal = fetched, _catch_up_goal(node, fetched)
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             reasons = "; ".join([problem, *describe_quarantined(await self.status_replies(faulty_nodes))])
@@ -185,3 +190,7 @@ class RealTarget:
             if has_exited and status.node not in faulty_nodes:
                 raise RecoveryError(f"{status.node} exited unexpectedly; see its log")
         return {status.node: status.reply for status in statuses if status.reply is not None}
+
+
+def _catch_up_goal(node: str, shard_map: meta_pb2.ShardMap) -> CatchUpGoal:
+    return CatchUpGoal(node, {shard for shard, voters in voters_by_shard(shard_map).items() if node in voters})

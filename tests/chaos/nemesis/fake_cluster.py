@@ -87,7 +87,7 @@ class FakeCluster:
         ]
 
     def _reply(self, node):
-        reply = node_pb2.StatusReply(node=node)
+        reply = node_pb2.StatusReply(node=node, epoch=self.map.epoch)
         for shard in self.map.shards:
             holders = [replica.node for replica in shard.replicas]
             if node in holders:
