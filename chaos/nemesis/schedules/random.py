@@ -193,9 +193,10 @@ class RandomSchedule:
         start = loop.time()
         end = start + duration_s
         for planned in plan:
-            await asyncio.sleep(max(0.0, start + planned.at_s - loop.time()))
+            await asyncio.sleep(max(0.0, min(start + planned.at_s, end) - loop.time()))
             is_first_of_kind = planned.kind not in self._kinds_run
-            if loop.time() >= end and not is_first_of_kind:
+            is_time_up = planned.at_s >= duration_s or loop.time() >= end
+            if is_time_up and not is_first_of_kind:
                 continue
             if planned.form == JUMP.name:
                 await self._jump_clock(planned)

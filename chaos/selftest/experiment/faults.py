@@ -106,9 +106,9 @@ class FaultPhase:
             must_wait=timeline.takes_node_down_soon,
         )
         await schedule.start()
-        await run_together(
-            [timeline.run(), schedule.run(plan_faults(options.seed, duration_s, options.faults), duration_s)]
-        )
+        # The plan is that of the whole run, so that the time which goes to rounds costs no kind of fault its turn.
+        plan = plan_faults(options.seed, options.duration_s, options.faults)
+        await run_together([timeline.run(), schedule.run(plan, duration_s)])
         await schedule.settle()
         if options.timeline:  # It may have destroyed a shard, which this reports without waiting for a timeout.
             await wait_until_converged(self.cluster, HEAL_TIMEOUT_S)
