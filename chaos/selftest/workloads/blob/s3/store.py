@@ -15,6 +15,7 @@ The buckets also have Object Lock. A witness is an extra object under a legal ho
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from hashlib import md5, sha256
@@ -48,6 +49,7 @@ VERSION_TIMESTAMP_DIGITS = 13
 """A version id is a hexadecimal timestamp of this length, followed by the number of writes to its key."""
 THREADS = 16
 VERSIONS_KEPT = 10
+"""How many overwritten versions a bucket keeps for running reads. A limit per key would grow with the retired keys."""
 WITNESS_VERSION = 2
 """The write that creates this version of a key also stores a witness."""
 
@@ -82,6 +84,8 @@ class S3Registers:
         """The value behind the ETag of every object that was sent, whether or not its write succeeded."""
         self._versions: dict[str, dict[int, Version]] = {}
         """The versions that any response has shown, by key and version number."""
+        self._overwritten: dict[str, deque[tuple[str, int]]] = {bucket: deque() for bucket in self._buckets.values()}
+        """The keys and numbers of the overwritten versions that each bucket still has, oldest first."""
         self._witnesses: dict[str, HeldVersion] = {}
         """The witnesses that were stored completely, by the key of their register."""
         self.always_read_data = False
@@ -143,8 +147,8 @@ class S3Registers:
     def _write(self, key: str, value: str, condition: dict[str, str]) -> int:
         """Write an object of a random size, and return its version number.
 
-        `condition` holds the arguments of a conditional write, and is empty for a plain one. Afterwards the version
-        that is VERSIONS_KEPT writes older is deleted, and the write of WITNESS_VERSION also stores a witness.
+        `condition` holds the arguments of a conditional write, and is empty for a plain one. Afterwards an old
+        version is deleted, and the write of WITNESS_VERSION also stores a witness.
         """
         rng = Random(f"{self._seed}/{value}")
         size = _draw_size(rng)
@@ -155,7 +159,10 @@ class S3Registers:
         else:
             response = self._upload_in_parts(key, value, size, condition, rng)
         version = self._record_version(key, response)
-        self._delete_old_version(key, version - VERSIONS_KEPT)
+        overwritten = self._overwritten[self._location(key)["Bucket"]]
+        overwritten.append((key, version - 1))
+        if len(overwritten) > VERSIONS_KEPT:
+            self._delete_old_version(*overwritten.popleft())
         if version == WITNESS_VERSION:
             with suppress(Exception):  # A witness that is not completely acknowledged promises nothing.
                 self._witnesses[key] = store_witness(self._client_without_retries, self._location(key)["Bucket"], value)
