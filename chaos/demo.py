@@ -1,6 +1,6 @@
 """The demo that `tenfold demo` runs: nodes and lock holders are killed under load, and then a ticket shop meets faults.
 
-The first part is an experiment as in `tenfold chaos run`. The shop of examples/tickets then runs twice as in
+The first part is a brief form of `tenfold chaos run`. The shop of examples/tickets then runs twice as in
 `tenfold chaos test`, first naive and then correct. Each part starts a temporary cluster, and the shop's is reset
 between its runs. The demo exits with 0 only if the experiment passed, the naive shop sold a seat twice, and the correct
 one passed. It needs no terminal.
@@ -41,15 +41,13 @@ REASONS_SHOWN_MAX = 3
 KILLS = chaos_run.Options(
     nodes=3,
     shards=4,
-    duration_s=12.0,
+    duration_s=9.0,  # From 10 s on, the clients would rest for a further kill.
     seed=1,
     rounds=1,
     faults=("kill", PowerCut.name),
     workloads=("kv", "lock", "queue", "stream", "blob"),
     rate=150,
-    small_limits=True,
-    aims_faults=True,
-    compares_under_load=True,
+    is_brief=True,
 )
 WRITE_LABELS = {
     "kv": "writes of keys",

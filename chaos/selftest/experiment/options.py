@@ -60,6 +60,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether some faults wait for a sync, a flush or a snapshot. That needs a temporary cluster."""
     compares_under_load: bool = False
     """Whether replicas are also compared soon after each recovery, which blocks their nodes for a moment."""
+    is_brief: bool = False
+    """Whether the run leaves out the probes and the sequences, which would double its time."""
     rate: int | None = None
     """Replaces `RATE_PER_S`."""
     file: str = ""
@@ -84,6 +86,13 @@ class Options(msgspec.Struct, frozen=True):
     @property
     def is_crowded(self) -> bool:
         return len(self.workloads) >= CROWDED_WORKLOADS_MIN
+
+    @property
+    def obstacle_to_probes(self) -> str:
+        """What must change for the run to get probes and sequences, or ""."""
+        if self.is_crowded:  # On a saturated host, most probes miss their occasion.
+            return f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+        return "run `tenfold chaos run`" if self.is_brief else ""
 
     @property
     def intensity(self) -> float:

@@ -36,7 +36,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
     write_options,
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
-from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, Options
+from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
 from tenfold.chaos.selftest.experiment.sequences import create_sequences, create_twin, record_absence
 from tenfold.chaos.selftest.history import (
@@ -302,8 +302,7 @@ class _Experiment:
         probes = [probe for probe in probes if options.small_limits or not probe.background]
         if not probes:
             return None
-        if options.is_crowded:  # On a saturated host, most probes miss their occasion.
-            advice = f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+        if advice := options.obstacle_to_probes:
             for probe in probes:
                 recorder.record(PROBE, "info", probe.name, note=advice)
             return None

@@ -8,7 +8,7 @@ from functools import partial
 from tenfold.chaos.nemesis.catalog import step_named
 from tenfold.chaos.nemesis.client_links import ClientLinks
 from tenfold.chaos.nemesis.effects import Effect
-from tenfold.chaos.selftest.experiment.options import CROWDED_WORKLOADS_MIN, RATE_PER_S, Options
+from tenfold.chaos.selftest.experiment.options import RATE_PER_S, Options
 from tenfold.chaos.selftest.history import SEQUENCE, Event, Recorder
 from tenfold.chaos.selftest.sequences.catalog import load_tables, services_of
 from tenfold.chaos.selftest.sequences.dice import Conditions
@@ -30,8 +30,8 @@ def _obstacle(options: Options) -> str:
     """Return what must change for a temporary cluster to get sequences, or ""."""
     if not options.all_faults:
         return "add faults of nodes"
-    if options.is_crowded:
-        return f"run fewer than {CROWDED_WORKLOADS_MIN} workloads at once"
+    if options.obstacle_to_probes:
+        return options.obstacle_to_probes
     return "run without --strict-timing, whose measurements a twin would disturb" if options.strict_timing else ""
 
 
