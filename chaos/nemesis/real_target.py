@@ -171,15 +171,22 @@ class RealTarget:
         try:
             async with asyncio.timeout(RECOVERY_TIMEOUT_S):
                 while problem := goal.problem(replies := await self.status_replies(faulty_nodes)):
-                    # The cluster replaces the replicas of a node that was away for long. Those never catch up.
-                    if any(reply.epoch > shard_map.epoch for reply in replies.values()):
-                        fetched = await self.cluster.shard_map()
-                        if fetched.epoch > shard_map.epoch:  # Otherwise the nodes did not answer in time.
-                            shard_map, goal = fetched, _catch_up_goal(node, fetched)
+                    if newer := await self.newer_shard_map(shard_map.epoch, replies.values()):
+                        shard_map, goal = newer, _catch_up_goal(node, newer)
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             reasons = "; ".join([problem, *describe_quarantined(await self.status_replies(faulty_nodes))])
             raise NotCaughtUp(f"{RECOVERY_TIMEOUT_S:g} s after the fault of {node} was undone: {reasons}") from None
+
+    async def newer_shard_map(self, epoch: int, replies: Iterable[node_pb2.StatusReply]) -> meta_pb2.ShardMap | None:
+        """Return a shard map that is newer than `epoch`, if a reply shows that there is one and a node delivers it.
+
+        The map changes during a run if a node is away for so long that the cluster replaces its replicas.
+        """
+        if all(reply.epoch <= epoch for reply in replies):
+            return None
+        shard_map = await self.cluster.shard_map()
+        return shard_map if shard_map.epoch > epoch else None
 
     async def status_replies(self, faulty_nodes: Container[str]) -> dict[str, node_pb2.StatusReply]:
         """Return the status of each node that responds. Raises RecoveryError if one outside `faulty_nodes` exited."""

@@ -165,6 +165,7 @@ class RandomSchedule:
         self._ambush = ambush
         self._must_wait = must_wait
         self._replica_sets: ReplicaSets = {}
+        self._epoch = 0
         self._fault_duration_s = FAULT_DURATION_S
         self._absent_nodes: set[str] = set()
         self._kinds_run: set[type[NodeFault]] = set()
@@ -175,7 +176,7 @@ class RandomSchedule:
     async def start(self) -> None:
         """Read the replica sets. A node that does not respond now counts as down and is left alone."""
         shard_map = await self._cluster.shard_map()
-        self._replica_sets = voters_by_shard(shard_map)
+        self._epoch, self._replica_sets = shard_map.epoch, voters_by_shard(shard_map)
         self._fault_duration_s = FAULT_DURATION_S * max(1.0, Topology.of(shard_map).election_timeout_s)
         statuses = await self._cluster.status(STATUS_TIMEOUT_S)
         self._absent_nodes = {status.node for status in statuses if status.reply is None}
@@ -184,10 +185,10 @@ class RandomSchedule:
     async def run(self, plan: Iterable[PlannedFault], duration_s: float) -> None:
         """Inject the planned faults for `duration_s` seconds. Raises RecoveryError if a node does not recover.
 
-        Slow recoveries delay the schedule. A fault that has not started when the time is up is dropped, unless no fault
-        of its kind has run yet. Which kinds run therefore depends on the plan and not on the speed of the machine.
-        If no node can be spared for such a first fault even after all recoveries, the cluster is too small and the rest
-        of the plan is dropped.
+        The plan may be longer than that, and slow recoveries delay it. A fault that has not started when the time is up
+        is dropped, unless no fault of its kind has run yet. Which kinds run therefore depends on the plan and not on
+        the speed of the machine. If no node can be spared for such a first fault even after all recoveries, the cluster
+        is too small and the rest of the plan is dropped.
         """
         loop = asyncio.get_running_loop()
         start = loop.time()
@@ -278,6 +279,8 @@ class RandomSchedule:
         while loop.time() < deadline:
             self._reap_recoveries()
             replies = await self._target.status_replies(self._nemesis.down)
+            if newer := await self._target.newer_shard_map(self._epoch, replies.values()):
+                self._epoch, self._replica_sets = newer.epoch, voters_by_shard(newer)
             unavailable = {*self._nemesis.down, *(self._target.nodes - replies.keys())}
             leaders = current_leaders(replies.values())
             if self._probes is not None and is_staged:
