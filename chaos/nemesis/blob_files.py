@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Set
+from collections.abc import AsyncIterator, Iterable, Set
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -51,7 +51,7 @@ LOSS_CHECK_AT_POLL = 2
 HEALTH_TIMEOUT_S = 10.0
 BLOCKS_PER_READ = 16
 FILES_AT_ONCE = 8
-"""Each copy of a file waits for a turn of the event loop, which the workloads keep busy."""
+"""Each file waits for a turn of the event loop, which the workloads keep busy."""
 
 
 class _UnlistedFolder(RealFolder):
@@ -168,18 +168,20 @@ class ChunkInspector:
 
     async def referenced_files(self) -> dict[str, str]:
         """Return the chunk files of all versions of all objects, each with an object that refers to it."""
-        owners: dict[str, str] = {}
-        for bucket in await self._blob.buckets():
-            try:
-                versions = [version async for version in self._blob.scan(bucket.name, versions=True)]
-            except TenfoldError as error:
-                if s3_error_name(error) != "NoSuchBucket":
-                    raise
-                continue
-            files = await asyncio.gather(*(self._files_of_version(bucket.name, version) for version in versions))
-            for version, names in zip(versions, files, strict=True):
-                owners |= dict.fromkeys(names, f"{bucket.name}/{version.key}")
-        return owners
+        listings = await asyncio.gather(*(self._files_of_bucket(bucket.name) for bucket in await self._blob.buckets()))
+        return {name: owner for owners in listings for name, owner in owners.items()}
+
+    async def _files_of_bucket(self, bucket: str) -> dict[str, str]:
+        try:
+            versions = [version async for version in self._blob.scan(bucket, versions=True)]
+        except TenfoldError as error:
+            if s3_error_name(error) != "NoSuchBucket":
+                raise
+            return {}
+        files = await asyncio.gather(*(self._files_of_version(bucket, version) for version in versions))
+        return {
+            name: f"{bucket}/{version.key}" for version, names in zip(versions, files, strict=True) for name in names
+        }
 
     async def _files_of_version(self, bucket: str, version: Object) -> list[str]:
         """Return the chunk files of one version. A small body is stored inline and has none."""
@@ -214,12 +216,12 @@ class ChunkInspector:
             # Every holder is asked, even after one has failed, so that all bad copies are noticed.
             can_serve = [await self._can_serve(node, name) for node in holders]
             return all(can_serve)
-        for node in holders:
-            await asyncio.sleep(0)  # reading the file blocks, so let other tasks run
-            if not self._is_intact_on_disk(node, name):
-                await self._can_serve(node, name)  # makes the node notice now, instead of in its next scrub
-                return False
-        return True
+        if bad_holder := await asyncio.to_thread(self._find_bad_holder, holders, name):
+            await self._can_serve(bad_holder, name)  # makes the node notice now, instead of in its next scrub
+        return bad_holder is None
+
+    def _find_bad_holder(self, holders: Iterable[str], name: str) -> str | None:
+        return next((node for node in holders if not self._is_intact_on_disk(node, name)), None)
 
     def _is_intact_on_disk(self, node: str, name: str) -> bool:
         """Read a whole file from a local node's folder, and return whether it exists and has valid checksums."""
