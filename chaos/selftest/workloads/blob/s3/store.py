@@ -39,6 +39,13 @@ DOUBLINGS_MAX = 18
 """An object has the smallest size, doubled up to this many times. Most are doubled only a few times."""
 LARGEST_FRACTION = 0.004
 """The fraction of the objects that have the largest size."""
+TWO_PARTS_BYTES = PART_BYTES + SMALLEST_BYTES
+ALLOWANCE_BYTES = 512 * 1024 * 1024
+ALLOWANCE_BYTES_PER_WRITE = 64 * 1024
+"""An object exceeds TWO_PARTS_BYTES only while some allowance is left, which each write raises.
+
+Such an upload usually ends after the clients have left its key, so it is never overwritten. Without a limit, these
+objects pile up faster than the fault `damage` can inspect their files."""
 GET_FRACTION = 0.7
 """The fraction of the reads that use GetObject. The others use a listing."""
 RANGED_READ_FRACTION = 0.5
@@ -86,6 +93,7 @@ class S3Registers:
         """The versions that any response has shown, by key and version number."""
         self._overwritten: dict[str, deque[tuple[str, int]]] = {bucket: deque() for bucket in self._buckets.values()}
         """The keys and numbers of the overwritten versions that each bucket still has, oldest first."""
+        self._allowance_bytes = ALLOWANCE_BYTES
         self._witnesses: dict[str, HeldVersion] = {}
         """The witnesses that were stored completely, by the key of their register."""
         self.always_read_data = False
@@ -151,9 +159,7 @@ class S3Registers:
         version is deleted, and the write of WITNESS_VERSION also stores a witness.
         """
         rng = Random(f"{self._seed}/{value}")
-        size = _draw_size(rng)
-        if condition:  # a large upload would always lose the race
-            size = min(size, PART_BYTES + SMALLEST_BYTES)
+        size = self._limit_size(_draw_size(rng), is_conditional=bool(condition))
         if size <= PART_BYTES:
             response = self._put_object(key, value, size, condition)
         else:
@@ -167,6 +173,13 @@ class S3Registers:
             with suppress(Exception):  # A witness that is not completely acknowledged promises nothing.
                 self._witnesses[key] = store_witness(self._client_without_retries, self._location(key)["Bucket"], value)
         return version
+
+    def _limit_size(self, size: int, *, is_conditional: bool) -> int:
+        """Return the size to write, and charge it to the allowance. A large conditional write would lose every race."""
+        if is_conditional or self._allowance_bytes <= 0:
+            size = min(size, TWO_PARTS_BYTES)
+        self._allowance_bytes += ALLOWANCE_BYTES_PER_WRITE - (size if size > TWO_PARTS_BYTES else 0)
+        return size
 
     def _put_object(self, key: str, value: str, size: int, condition: dict[str, str]) -> Response:
         """Send a single PutObject. It is not retried, since a retry would be a second write."""
@@ -191,7 +204,7 @@ class S3Registers:
         return response
 
     def _delete_old_version(self, key: str, number: int) -> None:
-        """Try to delete a version that was overwritten long ago, to limit the disk usage."""
+        """Try to delete an overwritten version, to limit the disk usage."""
         if number in self._versions[key]:
             with suppress(Exception):  # A failed deletion must not change the outcome of the write.
                 self._client.delete_object(**self._location(key), VersionId=self._versions[key][number].version_id)

@@ -1,4 +1,4 @@
-"""The `s3` workload deletes overwritten versions, also those of the keys that it has left."""
+"""The `s3` workload limits the data that it leaves on the nodes."""
 
 from collections import Counter
 from unittest.mock import AsyncMock, Mock
@@ -32,3 +32,12 @@ async def test_a_bucket_keeps_every_current_version_and_only_a_few_others(monkey
         await registers.put(f"key-{number // WRITES_PER_KEY}", str(number), deadline_s=1)
     assert set(writes.items()) < stored
     assert len(stored) <= KEYS + store.VERSIONS_KEPT
+
+
+def test_the_largest_objects_become_rare_but_uploads_in_parts_do_not(monkeypatch):
+    monkeypatch.setattr(store, "AwsClientFactory", Mock())
+    registers = store.S3Registers({}, Mock(), shards=1, seed=1)
+    largest = store.SMALLEST_BYTES << store.DOUBLINGS_MAX
+    sizes = [registers._limit_size(largest, is_conditional=False) for _ in range(10_000)]
+    assert [number for number, size in enumerate(sizes) if size == largest] == [0, 1, 2, 4097, 8193]
+    assert min(sizes) > store.PART_BYTES
