@@ -302,8 +302,10 @@ def _run_section(header: Header, check: CheckResult) -> Html:
 
 
 def repeat_command(header: Header) -> str:
-    """Return the `tenfold chaos run` command line for the options and the seed in a history's header."""
+    """Return the command line for the options and the seed in a history's header."""
     options = header.options
+    if options.get("is_brief"):  # No flag of `chaos run` selects this.
+        return "tenfold demo"
     file = [options["file"]] if options.get("file") else []
     words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(workload_names(header))]
     faults = ",".join(map(standard_fault_name, options.get("faults") or ()))
