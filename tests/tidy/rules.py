@@ -11,6 +11,7 @@ NAMELESS = frozenset({"utils", "util", "helpers", "helper", "manager", "managers
 
 ADAPTERS = (
     "chaos/programs/against/",
+    "chaos/nemesis/blob_files.py",
     "chaos/nemesis/real_target.py",
     "chaos/selftest/recovery/node_watch.py",
     "chaos/programs/chaos_test/injector.py",
