@@ -5,7 +5,8 @@ garbage, and otherwise *moved*. A move must not lower the redundancy of its chun
 more.
 
 A fault that deletes files either takes their folder away at once, or kills the node first. A removal is therefore
-judged only once every node has been seen running after it, and only if no folder has disappeared since shortly before.
+judged only once every node has been seen running after it, and only if no folder disappeared from shortly before it
+until then.
 """
 
 from __future__ import annotations
@@ -67,6 +68,8 @@ class Removal(NamedTuple):
     before: Layout
     after: Layout
     permitted: Tolerance
+    is_undisturbed: bool
+    """Whether all nodes were running right afterwards, and had kept their folders. No later fault then explains it."""
 
 
 class FileWatch:
@@ -111,11 +114,19 @@ class FileWatch:
             for name in names - previous.get(node, set()):
                 self._fetched += now_s - self._first_seen_s.setdefault(files_of_same_chunk(name)[0], now_s) > UPLOAD_S
         removed = [(node, name) for node in previous for name in previous[node] - self._files.get(node, set())]
-        # A file may have moved to a folder that had already been listed.
-        again = self._list_folders(now_s) if removed else {}
+        if not removed:
+            return
+        again = self._list_folders(now_s)  # A file may have moved to a folder that had already been listed.
+        is_undisturbed = self._kept_folders_around(now_s) and self._are_all_running()
         for node, name in removed:
             before, after = _layout_in([previous], name), _layout_in([self._files, again], name)
-            self._removals.append(Removal(now_s, node, name, before, after, self._permitted(name)))
+            self._removals.append(Removal(now_s, node, name, before, after, self._permitted(name), is_undisturbed))
+
+    def _kept_folders_around(self, seen_s: float) -> bool:
+        return seen_s - self._folder_lost_s > SETTLE_S
+
+    def _are_all_running(self) -> bool:
+        return self._cluster.launcher.processes(list(self._folders)).keys() == self._folders.keys()
 
     def _tolerance(self, layout: Layout) -> Tolerance:
         zones = self._stores.placement_inputs().zones
@@ -135,10 +146,10 @@ class FileWatch:
     async def judge(self, until_s: float) -> None:
         """Judge the removals that were seen by `until_s`. Raises TenfoldError if that has to be repeated."""
         due = [removal for removal in self._removals if removal.seen_s <= until_s]
-        if due and self._cluster.launcher.processes(list(self._folders)).keys() != self._folders.keys():
+        if due and not self._are_all_running():
             return  # The folder of a node without a process may be half deleted.
         self._list_folders(until_s + SETTLE_S)
-        removals = [removal for removal in due if removal.seen_s - self._folder_lost_s > SETTLE_S]
+        removals = [removal for removal in due if removal.is_undisturbed or self._kept_folders_around(removal.seen_s)]
         garbage = await self._inspector.garbage_among({removal.name for removal in removals})
         moves = [removal for removal in removals if removal.name not in garbage]
         harms = {move.name: harm for move in moves if (harm := self._describe_harm(move))}

@@ -42,6 +42,7 @@ async def world(tmp_path, monkeypatch):
         ("remove the surplus", [("ok", "blob-redundant")]),
         ("collect", [("ok", "blob-collected")]),
         ("destroy the node", []),
+        ("pile up, and later lose the folder", [("fail", "blob-redundant"), ("ok", "blob-redundant")]),
         ("pile up, and restart the node", [("fail", "blob-redundant"), ("ok", "blob-redundant")]),
     ],
 )
@@ -51,13 +52,14 @@ async def test_a_removal_is_judged_by_what_it_leaves(world, tmp_path, change, ex
     world.watch.observe(0)
     if change == "collect":
         await world.blob.delete("b-1", "k")
+    if change.endswith("the node"):
+        del world.running["n1"]
     (surplus if change == "remove the surplus" else original).unlink()
     world.watch.observe(1)
     if change.endswith("the node"):
-        del world.running["n1"]
         await world.watch.judge(60)  # A busy host takes long to delete a folder.
         world.running["n1"] = None
-    if change == "destroy the node":
+    if change in ("destroy the node", "pile up, and later lose the folder"):
         original.parent.rmdir()
         original.parent.mkdir()
     world.watch.observe(61)
