@@ -26,7 +26,8 @@ async def world(tmp_path, monkeypatch):
             record_probe=lambda type, f, **_: events.append((type, f)), record=lambda *_, **__: 0
         )
         running = dict.fromkeys(nodes.names)
-        cluster = SimpleNamespace(nodes=nodes.names, launcher=SimpleNamespace(processes=lambda _: running))
+        launcher = SimpleNamespace(processes=lambda names: dict.fromkeys(running.keys() & names))
+        cluster = SimpleNamespace(nodes=nodes.names, launcher=launcher)
         arguments = cluster, SimpleNamespace(blob=blob), recorder
         watch = FileWatch(*arguments)
         yield SimpleNamespace(
