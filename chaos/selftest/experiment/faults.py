@@ -106,7 +106,7 @@ class FaultPhase:
             must_wait=timeline.takes_node_down_soon,
         )
         await schedule.start()
-        # The plan is that of the whole run, so that the time which goes to rounds costs no kind of fault its turn.
+        # Plan for the whole run, because the schedule's share of it may be too short to include every kind of fault.
         plan = plan_faults(options.seed, options.duration_s, options.faults)
         await run_together([timeline.run(), schedule.run(plan, duration_s)])
         await schedule.settle()

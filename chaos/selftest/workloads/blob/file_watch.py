@@ -5,8 +5,8 @@ garbage, and otherwise *moved*. A move must not lower the redundancy of its chun
 more.
 
 A fault that deletes files either takes their folder away at once, or kills the node first. A removal is therefore
-judged only once every node has been seen running after it, and only if no folder disappeared from shortly before it
-until then.
+judged only once every node has been seen running after it. It is ignored if a folder disappeared in between, or shortly
+before the removal.
 """
 
 from __future__ import annotations
