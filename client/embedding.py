@@ -16,8 +16,11 @@ class EmbeddedClient(Client):
         self._router.avoid(node, seconds)
 
     def give_up_requests(self) -> None:
-        """End the pending requests as if their deadlines had passed."""
-        self._batcher.expire_all()
+        """End the pending requests as if their deadlines had passed.
+
+        Stale reads continue, because the node's own replicas can answer them while it is cut off.
+        """
+        self._batcher.expire_leader_requests()
 
     def seek_relay(self, node: str) -> None:
         """Check in the background whether another node can still reach `node`, which this process cannot."""

@@ -183,10 +183,11 @@ class Batcher:
             if not request.future.done():
                 request.future.set_result(outcome)
 
-    def expire_all(self) -> None:
-        """Fail all pending requests as if their deadlines had passed. None of them is sent again."""
+    def expire_leader_requests(self) -> None:
+        """Fail the pending requests that need a leader, as if their deadlines had passed. None is sent again."""
         for queue in self._queues.values():
-            queue.expire(math.inf)
+            if not queue.stale_node:
+                queue.expire(math.inf)
 
     def close(self) -> None:
         """Fail all pending requests, and refuse new ones.
