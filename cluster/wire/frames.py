@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import select
 import socket
 from collections import deque
 from collections.abc import Awaitable, Callable
@@ -276,10 +277,11 @@ class ClientFrameStream(FrameStream):
     ) -> None:
         super().__init__(parse, bytes_max, keepalive_s)
         self._greeted = False
+        self._timer.cancel()  # The liveness checks begin with the greeting.
         loop = asyncio.get_running_loop()
         opening = adopt(lambda sock: loop.create_unix_connection(lambda: self, sock=sock), connection)
         self._opening = asyncio.ensure_future(opening)
-        self._greeting_timer = loop.call_later(keepalive_s / 2, self._on_greeting_timeout)
+        self._start_greeting_timer()
 
     def connection_made(self, transport: Any) -> None:
         """Store the transport, or abort it if the stream has already failed.
@@ -314,12 +316,32 @@ class ClientFrameStream(FrameStream):
         if not self._greeted:
             self._greeted = True
             self._greeting_timer.cancel()
+            self._schedule_liveness_check()
             self.resume_writing()
+
+    def _start_greeting_timer(self) -> None:
+        self._greeting_timer = asyncio.get_running_loop().call_later(self._keepalive_s / 2, self._on_greeting_timeout)
 
     def _on_greeting_timeout(self) -> None:
         """Give up on a node that has not greeted. No message has been sent, so the caller can safely retry."""
+        if self._is_own_loop_behind():
+            self._start_greeting_timer()
+            return
         self._fail(ChannelBroken("the node does not respond", sent=False))
         self.cancel()
+
+    def _is_own_loop_behind(self) -> bool:
+        """Return whether the event loop has yet to take over the socket, or to read what the node has sent.
+
+        That takes several iterations, which in a busy program can last longer than the node is given.
+        """
+        if not hasattr(self, "_transport"):
+            return not self._opening.done()
+        if self._transport.is_closing():
+            return False
+        poller = select.poll()
+        poller.register(self._transport.get_extra_info("socket"), select.POLLIN)
+        return bool(poller.poll(0))
 
     async def _send(self, kind: int, body: bytes) -> None:
         """Wait for the node's greeting, then send a frame."""
