@@ -116,6 +116,7 @@ class MapFollower:
         self._address_index = random.randrange(0, len(seeds))  # A random start spreads clients over the nodes.
         self._startup_ended = asyncio.Event()  # set by the first map, or by the refusal of the token
         self._startup_errors: dict[str, TenfoldError] = {}  # by address
+        self._startup_timeouts: dict[str, int] = dict.fromkeys(self._seeds, 0)  # consecutive ones, by address
         self._watch: asyncio.Task[None] | None = None
         self._watch_behind_since: float | None = None  # when a fetch overtook the watch, or None if it is up to date
         self._fetching_from: set[str] = set()
@@ -173,6 +174,8 @@ class MapFollower:
             return TenfoldError(Code.DEADLINE_PASSED, message)
         addresses = ", ".join(self._seeds)
         advice = "run `tenfold status` to check that the cluster is up"
+        if self._silent_rounds():
+            advice += "; if it is, this program or its host may be overloaded and need a longer deadline"
         return TenfoldError(Code.UNREACHABLE, f"no node could be reached at {addresses} ({reasons}); {advice}")
 
     async def _watch_forever(self) -> None:
@@ -193,6 +196,8 @@ class MapFollower:
                 if self.placement is None:  # After start-up, a failure only moves the watch to the next node.
                     error, _ = classify_failure(failure)
                     self._startup_errors[address] = error
+                    has_timed_out = isinstance(failure, TimeoutError)
+                    self._startup_timeouts[address] = self._startup_timeouts[address] + 1 if has_timed_out else 0
                     every_seed_failed = self._startup_errors.keys() >= set(self._seeds)
                     if every_seed_failed and self._token_refusal():
                         self._startup_ended.set()
@@ -242,8 +247,12 @@ class MapFollower:
         if self.placement is not None:
             return None
         if address in self._startup_errors:
-            return FIRST_MAP_S * FIRST_MAP_RETRY_FACTOR
+            return FIRST_MAP_S * math.pow(FIRST_MAP_RETRY_FACTOR, max(1, self._silent_rounds()))
         return FIRST_MAP_S
+
+    def _silent_rounds(self) -> int:
+        """Return how often in a row every seed has timed out, which suggests overload rather than a hanging node."""
+        return min(self._startup_timeouts.values())
 
     def _install(self, shard_map: meta_pb2.ShardMap) -> None:
         """Adopt a map unless it is older than the current one. Raises WRONG_CLUSTER for another cluster's map."""

@@ -20,16 +20,31 @@ async def test_the_first_map_comes_from_any_node_that_answers(cluster, alive, ot
         assert client.cluster_id == cluster.map.cluster_id
 
 
-async def test_slow_nodes_get_more_time_on_the_second_try(monkeypatch):
+@pytest.mark.virtual_time
+@pytest.mark.parametrize(("delay_s", "deadline_s"), [(2, 10), (5, 30)])
+async def test_slow_nodes_get_more_time_in_each_round(delay_s, deadline_s):
     class SlowCluster(FakeCluster):
         async def watch_map(self, node, request):
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(delay_s)
             async for shard_map in super().watch_map(node, request):
                 yield shard_map
 
-    monkeypatch.setattr("tenfold.client.core.shard_map.FIRST_MAP_S", 0.1)
-    async with SlowCluster(nodes=3).client() as client:
+    async with SlowCluster(nodes=3).client(deadline_s=deadline_s) as client:
         assert client.cluster_id
+
+
+async def test_a_hanging_node_gets_no_more_time_while_the_others_are_down(cluster):
+    cluster.silent, cluster.down = {"n1"}, {"n2", "n3"}
+    asyncio.get_running_loop().call_later(20, cluster.down.clear)
+    async with cluster.client(deadline_s=24) as client:
+        assert client.cluster_id
+
+
+@pytest.mark.parametrize(("state", "advice"), [("down", "that the cluster is up$"), ("silent", "a longer deadline$")])
+async def test_overload_is_suggested_only_if_every_node_has_timed_out(cluster, state, advice):
+    setattr(cluster, state, {"n1", "n2", "n3"})
+    with refused(Code.UNREACHABLE, advice):
+        await cluster.client().start()
 
 
 async def test_a_very_short_deadline_is_not_reported_as_an_unreachable_cluster(cluster):
