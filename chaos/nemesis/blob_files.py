@@ -33,6 +33,8 @@ from tenfold.node.storage.chunks import ChunkFiles, Damaged
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen.blob_pb2 import BlobQuery
 
+CLIENT_DEADLINE_S = 60.0
+"""An inspector's client connects while the workloads keep the event loop busy, and its failure would end the run."""
 REPAIR_EVENT = "blob-repaired"
 """The name of the outcomes of repairs in the history. In a successful one, `repaired_files` counts them."""
 COLLECTION_EVENT = "blob-collected"
@@ -255,11 +257,16 @@ class ChunkInspector:
         return True
 
 
+def inspection_client(cluster: ClusterHandle) -> Client:
+    """Return a client for an inspector that begins in the middle of a run."""
+    return Client(list(cluster.addresses.values()), deadline_s=CLIENT_DEADLINE_S)
+
+
 @asynccontextmanager
 async def restoring_files(cluster: LocalCluster, recorder: FaultLog, node: str) -> AsyncIterator[None]:
     """Wait after a block that destroys a node until its files are restored, since one more loss could be fatal."""
     names = set(RealFolder(cluster.layout.node_directory(node) / "chunks").names())
     yield
     if names:
-        async with Client(list(cluster.addresses.values())) as client:
+        async with inspection_client(cluster) as client:
             await ChunkInspector(cluster, client, recorder).wait_until_intact(names)

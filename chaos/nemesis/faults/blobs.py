@@ -44,10 +44,9 @@ class ChunkDamage(FaultRounds):
         take.
         """
         # Imported late, because the help of the commands loads this module.
-        from tenfold.chaos.nemesis.blob_files import ChunkInspector
-        from tenfold.client.client import Client
+        from tenfold.chaos.nemesis.blob_files import ChunkInspector, inspection_client
 
-        async with Client(list(self._cluster.addresses.values())) as client:
+        async with inspection_client(self._cluster) as client:
             self._chunks = ChunkInspector(self._cluster, client, self._recorder)
             with suppress(TimeoutError):
                 async with asyncio.timeout(duration_s / 2):
