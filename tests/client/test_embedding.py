@@ -7,6 +7,7 @@ import pytest
 from tenfold.client.embedding import EmbeddedClient
 from tenfold.cluster.errors import TenfoldError
 from tests.client.fake_cluster import FakeCluster, Fault
+from tests.client.virtual_time import advance_time
 
 
 @pytest.mark.virtual_time
@@ -23,10 +24,10 @@ async def test_giving_up_ends_all_requests_but_stale_reads(fault):
             return_exceptions=True,
         )
         stale_read = asyncio.create_task(client.kv.get("k", consistency="stale"))
-        await asyncio.sleep(0.1)
+        await advance_time(0.1)
         client.give_up_requests()
         cluster.faults = lambda node, request: Fault.NONE
         assert all(isinstance(outcome, TenfoldError) for outcome in await needing_leader)
         assert (await stale_read).value == b"old"
-        await asyncio.sleep(60)
+        await advance_time(60)
         assert cluster.value(b"k") == b"old"

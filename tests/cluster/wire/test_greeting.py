@@ -2,7 +2,6 @@
 
 import asyncio
 import socket
-import time
 
 import pytest
 import uvloop
@@ -11,6 +10,7 @@ from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.wire.frames import PONG, ClientFrameStream
 from tenfold.cluster.wire.local import FRAME, MESSAGE
 from tenfold.proto.gen.node_pb2 import CallRequest
+from tests.waiting import keep_fault_for
 
 KEEPALIVE_S = 0.02
 GREETING = FRAME.pack(PONG, 0)
@@ -22,7 +22,7 @@ def run_busy_client(new_loop, from_node, use):
     """Call `use` with a new stream, on a loop of which each iteration takes longer than the node may."""
 
     def hold_loop():
-        time.sleep(KEEPALIVE_S)
+        keep_fault_for(KEEPALIVE_S)
         asyncio.get_running_loop().call_soon(hold_loop)
 
     async def connect_and_use():
