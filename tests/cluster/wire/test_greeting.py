@@ -26,7 +26,7 @@ def run_busy_client(new_loop, from_node, use):
         asyncio.get_running_loop().call_soon(hold_loop)
 
     async def connect_and_use():
-        stream = ClientFrameStream(ours, bytes, 1000, KEEPALIVE_S)
+        stream = ClientFrameStream(client_socket, bytes, 1000, KEEPALIVE_S)
         hold_loop()
         try:
             async with asyncio.timeout(30):
@@ -34,9 +34,9 @@ def run_busy_client(new_loop, from_node, use):
         finally:
             stream.cancel()
 
-    ours, theirs = socket.socketpair()
-    with theirs, asyncio.Runner(loop_factory=new_loop) as runner:
-        theirs.sendall(from_node)
+    client_socket, node_socket = socket.socketpair()
+    with node_socket, asyncio.Runner(loop_factory=new_loop) as runner:
+        node_socket.sendall(from_node)
         return runner.run(connect_and_use())
 
 
