@@ -23,6 +23,7 @@ from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import (
     BLOCK_BYTES,
     CHUNK_BYTES,
+    INLINE_BYTES_MAX,
     files_of_same_chunk,
     fragment_count,
     fragment_names,
@@ -31,8 +32,6 @@ from tenfold.cluster.formats.chunks import (
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen.blob_pb2 import BlobBody, Key, KeyRequest
 
-INLINE_BYTES_MAX = 32 * 1024
-"""A body of up to this size has no chunk files. It is committed through the Raft log with its object."""
 FILE_BYTES_MAX = CHUNK_BYTES
 """No file is longer. The simulator shrinks only replicated chunks, so this must not shrink with them."""
 CHUNKS_IN_FLIGHT_MAX = 2

@@ -17,14 +17,12 @@ from collections.abc import AsyncIterator, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNK_BYTES, parse_coding
+from tenfold.cluster.formats.chunks import BLOCK_BYTES, FRAGMENT_HEADER_BYTES, chunk_bytes, parse_coding
 
 if TYPE_CHECKING:
     from pyeclib.ec_iface import ECDriver
 
 AES_BLOCK_BYTES = 16
-FRAGMENT_HEADER_BYTES = 80
-"""The size of the header that liberasurecode, the library behind pyeclib, puts before each encoded block."""
 BACKEND = "isa_l_rs_cauchy"
 """With the Vandermonde backend, some fragments cannot be reconstructed."""
 
@@ -55,8 +53,7 @@ class ErasureCode:
         self.name = name
         self.data_fragments, self._parity_fragments = parse_coding(name)
         self.stripe_bytes = self.data_fragments * (BLOCK_BYTES - FRAGMENT_HEADER_BYTES)
-        stripes_per_chunk = CHUNK_BYTES // BLOCK_BYTES // self.data_fragments
-        self.chunk_bytes = stripes_per_chunk * self.stripe_bytes
+        self.chunk_bytes = chunk_bytes(name)
 
     @cached_property
     def _driver(self) -> ECDriver:

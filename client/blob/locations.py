@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import Iterator, Sequence
 from typing import Literal, NamedTuple
 
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, ChunkStores
-from tenfold.client.blob.coding import ErasureCode
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, fragment_names
+from tenfold.cluster.formats.chunks import chunks_of_body, files_required
 from tenfold.proto.gen.blob_pb2 import BlobBody, ListChunks
 
 NAMES_PER_REQUEST = 500
@@ -52,14 +50,12 @@ def files_of_body(body: BlobBody, part: int = 1) -> Iterator[StoredFile]:
     if body.small:
         yield StoredFile(part, "", "inline", encrypted)
         return
-    code = ErasureCode(body.coding) if body.coding else None
-    for number in range(math.ceil(body.size / (code.chunk_bytes if code else CHUNK_BYTES))):
-        chunk = f"{body.name}.{number}"
-        if code is None:
-            yield StoredFile(part, chunk, "copy", encrypted)
-            continue
-        for position, name in enumerate(fragment_names(chunk, code.name)):
-            yield StoredFile(part, name, "data" if position < code.data_fragments else "parity", encrypted)
+    for names in chunks_of_body(body.name, body.size, body.coding):
+        for position, name in enumerate(names):
+            if body.coding:
+                yield StoredFile(part, name, "data" if position < files_required(name) else "parity", encrypted)
+            else:
+                yield StoredFile(part, name, "copy", encrypted)
 
 
 async def _names_on(stores: ChunkStores, node: str, names: list[str]) -> set[str]:

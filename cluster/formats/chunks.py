@@ -7,8 +7,9 @@ file of that name, or erasure-coded into k + m *fragments* named `<chunk>.<index
 
 from __future__ import annotations
 
+import math
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -23,6 +24,12 @@ BLOCK_BYTES = 256 * 1024
 PADDING = bytes(200)
 """The zero bytes that follow each block on the wire. proto/blob.proto explains why."""
 CHUNK_BYTES = 64 * 1024 * 1024
+REPLICATED_CHUNK_BYTES = CHUNK_BYTES
+"""The simulator shrinks only these chunks, so that small objects have several."""
+INLINE_BYTES_MAX = 32 * 1024
+"""A body of up to this size is stored with its metadata, and has no files."""
+FRAGMENT_HEADER_BYTES = 80
+"""The size of the header that liberasurecode, the library behind pyeclib, puts before each encoded block."""
 FILE_NAME = re.compile(
     r"(?P<chunk>[0-9a-f]{1,8}-[0-9a-f]{1,16}-[0-9a-f]{1,32}\.[0-9]{1,8})"
     r"(?:\.(?P<number>[0-9]{1,2})\.(?P<coding>[0-9]{1,2}\+[0-9]{1,2}))?"
@@ -64,6 +71,23 @@ def fragment_count(coding: str) -> int:
 def fragment_names(chunk: str, coding: str) -> list[str]:
     """Return the file names of all fragments of a chunk."""
     return [f"{chunk}.{number}.{coding}" for number in range(fragment_count(coding))]
+
+
+def chunk_bytes(coding: str) -> int:
+    """Return how much of a body's data one full chunk holds. An empty `coding` stands for full replicas."""
+    if not coding:
+        return REPLICATED_CHUNK_BYTES
+    data_fragments, _ = parse_coding(coding)
+    stripes = CHUNK_BYTES // BLOCK_BYTES // data_fragments
+    return stripes * data_fragments * (BLOCK_BYTES - FRAGMENT_HEADER_BYTES)
+
+
+def chunks_of_body(body: str, size: int, coding: str) -> Iterator[list[str]]:
+    """Yield the file names of each chunk of a body that has `size` bytes."""
+    if size > INLINE_BYTES_MAX:
+        for number in range(math.ceil(size / chunk_bytes(coding))):
+            chunk = f"{body}.{number}"
+            yield fragment_names(chunk, coding) if coding else [chunk]
 
 
 def files_of_same_chunk(name: str) -> list[str]:

@@ -10,10 +10,9 @@ from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from typing import NamedTuple, cast
 
-from tenfold.client.blob.bodies import INLINE_BYTES_MAX
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.locations import files_of_body
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, files_of_same_chunk, files_required
+from tenfold.cluster.formats.chunks import CHUNK_BYTES, INLINE_BYTES_MAX, files_of_same_chunk, files_required
 from tenfold.cluster.ports import ReadView
 from tenfold.node.backup.chunk_files import ChunkSource, list_chunk_files
 from tenfold.node.engines.database.migrations import list_tables

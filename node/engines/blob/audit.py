@@ -18,14 +18,14 @@ from contextlib import closing
 from typing import NamedTuple
 
 from tenfold.client.blob import Blob
-from tenfold.client.blob.bodies import INLINE_BYTES_MAX
 from tenfold.client.blob.locations import files_of_body
 from tenfold.client.core.tasks import ClientClock
-from tenfold.cluster.formats.chunks import parse_fragment_name, unreadable_without
+from tenfold.cluster.blobs.redundancy import Layout, redundancy_of
+from tenfold.cluster.formats.chunks import INLINE_BYTES_MAX, parse_fragment_name, unreadable_without
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.node.engines.background import DUTY_CYCLE_MAX, local_sql, log_and_skip_errors
 from tenfold.node.engines.blob.chunk_service import NAMES_PER_SLICE, ChunkService
-from tenfold.node.engines.blob.redundancy import Layout, configured_redundancy, redundancy_of, target_layout
+from tenfold.node.engines.blob.redundancy import configured_redundancy, target_layout
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.replication.replica import Replica

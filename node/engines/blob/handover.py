@@ -19,11 +19,12 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 
 from tenfold.client.blob import Blob
+from tenfold.cluster.blobs.redundancy import Layout, redundancy_of
 from tenfold.cluster.formats.chunks import files_of_same_chunk, files_required, parse_fragment_name
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.node.engines.blob.garbage import find_garbage
-from tenfold.node.engines.blob.redundancy import Layout, configured_redundancy, redundancy_of, target_layout
+from tenfold.node.engines.blob.redundancy import configured_redundancy, target_layout
 from tenfold.node.engines.blob.survey import Survey, files_by_node, is_complete, nodes_by_file
 from tenfold.node.engines.features import FEATURE_SPREAD_CHUNKS, FEATURE_ZONED_FRAGMENTS
 

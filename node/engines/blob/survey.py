@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, ChunkStores
-from tenfold.node.engines.blob.redundancy import Layout
+from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.proto.gen.blob_pb2 import Chunks, ListChunks
 
 

@@ -13,10 +13,10 @@ from collections.abc import Iterable, Mapping
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
+from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
 from tenfold.node.engines.blob.chunk_service import ChunkService
-from tenfold.node.engines.blob.redundancy import Layout
 from tenfold.node.engines.blob.references import BodyReferences
 from tenfold.node.engines.blob.repair import Repairer
 from tenfold.node.engines.blob.store import Store

@@ -5,11 +5,11 @@ import random
 import pytest
 
 from tenfold.chaos.nemesis.blob_redundancy import count_tolerated_losses, layouts_by_chunk
+from tenfold.cluster.blobs.redundancy import redundancy_of
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, fragment_names
 from tenfold.cluster.membership.state import MemberState
 from tenfold.node.engines.blob.audit import PAUSE_MAX_S
 from tenfold.node.engines.blob.chunk_service import Removal
-from tenfold.node.engines.blob.redundancy import redundancy_of
 from tenfold.node.engines.blob.repair import FETCH_RETRY_S, Repairer
 from tenfold.proto.gen.blob_pb2 import ListChunks
 from tests.node.engines.blob.blob_world import Nodes

@@ -12,7 +12,8 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.services.blob.sidecar import BlobSidecar
 from tenfold.chaos.selftest.sim.workloads.base import DATABASE_RANGES, SimulatedWorkload
 from tenfold.chaos.selftest.workloads.blob.workload import WORKLOAD
-from tenfold.client.blob import bodies, locations
+from tenfold.client.blob import bodies
+from tenfold.cluster.formats import chunks as chunk_format
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import background, garbage, references, repair
 
@@ -31,7 +32,7 @@ SCALE_DOWN_PATCHES = (
     Patch(garbage, "READER_GRACE_S", 0.2),
     Patch(garbage, "READER_GRACE_MAX_S", 0.2),
     Patch(references, "UPLOAD_GRACE_MS", 1000),
-    Patch(locations, "CHUNK_BYTES", BLOCK_BYTES),
+    Patch(chunk_format, "REPLICATED_CHUNK_BYTES", BLOCK_BYTES),
     Patch(bodies, "CHUNK_BYTES", BLOCK_BYTES),
 )
 """Periods of minutes to days, and the chunk size of 64 MiB, reduced so that a short run exercises them."""

@@ -1,0 +1,1 @@
+"""Decides how many failures the stored objects survive, from what the shards reference and what the nodes hold."""
