@@ -21,7 +21,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 
 if TYPE_CHECKING:  # Every command that takes a node imports this module, so the slow imports come late.
@@ -110,7 +110,7 @@ async def _shards_of_queue(client: Client, queue: str) -> list[int]:
     # A queue works without having been created, so a mistyped name would have a leader too.
     has_messages = state.ready + state.in_flight + state.delayed > 0
     if not has_messages and all(created.name != queue for created in await client.queue.list(queue)):
-        raise TenfoldError(Code.CONDITION_FAILED, f"the queue {queue!r} was never created, and has no messages")
+        raise not_found(f"the queue {queue!r} was never created, and has no messages")
     return [client.txn.shard_of(key) for key in PartitionRouter(client.txn).compute_keys(queue, state.partitions)]
 
 

@@ -18,7 +18,7 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.txn import Transactions
 from tenfold.cluster.access.grants import check_credential_name, parse_grant
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import TenfoldError, invalid, not_found
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.cluster.security.token import Token
 from tenfold.proto.gen.access_pb2 import AccessOp, RefreshAccessRequest, StoredCredential, StoredCredentials
@@ -84,11 +84,11 @@ class Access:
         return await self._change(AccessOp.CREATE, credential)
 
     async def get(self, name: str) -> IssuedCredential:
-        """Return a credential with its secret. Fails with the code CONDITION_FAILED if there is none."""
+        """Return a credential with its secret. Raises NotFound if there is none."""
         for stored in await self.read_stored():
             if stored.name == name:
                 return _with_secret(stored, await self._refresh_nodes())
-        raise TenfoldError(Code.CONDITION_FAILED, f"there is no credential {name!r}; see `tenfold access list`")
+        raise not_found(f"there is no credential {name!r}; see `tenfold access list`")
 
     async def list(self) -> Sequence[CredentialInfo]:
         """Return all credentials, sorted by name and without their secrets."""
@@ -97,7 +97,7 @@ class Access:
         ]
 
     async def revoke(self, name: str) -> None:
-        """Delete a credential and close its connections. Fails with the code CONDITION_FAILED if there is none."""
+        """Delete a credential and close its connections. Raises NotFound if there is none."""
         await self._change(AccessOp.REVOKE, StoredCredential(name=as_text(name, "name")))
 
     async def rotate(self, name: str) -> IssuedCredential:

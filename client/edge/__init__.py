@@ -44,7 +44,7 @@ from tenfold.client.edge.spec import Route as RouteSpec
 from tenfold.client.edge.stored_form import decode_entry, encode_entry, with_firewalls_first
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Delete, Put
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, invalid, not_found
 from tenfold.cluster.renamed import REQUIRED, resolve_required_argument
 
 SECTIONS = {"service": "services", "policy": "policies", "route": "routes", "port": "ports", "region": "regions"}
@@ -442,7 +442,8 @@ def _missing_built_in_policies(route: RouteSpec, stored: Mapping[str, Policy | N
     """
     missing = set(route.policies) - stored.keys()
     if unknown := missing - config.BUILT_IN_POLICIES.keys():
-        raise invalid("policies", f"there is no policy {min(unknown)!r}; define it with `apply` first")
+        message = f"policies: there is no policy {min(unknown)!r}; define it with `apply` first"
+        raise not_found(message, Code.INVALID_ARGUMENT)
     if first_problem := next(repeated_policies(route, {**config.BUILT_IN_POLICIES, **stored}), None):
         field, problem = first_problem
         raise invalid(field, problem)

@@ -29,7 +29,7 @@ from tenfold.client.items.table import SyncTable, Table
 from tenfold.client.old_names import add_old_names
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, not_found
 from tenfold.proto.gen.items_pb2 import ItemAnswer, ItemOp, ItemQuery, ItemResult
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -162,7 +162,7 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     async def schema(self, name: str, *, fresh: bool = False) -> Schema:
         """Return a table's schema, which may be cached for `SCHEMA_CACHE_S` seconds unless `fresh` is set.
 
-        Raises InvalidArgument if the table does not exist.
+        Raises NotFound if the table does not exist.
         """
         return await self.schema_cache.get(name, fresh=fresh)
 
@@ -194,7 +194,7 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     async def describe(self, name: str) -> Description:
         """Return a summary of a table: its name, keys and indexes, in the form that `create` accepts.
 
-        Raises InvalidArgument if the table does not exist.
+        Raises NotFound if the table does not exist.
         """
         return (await self.schema(name, fresh=True)).description
 
@@ -217,7 +217,7 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     async def drop(self, name: str) -> None:
         """Delete a table and all its items.
 
-        If the deletion is interrupted, repeat it to finish. Raises InvalidArgument if the table does not exist. Fails
+        If the deletion is interrupted, repeat it to finish. Raises NotFound if the table does not exist. Fails
         with the code CONDITION_FAILED if it has deletion protection.
         """
         schema = await self._read_schema(name)
@@ -288,7 +288,7 @@ async def delete_all_items(items: Items, table: str, shard: int) -> None:
 
 
 def _no_such_table_error(name: str) -> TenfoldError:
-    return invalid("table", f"there is no table {name!r}; check the name or create it")
+    return not_found(f"table: there is no table {name!r}; check the name or create it", Code.INVALID_ARGUMENT)
 
 
 def _reads_single_item(request: ItemQuery) -> bool:

@@ -15,7 +15,7 @@ from itertools import pairwise
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.formats.dynamodb_values import (
     Document,
     Value,
@@ -155,11 +155,11 @@ class Schema:
         return any(candidate["IndexName"] == index for candidate in self.table_description.get(GLOBAL_INDEXES, ()))
 
     def names(self, index: str = "") -> list[str]:
-        """Return the names of the partition key and of any sort key. Raises InvalidArgument for an unknown index."""
+        """Return the names of the partition key and of any sort key. Raises NotFound for an unknown index."""
         if not index:
             return self.keys
         if index not in self.indexes:
-            raise schema_error(f"The table does not have the specified index: {index}")
+            raise not_found(f"items: The table does not have the specified index: {index}", Code.INVALID_ARGUMENT)
         return list(self.indexes[index].attributes)
 
     def key_parts(self, index: str = "") -> tuple[list[str], list[str]]:

@@ -32,7 +32,15 @@ from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_ite
 from tenfold.client.kv import Kv
 from tenfold.client.search.shards import LEASE_S, Json, ShardMethods
 from tenfold.client.txn import Transactions
-from tenfold.cluster.errors import SHOWN_CHARS_MAX, SHOWN_NAME_CHARS_MAX, Code, TenfoldError, VersionMismatch, invalid
+from tenfold.cluster.errors import (
+    SHOWN_CHARS_MAX,
+    SHOWN_NAME_CHARS_MAX,
+    Code,
+    TenfoldError,
+    VersionMismatch,
+    invalid,
+    not_found,
+)
 
 __all__ = [
     "ATTACHMENT_PREFIX",
@@ -509,6 +517,8 @@ def _error(status: int, error: Json) -> TenfoldError:
     """Convert the `error` object of an Elasticsearch response with the HTTP status `status` to a TenfoldError."""
     if error.get("type") in SUSPENDED_INDEX:  # the document is valid, so an attached index must not skip it
         return TenfoldError(Code.PERMISSION_DENIED, str(error["reason"]))
+    if status == HTTPStatus.NOT_FOUND:
+        return not_found(str(error["reason"]), Code.INVALID_ARGUMENT)
     return TenfoldError(CODE_BY_STATUS.get(status, Code.INVALID_ARGUMENT), str(error["reason"]))
 
 

@@ -23,7 +23,7 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.stream.metadata import RecordPosition as RecordPosition
 from tenfold.client.stream.metadata import TopicMetadata, WaitingCall
 from tenfold.client.stream.topics import AGGREGATE_CHANGED, PARTITION_CLOSED, UNKNOWN_PARTITION, Topics
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.formats.record_batches import BatchBuilder, RecordFields, murmur2
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamOpResult
 
@@ -290,7 +290,7 @@ class Producer:
 
 
 def _topic_dropped_error(topic: str) -> TenfoldError:
-    return TenfoldError(Code.CONDITION_FAILED, f"topic {topic!r} was dropped; the record was not stored")
+    return not_found(f"topic {topic!r} was dropped; the record was not stored")
 
 
 def _fail(future: asyncio.Future[RecordPosition], error: TenfoldError) -> None:

@@ -16,7 +16,7 @@ from tenfold.client.core.long_poll import poll_leader
 from tenfold.client.core.merge import merge_sorted
 from tenfold.client.stream.topics import BEYOND_END, PARTITIONS_MAX, UNKNOWN_PARTITION, as_topic_name
 from tenfold.client.stream.transactions import TransactionMethods
-from tenfold.cluster.errors import SHOWN_CHARS_MAX, Code, TenfoldError, invalid
+from tenfold.cluster.errors import SHOWN_CHARS_MAX, Code, TenfoldError, invalid, not_found
 from tenfold.cluster.formats.record_batches import Record, offset_at, split, unpack
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamQuery
 
@@ -87,7 +87,7 @@ class ReadMethods(TransactionMethods):
         answer = StreamAnswer.FromString(body) if body is not None else await self.ask(shard, query)
         if answer.error == UNKNOWN_PARTITION:
             message = f"partition {query.partition} of topic {query.topic!r} does not exist"
-            raise TenfoldError(Code.CONDITION_FAILED, message)
+            raise not_found(message)
         return answer
 
     async def resolve_offset(self, topic: str, partition: int, start: Start) -> int:

@@ -25,7 +25,7 @@ from tenfold.client.stream.metadata import TopicMetadata
 from tenfold.client.stream.settings import apply_settings, encode_for_partitions
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid, not_found
 from tenfold.cluster.formats.record_batches import CATALOG_KEY, partition_name, validate_topic_name
 from tenfold.cluster.renamed import resolve_argument
 from tenfold.proto.gen import node_pb2
@@ -422,7 +422,7 @@ class Topics:
     async def get_catalog_entry(self, topic: str) -> StreamOp:
         """Return a topic's raw catalog entry. Fails with the code CONDITION_FAILED if it does not exist."""
         if (row := await self._find_catalog_entry(topic)) is None:
-            raise TenfoldError(Code.CONDITION_FAILED, f"there is no topic {topic!r}; check the name or create it")
+            raise not_found(f"there is no topic {topic!r}; check the name or create it")
         return row
 
     async def partition_count(self, topic: str) -> int | None:

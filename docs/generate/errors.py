@@ -21,6 +21,10 @@ def blocks() -> Iterator[str]:
         such a request until its deadline, so programs rarely see these codes. **Exit code** is what a command such as
         `tenfold kv put` returns."""
     )
+    yield paragraph(
+        """`NotFound` means that a queue, topic, partition, bucket, object, table, index or credential does not exist.
+        Its code is `CONDITION_FAILED` or `INVALID_ARGUMENT`. With the latter, it is also an `InvalidArgument`."""
+    )
     yield "## The operation was not applied"
     yield "For these codes, `error.definite` is true."
     yield _codes(definite=True)
