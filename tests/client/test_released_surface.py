@@ -2,12 +2,12 @@
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 
 from tenfold.client import items
 from tests.process import surface
+from tests.process.releases import COMMITS, folder_of
 
 POSITIONAL = ("POSITIONAL_ONLY", "POSITIONAL_OR_KEYWORD")
 VARIADIC = ("VAR_POSITIONAL", "VAR_KEYWORD")
@@ -35,12 +35,9 @@ UNSERVED_PROTOBUF = ("tenfold.v1.RaftListener", "tenfold.v1.LocateRequest", "ten
 """Only the nodes of 0.4.0 call this service, and they do without it. test_rolling_upgrade.py shows that."""
 
 
-@pytest.fixture(
-    scope="module",
-    params=["311a8cd", "3f8aeb26", "23879dc1", "8f1661e1", "18d9bf43", "9a5c75f0", "b832dca5", "e68c64cb"],
-)
+@pytest.fixture(scope="module", params=COMMITS)
 def release(request):
-    return json.loads((Path(surface.__file__).parent / f"of_{request.param}/surface.json").read_text())
+    return json.loads((folder_of(request.param) / "surface.json").read_text())
 
 
 def is_internal(name, description):

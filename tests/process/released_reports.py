@@ -5,7 +5,7 @@ import lzma
 import subprocess
 
 from tests.process.command import LIMIT_S, TENFOLD
-from tests.process.of_3f8aeb26.commands import fields
+from tests.process.release_0_2_0.commands import fields
 
 
 def report_of(directory, *words, exit_code=0):

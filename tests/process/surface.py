@@ -1,6 +1,6 @@
 """Describe the public surface of the installed Tenfold: Python API, command line and protobuf schema.
 
-Each release's `of_COMMIT/surface.json` is the output of `python -P surface.py` with that release installed.
+Each release's `release_VERSION/surface.json` is the output of `python -P surface.py` with that release installed.
 """
 
 import dataclasses

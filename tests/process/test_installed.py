@@ -1,6 +1,6 @@
 """Tenfold installed from its wheel.
 
-It does not shadow a user's modules, and the cluster directory and programs of commit 311a8cd (`of_311a8cd`) still work.
+It does not shadow a user's modules, and the cluster directory and programs of 0.1.0 (`release_0_1_0`) still work.
 """
 
 import shutil
@@ -15,7 +15,7 @@ from tests.tidy.blocks import runnable
 
 __all__ = ["installed"]
 
-OLD = Path(__file__).with_name("of_311a8cd")
+OLD = Path(__file__).with_name("release_0_1_0")
 OLD_VERSION = (0, 1, 0)
 USER_MODULES = ("client", "cluster", "node", "proto", "chaos")
 PAGES = ("python-client", "keys", "locks", "queues", "items")

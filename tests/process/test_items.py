@@ -60,15 +60,15 @@ def test_tables_and_items(cluster_dir, tmp_path):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", ["66b37bb", "a6f65c5"])
-def test_log_of_an_older_release_is_replayed_completely(tmp_path, commit):
+@pytest.mark.parametrize("folder", ["pages_as_zstd", "pages_as_pieces"])
+def test_log_of_an_older_release_is_replayed_completely(tmp_path, folder):
     """Replay a log whose node was killed before it had written any delta to its state.
 
     66b37bb compressed all deltas with zstd and stored items in key order. a6f65c5 wrote most deltas as pieces. In both,
     60 orders were loaded, one was overwritten and one was deleted.
     """
     cluster_dir = tmp_path / "c"
-    shutil.unpack_archive(Path(__file__).with_name(f"of_{commit}") / "directory.tar.gz", cluster_dir)
+    shutil.unpack_archive(Path(__file__).with_name(folder) / "directory.tar.gz", cluster_dir)
     try:
         run_text(cluster_dir, "up")
         orders = {

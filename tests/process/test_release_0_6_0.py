@@ -1,6 +1,6 @@
 """What 0.6.0 wrote keeps working. test_released_directory.py opens its main directory and its backup.
 
-That release wrote the other files of `of_9a5c75f0` with:
+That release wrote the other files of `release_0_6_0` with:
 
 - `tenfold chaos run --workload kv,lock,queue --faults kill,pause --nodes 3 --shards 2 --duration 15s --seed 1`
 - `tenfold` and the words of `BENCHMARK`
@@ -20,11 +20,11 @@ from pymongo.errors import WriteError
 
 from tenfold import SyncLocalCluster
 from tests.process.command import TENFOLD
-from tests.process.of_3f8aeb26.commands import fields
+from tests.process.release_0_2_0.commands import fields
 
 pytestmark = pytest.mark.long
 
-RELEASE = Path(__file__).parent / "of_9a5c75f0"
+RELEASE = Path(__file__).parent / "release_0_6_0"
 BENCHMARK = "bench replication --quick --only replicas,rtt,reads --service keys,queues --replicas 1,3 --out bench"
 RACES = [
     pytest.param("redeem", "double-submit", "37ac94944f", 'is "20" instead of "10"', id="double-submit"),

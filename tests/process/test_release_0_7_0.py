@@ -1,6 +1,6 @@
 """What 0.7.0 wrote keeps working. test_released_directory.py opens its directory and its backup.
 
-That release wrote the other files of `of_b832dca5` with:
+That release wrote the other files of `release_0_7_0` with:
 
 - `tenfold chaos run --workload kv,lock,queue --faults kill,pause,partition,power --nodes 3 --shards 2 --duration 20s`
 - `tenfold sim shrink 2 --minutes 0.15 --nodes 3 --data-shards 1 --clients 2 --bug never-steps-down
@@ -13,12 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.process.of_3f8aeb26.commands import fields
+from tests.process.release_0_2_0.commands import fields
 from tests.process.released_reports import check_released_history, report_of
 
 pytestmark = pytest.mark.long
 
-RELEASE = Path(__file__).parent / "of_b832dca5"
+RELEASE = Path(__file__).parent / "release_0_7_0"
 
 
 def test_its_history_with_probes_keeps_every_result(tmp_path):

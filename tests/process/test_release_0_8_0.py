@@ -1,6 +1,6 @@
 """What 0.8.0 wrote keeps working. test_released_directory.py opens its directory with every service, and its backup.
 
-That release wrote the other files of `of_e68c64cb` with `write_zones.py` and with:
+That release wrote the other files of `release_0_8_0` with `write_zones.py` and with:
 
 - `tenfold sim run --workload invoices.py --faults kill,pause:client --seeds 1..100`
 - `tenfold chaos run --workload invoices.py --faults kill,pause:client --nodes 3 --shards 2 --duration 20s --seed 1`
@@ -14,13 +14,13 @@ import pytest
 
 from tenfold import SyncClient, SyncLocalCluster
 from tests.process.command import run_json, wait_until
-from tests.process.of_3f8aeb26.commands import fields
-from tests.process.of_e68c64cb.write_zones import OBJECTS, content, exposed_chunks
+from tests.process.release_0_2_0.commands import fields
+from tests.process.release_0_8_0.write_zones import OBJECTS, content, exposed_chunks
 from tests.process.released_reports import check_released_history, report_of
 
 pytestmark = pytest.mark.long
 
-RELEASE = Path(__file__).parent / "of_e68c64cb"
+RELEASE = Path(__file__).parent / "release_0_8_0"
 
 
 def test_its_history_of_a_workload_file_keeps_every_result(tmp_path):

@@ -1,6 +1,6 @@
 """The batches that 0.4.0 has compacted are served in a form that Kafka's Java client reads.
 
-`of_8f1661e1/write_compacted.py` wrote the directory. tests/languages/kafka reads it with the Java client itself.
+`release_0_4_0/write_compacted.py` wrote the directory. tests/languages/kafka reads it with the Java client itself.
 """
 
 import shutil
@@ -12,14 +12,14 @@ from tenfold import SyncLocalCluster
 from tenfold.cluster.formats.record_batches import HEADER, LZ4, has_valid_checksum, read_header, split, unpack
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tests.languages.kafka.connection import Connection
-from tests.process.of_3f8aeb26.write_directory import wait_until
-from tests.process.of_8f1661e1.write_compacted import SURVIVORS, TOPIC
+from tests.process.release_0_2_0.write_directory import wait_until
+from tests.process.release_0_4_0.write_compacted import SURVIVORS, TOPIC
 
 pytestmark = pytest.mark.long
 
 
 def test_compacted_lz4_batches_are_fetched_with_independent_blocks(tmp_path):
-    shutil.unpack_archive(Path(__file__).parent / "of_8f1661e1/compacted.tar.xz", tmp_path / "cluster")
+    shutil.unpack_archive(Path(__file__).parent / "release_0_4_0/compacted.tar.xz", tmp_path / "cluster")
     with SyncLocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster") as cluster:
         port = int(cluster.env()["KAFKA_BOOTSTRAP_SERVERS"].rpartition(":")[2])
         topics = [{"topic": TOPIC, "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]

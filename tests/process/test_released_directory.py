@@ -1,6 +1,7 @@
 """The directories and the backup of the releases open without loss, and every service in them accepts new writes.
 
-`of_COMMIT/write_directory.py` wrote them. Each test runs for the data in the state engine (`flushed`) and for the data
+Each release's `write_directory.py` wrote them.
+Each test runs for the data in the state engine (`flushed`) and for the data
 that is only in the log (`logged`).
 """
 
@@ -30,27 +31,29 @@ from kazoo.exceptions import NoAuthError
 from tenfold import LockHeld, QueueFull, StaleToken, SyncClient, SyncLocalCluster
 from tests.process.command import TENFOLD, run_json
 from tests.process.command import run_text as run
-from tests.process.of_3f8aeb26 import write_directory as old
-from tests.process.of_3f8aeb26.write_directory import LIMIT_S, wait_until
-from tests.process.of_8f1661e1 import write_directory as newest
-from tests.process.of_23879dc1 import write_directory as newer
+from tests.process.release_0_2_0 import write_directory as old
+from tests.process.release_0_2_0.write_directory import LIMIT_S, wait_until
+from tests.process.release_0_3_0 import write_directory as newer
+from tests.process.release_0_4_0 import write_directory as newest
 
 pytestmark = pytest.mark.long
 
 SOURCES = (
-    "of_e68c64cb/directory.tar.xz",
-    pytest.param("of_e68c64cb/cluster.backup", marks=pytest.mark.extended),
-    pytest.param("of_b832dca5/directory.tar.xz", marks=pytest.mark.extended),
-    pytest.param("of_b832dca5/cluster.backup", marks=pytest.mark.extended),
-    pytest.param("of_9a5c75f0/directory.tar.xz", marks=pytest.mark.extended),
-    pytest.param("of_9a5c75f0/cluster.backup", marks=pytest.mark.extended),
-    pytest.param("of_18d9bf43/directory.tar.xz", marks=pytest.mark.extended),
-    pytest.param("of_18d9bf43/cluster.backup", marks=pytest.mark.extended),
-    pytest.param("of_8f1661e1/directory.tar.xz", marks=pytest.mark.extended),
-    pytest.param("of_8f1661e1/cluster.backup", marks=pytest.mark.extended),
-    "of_23879dc1/directory.tar.xz",
-    "of_23879dc1/cluster.backup",
-    "of_3f8aeb26/directory.tar.xz",
+    "release_0_9_0/directory.tar.xz",
+    pytest.param("release_0_9_0/cluster.backup", marks=pytest.mark.extended),
+    pytest.param("release_0_8_0/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("release_0_8_0/cluster.backup", marks=pytest.mark.extended),
+    pytest.param("release_0_7_0/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("release_0_7_0/cluster.backup", marks=pytest.mark.extended),
+    pytest.param("release_0_6_0/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("release_0_6_0/cluster.backup", marks=pytest.mark.extended),
+    pytest.param("release_0_5_0/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("release_0_5_0/cluster.backup", marks=pytest.mark.extended),
+    pytest.param("release_0_4_0/directory.tar.xz", marks=pytest.mark.extended),
+    pytest.param("release_0_4_0/cluster.backup", marks=pytest.mark.extended),
+    "release_0_3_0/directory.tar.xz",
+    "release_0_3_0/cluster.backup",
+    "release_0_2_0/directory.tar.xz",
 )
 since_0_4_0 = pytest.mark.parametrize("clients", SOURCES[:-3], indirect=True)
 since_0_3_0 = pytest.mark.parametrize("clients", SOURCES[:-1], indirect=True)
@@ -601,7 +604,7 @@ def test_newer_types(clients, name):
 
 def test_the_log_entries_that_restore_a_snapshot_are_applied(tmp_path):
     directory = tmp_path / "cluster"
-    shutil.unpack_archive(Path(__file__).parent / "of_18d9bf43/restored.tar.xz", directory)
+    shutil.unpack_archive(Path(__file__).parent / "release_0_5_0/restored.tar.xz", directory)
     with SyncLocalCluster(nodes=1, shards=1, dir=directory), SyncClient.from_directory(directory) as client:
         assert {item.key: item.value for item in client.kv.scan()} == {b"saved": old.BINARY, b"later": b"stays"}
         assert [message.body for message in client.queue.receive("jobs", count=10)] == [b"saved"]

@@ -1,9 +1,9 @@
 """The finding files, accepted ids, journals and JSON fields of the releases keep working.
 
-0.4.0 wrote `of_8f1661e1/findings` with `tenfold chaos explore --fail-fast --out NAME OPTIONS -- python shop.py NAME`,
+0.4.0 wrote `release_0_4_0/findings` with `tenfold chaos explore --fail-fast --out NAME OPTIONS -- python shop.py NAME`,
 and with `pytest shop_checks.py --tenfold-explore --tenfold-faults=lose-reply,all-retries,race`.
 
-0.5.0 wrote `of_18d9bf43/findings` for the same programs, with `tenfold pytest` in place of pytest and `COUNT_OPTIONS`
+0.5.0 wrote `release_0_5_0/findings` for the same programs, with `tenfold pytest` in place of pytest and `COUNT_OPTIONS`
 for `count`. It printed the same ids. Its `fields.json` lists the fields of that search's `--json`, and those of the
 suite's `report.json`.
 """
@@ -23,10 +23,10 @@ from tenfold.chaos.programs.pytest_explore.replay_file import read_replay
 from tenfold.chaos.programs.runtime.options import Options, build_experiment
 from tenfold.node.engines.postgres import programs
 from tests.process.command import TENFOLD
-from tests.process.of_3f8aeb26.commands import fields
+from tests.process.release_0_2_0.commands import fields
 
-FINDINGS = Path(__file__).parent / "of_8f1661e1/findings"
-FINDINGS_0_5_0 = Path(__file__).parent / "of_18d9bf43/findings"
+FINDINGS = Path(__file__).parent / "release_0_4_0/findings"
+FINDINGS_0_5_0 = Path(__file__).parent / "release_0_5_0/findings"
 FAULTS = {"count": "lose-reply", "notify": "error, all retries", "order": "crash-after", "deposit": "race"}
 OPTIONS = {
     "count": ["--faults", "lose-reply"],

@@ -1,4 +1,4 @@
-"""Programs written for commit 3f8aeb26 (`of_3f8aeb26`) run unchanged."""
+"""Programs written for commit 3f8aeb26 (`release_0_2_0`) run unchanged."""
 
 import json
 import subprocess
@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.process.command import LIMIT_S
-from tests.process.of_3f8aeb26 import commands
+from tests.process.release_0_2_0 import commands
 
 pytestmark = pytest.mark.long
 

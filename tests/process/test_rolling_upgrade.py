@@ -19,21 +19,22 @@ from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
+from tests.process.releases import COMMITS
 
 pytestmark = pytest.mark.alone
 
 GRAPH = " graph" if find_spec("graphqlite") else ""  # the Cypher engine of 0.3.0
-RELEASES = ("e68c64cb", "b832dca5", "9a5c75f0", "18d9bf43", "8f1661e1", "23879dc1", "3f8aeb26")
+RELEASES = [version for version in COMMITS if version != "0.1.0"]
 COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 
 
 @pytest.fixture
-def checkout(commit, tmp_path):
+def checkout(version, tmp_path):
     """Return a directory with the code of a release."""
     archive = tmp_path / "release.tar"
-    subprocess.run(["git", "archive", "--output", archive, commit], cwd=REPOSITORY, check=True)
-    shutil.unpack_archive(archive, tmp_path / commit)
-    return tmp_path / commit
+    subprocess.run(["git", "archive", "--output", archive, COMMITS[version]], cwd=REPOSITORY, check=True)
+    shutil.unpack_archive(archive, tmp_path / version)
+    return tmp_path / version
 
 
 @pytest.fixture
@@ -54,53 +55,59 @@ def extended(*values, **options):
 
 
 @pytest.mark.parametrize(
-    ("commit", "workloads"),
+    ("version", "workloads"),
     [
-        pytest.param("e68c64cb", "kv", id="0.8.0-keys"),
-        extended("e68c64cb", "lock queue stream blob items", id="0.8.0-native"),
-        extended("e68c64cb", "s3 redis memcached", id="0.8.0-coded-objects-and-caches"),
-        extended("e68c64cb", "sqs sns kinesis kafka elastic edge", id="0.8.0-http-and-kafka"),
-        extended("e68c64cb", "jobs postgres mongodb cassandra bank graph", id="0.8.0-databases"),
-        extended("e68c64cb", "search zookeeper", id="0.8.0-search-and-zookeeper"),
-        extended("b832dca5", "kv", id="0.7.0-keys"),
-        extended("b832dca5", "lock queue stream blob items", id="0.7.0-native"),
-        extended("b832dca5", "s3 sqs sns kinesis kafka elastic edge", id="0.7.0-http-and-kafka"),
-        extended("b832dca5", "jobs postgres mongodb cassandra bank graph", id="0.7.0-databases"),
-        extended("b832dca5", "redis memcached search zookeeper", id="0.7.0-caches-and-zookeeper"),
-        extended("9a5c75f0", "kv", id="0.6.0-keys"),
-        extended("9a5c75f0", "lock queue stream blob items", id="0.6.0-native"),
-        extended("9a5c75f0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
-        extended("9a5c75f0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
-        extended("9a5c75f0", "redis memcached search zookeeper", id="0.6.0-caches-and-zookeeper"),
-        extended("18d9bf43", "kv", id="0.5.0-keys"),
-        extended("18d9bf43", "lock queue stream blob items", id="0.5.0-native"),
-        extended("18d9bf43", "s3 sqs sns kinesis kafka elastic edge", id="0.5.0-http-and-kafka"),
-        extended("18d9bf43", "jobs postgres mongodb cassandra bank graph", id="0.5.0-databases"),
-        extended("18d9bf43", "redis memcached search zookeeper", id="0.5.0-caches-and-zookeeper"),
-        extended("8f1661e1", "kv", id="0.4.0-keys"),
-        extended("8f1661e1", "lock queue stream blob items", id="0.4.0-native"),
-        extended("8f1661e1", "s3 sqs sns kinesis kafka elastic edge", id="0.4.0-http-and-kafka"),
-        extended("8f1661e1", "jobs postgres mongodb cassandra bank graph", id="0.4.0-databases"),
-        extended("8f1661e1", "redis memcached search zookeeper", id="0.4.0-caches-and-zookeeper"),
-        extended("23879dc1", "kv", id="0.3.0-keys"),
-        extended("23879dc1", "lock queue stream blob items", id="0.3.0-native"),
-        extended("23879dc1", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
-        extended("23879dc1", f"jobs postgres mongodb cassandra bank{GRAPH}", id="0.3.0-databases"),
-        extended("23879dc1", "redis memcached search", id="0.3.0-caches"),
-        *(extended(commit, "kv lock", id=f"{commit}-keys-and-locks") for commit in RELEASES),
-        extended("3f8aeb26", "kv lock queue stream blob items bank", id="0.2.0-native"),
+        pytest.param("0.9.0", "kv", id="0.9.0-keys"),
+        extended("0.9.0", "lock queue stream blob items", id="0.9.0-native"),
+        extended("0.9.0", "s3 redis memcached", id="0.9.0-coded-objects-and-caches"),
+        extended("0.9.0", "sqs sns kinesis kafka elastic edge", id="0.9.0-http-and-kafka"),
+        extended("0.9.0", "jobs postgres mongodb cassandra bank graph", id="0.9.0-databases"),
+        extended("0.9.0", "search zookeeper", id="0.9.0-search-and-zookeeper"),
+        extended("0.8.0", "kv", id="0.8.0-keys"),
+        extended("0.8.0", "lock queue stream blob items", id="0.8.0-native"),
+        extended("0.8.0", "s3 redis memcached", id="0.8.0-coded-objects-and-caches"),
+        extended("0.8.0", "sqs sns kinesis kafka elastic edge", id="0.8.0-http-and-kafka"),
+        extended("0.8.0", "jobs postgres mongodb cassandra bank graph", id="0.8.0-databases"),
+        extended("0.8.0", "search zookeeper", id="0.8.0-search-and-zookeeper"),
+        extended("0.7.0", "kv", id="0.7.0-keys"),
+        extended("0.7.0", "lock queue stream blob items", id="0.7.0-native"),
+        extended("0.7.0", "s3 sqs sns kinesis kafka elastic edge", id="0.7.0-http-and-kafka"),
+        extended("0.7.0", "jobs postgres mongodb cassandra bank graph", id="0.7.0-databases"),
+        extended("0.7.0", "redis memcached search zookeeper", id="0.7.0-caches-and-zookeeper"),
+        extended("0.6.0", "kv", id="0.6.0-keys"),
+        extended("0.6.0", "lock queue stream blob items", id="0.6.0-native"),
+        extended("0.6.0", "s3 sqs sns kinesis kafka elastic edge", id="0.6.0-http-and-kafka"),
+        extended("0.6.0", "jobs postgres mongodb cassandra bank graph", id="0.6.0-databases"),
+        extended("0.6.0", "redis memcached search zookeeper", id="0.6.0-caches-and-zookeeper"),
+        extended("0.5.0", "kv", id="0.5.0-keys"),
+        extended("0.5.0", "lock queue stream blob items", id="0.5.0-native"),
+        extended("0.5.0", "s3 sqs sns kinesis kafka elastic edge", id="0.5.0-http-and-kafka"),
+        extended("0.5.0", "jobs postgres mongodb cassandra bank graph", id="0.5.0-databases"),
+        extended("0.5.0", "redis memcached search zookeeper", id="0.5.0-caches-and-zookeeper"),
+        extended("0.4.0", "kv", id="0.4.0-keys"),
+        extended("0.4.0", "lock queue stream blob items", id="0.4.0-native"),
+        extended("0.4.0", "s3 sqs sns kinesis kafka elastic edge", id="0.4.0-http-and-kafka"),
+        extended("0.4.0", "jobs postgres mongodb cassandra bank graph", id="0.4.0-databases"),
+        extended("0.4.0", "redis memcached search zookeeper", id="0.4.0-caches-and-zookeeper"),
+        extended("0.3.0", "kv", id="0.3.0-keys"),
+        extended("0.3.0", "lock queue stream blob items", id="0.3.0-native"),
+        extended("0.3.0", "s3 sqs sns kinesis kafka elastic edge", id="0.3.0-http-and-kafka"),
+        extended("0.3.0", f"jobs postgres mongodb cassandra bank{GRAPH}", id="0.3.0-databases"),
+        extended("0.3.0", "redis memcached search", id="0.3.0-caches"),
+        *(extended(version, "kv lock", id=f"{version}-keys-and-locks") for version in RELEASES),
+        extended("0.2.0", "kv lock queue stream blob items bank", id="0.2.0-native"),
     ],
 )
-def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit, workloads, tmp_path):
+def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version, workloads, tmp_path):
     # Only a test that passes deletes its history, reports and logs. In `tmp_path`, later runs of pytest would.
-    evidence = create_run_directory(REPOSITORY / RUNS / f"upgrade-from-{commit}", name="")
+    evidence = create_run_directory(REPOSITORY / RUNS / f"upgrade-from-{version}", name="")
     print(f"the history is in {evidence}")
     cluster = LocalCluster.at(old_cluster)
     options = Options(nodes=3, shards=3, seed=1, rounds=1, faults=("rolling",), workloads=tuple(workloads.split()))
 
     def runs_the_release():
         processes = cluster.launcher.processes(cluster.nodes).values()
-        return [process.environ().get("PYTHONPATH", "").startswith(str(tmp_path / commit)) for process in processes]
+        return [process.environ().get("PYTHONPATH", "").startswith(str(tmp_path / version)) for process in processes]
 
     async def upgrade():
         try:
@@ -127,7 +134,7 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, commit,
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("commit", "has_old_client"), [("e68c64cb", True), ("8f1661e1", False)])
+@pytest.mark.parametrize(("version", "has_old_client"), [("0.9.0", True), ("0.8.0", True), ("0.4.0", False)])
 def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, has_old_client, tmp_path):
     if reason := why_unavailable():
         pytest.skip(reason)
@@ -153,8 +160,8 @@ def test_hosts_that_talk_tls_are_upgraded_under_load(checkout, has_old_client, t
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", ["23879dc1"])
-def test_zookeeper_is_served_once_every_node_is_upgraded(old_cluster, commit):
+@pytest.mark.parametrize("version", ["0.3.0"])
+def test_zookeeper_is_served_once_every_node_is_upgraded(old_cluster, version):
     cluster = LocalCluster.at(old_cluster)
     grant = "access", "create", "app", "write:zookeeper"
     for node in ("n1", "n2"):
@@ -169,8 +176,8 @@ def test_zookeeper_is_served_once_every_node_is_upgraded(old_cluster, commit):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", ["e68c64cb"])
-def test_fragments_that_a_release_has_piled_up_are_spread_after_the_upgrade(old_cluster, commit):
+@pytest.mark.parametrize("version", ["0.8.0"])
+def test_fragments_that_a_release_has_piled_up_are_spread_after_the_upgrade(old_cluster, version):
     keys, data = [str(number) for number in range(80)], os.urandom(300_000)
 
     def count_exposed():

@@ -9,7 +9,7 @@ from tests.compatibility.across_kill import run_across_kill
 from tests.languages.kafka.java_options import WARNINGS_ONLY
 from tests.languages.programs import go, java, run
 from tests.process.command import REPOSITORY
-from tests.process.of_8f1661e1.write_compacted import SURVIVORS, TOPIC
+from tests.process.release_0_4_0.write_compacted import SURVIVORS, TOPIC
 
 
 @pytest.fixture(params=[1, 4], ids=["one shard", "four shards"])
@@ -40,7 +40,7 @@ async def test_sarama_pinned_to_kafka_1_0():
 
 
 async def test_the_java_client_reads_lz4_batches_that_0_4_0_has_compacted(tmp_path):
-    shutil.unpack_archive(REPOSITORY / "tests/process/of_8f1661e1/compacted.tar.xz", tmp_path / "cluster")
+    shutil.unpack_archive(REPOSITORY / "tests/process/release_0_4_0/compacted.tar.xz", tmp_path / "cluster")
     async with LocalCluster(nodes=1, shards=1, dir=tmp_path / "cluster") as released:
         output = await run(java("kafka", "PrintTopic", TOPIC, options=WARNINGS_ONLY), released.env())
     assert "".join(f"{offset} {key} {value}\n" for offset, (key, value) in SURVIVORS.items()) in output

@@ -80,7 +80,7 @@ def test_a_delay_of_only_one_run_is_compared_with_the_others_delay_or_with_none(
 
 @pytest.mark.long
 def test_a_report_of_the_release_0_6_0_is_compared_with_a_new_run(run, diff):
-    released = Path(__file__).parents[3] / "process" / "of_9a5c75f0" / "replication.json"
+    released = Path(__file__).parents[3] / "process" / "release_0_6_0" / "replication.json"
     result = diff(released, run(model=lambda case: 9000)["folder"], "--json")
     assert clear_medians(result)["put, replicas 3"] == "higher" and not result["only_a"]
     assert any("A is from 0.6.0 or earlier" in warning for warning in result["warnings"])
@@ -88,7 +88,7 @@ def test_a_report_of_the_release_0_6_0_is_compared_with_a_new_run(run, diff):
 
 @pytest.mark.long
 def test_a_kept_run_of_the_release_0_7_0_is_compared_with_a_new_run(run, diff):
-    released = Path(__file__).parents[3] / "process" / "of_b832dca5" / "benchmark"
+    released = Path(__file__).parents[3] / "process" / "release_0_7_0" / "benchmark"
     result = diff(released, run(model=lambda case: 90_000)["folder"], "--json")
     assert clear_medians(result)["put, replicas 3"] == "higher" and not result["only_a"]
 

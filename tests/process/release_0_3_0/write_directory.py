@@ -2,7 +2,7 @@
 
 Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
 
-It adds the services of 0.3.0 to the data of `of_3f8aeb26/write_directory.py`, which explains the two generations.
+It adds the services of 0.3.0 to the data of `release_0_2_0/write_directory.py`, which explains the two generations.
 """
 
 import json
@@ -24,8 +24,8 @@ from cassandra.cluster import Cluster
 from cassandra.util import Duration
 
 from tenfold import SyncClient, SyncLocalCluster
-from tests.process.of_3f8aeb26 import write_directory as base
-from tests.process.of_3f8aeb26.write_directory import BINARY, LIMIT_S, NINE_YEARS_S
+from tests.process.release_0_2_0 import write_directory as base
+from tests.process.release_0_2_0.write_directory import BINARY, LIMIT_S, NINE_YEARS_S
 
 YEAR_2100 = datetime.fromisoformat("2100-01-01")
 DOCUMENT = {

@@ -13,7 +13,7 @@ from collections import Counter
 from pathlib import Path
 
 from tenfold import SyncClient, SyncLocalCluster
-from tests.process.of_3f8aeb26.write_directory import portable, wait_until
+from tests.process.release_0_2_0.write_directory import portable, wait_until
 
 SETTINGS = {
     "zones": ["us", "eu", "ap"],

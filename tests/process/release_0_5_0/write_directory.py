@@ -2,7 +2,7 @@
 
 Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
 
-0.5.0 added no service, so the first three have the data of `of_8f1661e1/write_directory.py`. It did add the log entries
+0.5.0 added no service, so the first three have the data of `release_0_4_0/write_directory.py`. It added the log entries
 that restore a snapshot. Only a cluster of one node writes those, so they have a directory of their own.
 """
 
@@ -13,9 +13,9 @@ import tempfile
 from pathlib import Path
 
 from tenfold import Client, LocalCluster
-from tests.process.of_3f8aeb26.write_directory import BINARY, portable
-from tests.process.of_8f1661e1 import write_directory as older
-from tests.process.of_23879dc1 import write_directory as base
+from tests.process.release_0_2_0.write_directory import BINARY, portable
+from tests.process.release_0_3_0 import write_directory as base
+from tests.process.release_0_4_0 import write_directory as older
 
 
 async def write_restored_directory(home):

@@ -2,7 +2,7 @@
 
 Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
 
-It adds the services and records of 0.4.0 to the data of `of_23879dc1/write_directory.py`.
+It adds the services and records of 0.4.0 to the data of `release_0_3_0/write_directory.py`.
 """
 
 import sys
@@ -17,8 +17,8 @@ from kazoo.client import KazooClient
 from kazoo.security import make_digest_acl
 
 from tests.node.protocols.zookeeper.frames import FrameClient, create
-from tests.process.of_3f8aeb26.write_directory import BINARY, LARGE, LIMIT_S, NINE_YEARS_S
-from tests.process.of_23879dc1 import write_directory as base
+from tests.process.release_0_2_0.write_directory import BINARY, LARGE, LIMIT_S, NINE_YEARS_S
+from tests.process.release_0_3_0 import write_directory as base
 
 EPHEMERAL = 1
 UPLOADED_BYTES = 256 * 1024

@@ -13,7 +13,7 @@ from pathlib import Path
 from confluent_kafka import Producer
 
 from tenfold import SyncClient, SyncLocalCluster
-from tests.process.of_3f8aeb26.write_directory import LIMIT_S, portable, wait_until
+from tests.process.release_0_2_0.write_directory import LIMIT_S, portable, wait_until
 
 TOPIC = "prices"
 BATCHES = (

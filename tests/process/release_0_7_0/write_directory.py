@@ -2,14 +2,14 @@
 
 Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
 
-0.7.0 added no service, so they have the data of `of_8f1661e1/write_directory.py`.
+0.7.0 added no service, so they have the data of `release_0_4_0/write_directory.py`.
 """
 
 import sys
 from pathlib import Path
 
-from tests.process.of_8f1661e1 import write_directory as older
-from tests.process.of_23879dc1 import write_directory as base
+from tests.process.release_0_3_0 import write_directory as base
+from tests.process.release_0_4_0 import write_directory as older
 
 if __name__ == "__main__":
     base.write_generation = older.write_generation

@@ -2,7 +2,7 @@
 
 Run it in a checkout of that commit: `PYTHONPATH=. python PATH/write_directory.py OUTPUT_FOLDER`.
 
-0.6.0 added no service, so the first three have the data of `of_8f1661e1/write_directory.py`. The last has what it was
+0.6.0 added no service, so the first three have the data of `release_0_4_0/write_directory.py`. The last has what it was
 the first to store: the setting `sql_superuser`, and MongoDB's validators, views, hidden indexes and renames.
 """
 
@@ -14,9 +14,9 @@ from pathlib import Path
 from pymongo import MongoClient
 
 from tenfold import SyncLocalCluster
-from tests.process.of_3f8aeb26.write_directory import portable
-from tests.process.of_8f1661e1 import write_directory as older
-from tests.process.of_23879dc1 import write_directory as base
+from tests.process.release_0_2_0.write_directory import portable
+from tests.process.release_0_3_0 import write_directory as base
+from tests.process.release_0_4_0 import write_directory as older
 
 
 def write_options(home):

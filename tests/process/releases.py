@@ -1,0 +1,19 @@
+"""The releases, from the newest to the oldest, and the folders with what each has written."""
+
+from pathlib import Path
+
+COMMITS = {
+    "0.9.0": "95970e5b",
+    "0.8.0": "e68c64cb",
+    "0.7.0": "b832dca5",
+    "0.6.0": "9a5c75f0",
+    "0.5.0": "18d9bf43",
+    "0.4.0": "8f1661e1",
+    "0.3.0": "23879dc1",
+    "0.2.0": "3f8aeb26",
+    "0.1.0": "311a8cd",
+}
+
+
+def folder_of(version):
+    return Path(__file__).with_name(f"release_{version.replace('.', '_')}")
