@@ -36,7 +36,7 @@ from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.router import Router
 from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue
-from tenfold.client.core.tasks import ClientClock, Tasks
+from tenfold.client.core.tasks import ClientClock, Tasks, closed_error
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, Random
@@ -139,7 +139,7 @@ class Batcher:
         Raises OVERLOADED if too many operations or bytes are pending, and SHUTTING_DOWN if the client is closed.
         """
         if self.closed:
-            raise TenfoldError(Code.SHUTTING_DOWN, "the client is closed; create a new one")
+            raise closed_error()
         pending_ops = self._pending_ops + request.count
         pending_bytes = self._pending_bytes + request.size
         if pending_ops > self._limits.client_queue_ops_max or pending_bytes > self._limits.client_queue_bytes_max:

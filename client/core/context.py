@@ -8,17 +8,22 @@ get its address and secrets from `environment`. An endpoint is a port on which t
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import ssl
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
+from typing import ParamSpec, TypeVar
 
 from tenfold.client.core.arguments import as_seconds
 from tenfold.client.core.batch import Batcher
 from tenfold.client.core.observer import ClientObserver
 from tenfold.client.core.request import Outcome, Payload, Request, RequestKind, fences_size, raise_if_error
+from tenfold.client.core.retry import Retries
 from tenfold.client.core.router import Router
 from tenfold.client.core.tasks import ClientClock, Tasks
+from tenfold.client.core.time_limits import TimeLimit
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.local.cluster_file import HOST
@@ -27,6 +32,9 @@ from tenfold.cluster.ports import Random
 from tenfold.cluster.tcp import Connect, connect_tcp
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
+
+P = ParamSpec("P")
+R = TypeVar("R")
 
 
 @dataclass(slots=True)
@@ -54,16 +62,63 @@ class ClientContext:
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.
 
+        Inside `within` and `each_request_within`, their limits apply.
+
         Raises DeadlinePassed if the limit is not positive, and InvalidArgument if it is not a valid number.
         """
         if self.observer is not None:
             self.observer.before_request()
         remaining_s = self.deadline_s if deadline_s is None else as_seconds(deadline_s, "deadline_s", self.limits)
+        now = self.clock.monotonic()
+        if self.tasks.time_limits.open_blocks and (limit := self.tasks.time_limits.current()) is not None:
+            remaining_s = min(limit.request_s if deadline_s is None else remaining_s, limit.ends_at - now)
         if not remaining_s > 0:
-            raise TenfoldError(
-                Code.DEADLINE_PASSED, "the deadline passed before the request was sent; use a longer deadline"
-            )
-        return self.clock.monotonic() + remaining_s
+            raise _deadline_passed_error()
+        return now + remaining_s
+
+    @property
+    def request_s(self) -> float:
+        """The time limit that a request gets here if it sets none, in seconds."""
+        limit = self.tasks.time_limits.current()
+        return self.deadline_s if limit is None else min(limit.request_s, limit.ends_at - self.clock.monotonic())
+
+    def check_deadline(self, deadline_s: float | None) -> None:
+        """Raise the errors of `deadline` for a limit that no request could meet."""
+        if deadline_s is not None and not as_seconds(deadline_s, "deadline_s", self.limits) > 0:
+            raise _deadline_passed_error()
+
+    def within(self, deadline_s: float | None, wait_s: float = 0.0) -> AbstractContextManager[None]:
+        """Give all requests of a block `deadline_s` seconds together, plus the `wait_s` that the caller has requested.
+
+        With None, each request has the client's default, so work of any size can finish while it makes progress.
+        """
+        if deadline_s is None:
+            return nullcontext()
+        self.check_deadline(deadline_s)
+        ends_at = self.clock.monotonic() + deadline_s + wait_s
+        if (outer := self.tasks.time_limits.current()) is not None:
+            ends_at = min(ends_at, outer.ends_at)
+        return self.tasks.time_limits.applied(TimeLimit(deadline_s, ends_at))
+
+    def each_request_within(self, deadline_s: float | None) -> AbstractContextManager[None]:
+        """Give each request of a block `deadline_s` seconds instead of the client's default."""
+        return self.within(deadline_s, math.inf)
+
+    def retries(self, deadline: float = math.inf, *, writes: bool = True) -> Retries:
+        """Start counting the retries of an operation, which end at `deadline` on the client's clock."""
+        return Retries(self.tasks, self.clock, self.random, self.limits, deadline, writes=writes)
+
+    async def retry_forever(self, call: Callable[P, Awaitable[R]], *args: P.args, **kwargs: P.kwargs) -> R:
+        """Repeat `call(*args, **kwargs)`, which must be safe to repeat, through outages and unknown outcomes.
+
+        Raises a definite error that is not retriable, and SHUTTING_DOWN once the client is closed.
+        """
+        retries = self.retries(writes=False)
+        while True:
+            try:
+                return await call(*args, **kwargs)
+            except TenfoldError as error:
+                await retries.after(error)
 
     def future(self) -> asyncio.Future[Outcome]:
         """Create a future in the client's event loop.
@@ -158,6 +213,10 @@ class ClientContext:
             return ssl.create_default_context(cafile=variables.get("TENFOLD_CA_FILE"))
         except OSError as error:
             raise invalid("TENFOLD_CA_FILE", f"{error}; run `tenfold env` again") from None
+
+
+def _deadline_passed_error() -> TenfoldError:
+    return TenfoldError(Code.DEADLINE_PASSED, "the deadline passed before the request was sent; use a longer deadline")
 
 
 def _read_endpoint_variables(layout: Layout, endpoint: str, protocol: str) -> Mapping[str, str]:

@@ -6,10 +6,17 @@ That answer settles the doubt, because the shard recognizes a retry by its sessi
 
 An operation therefore succeeds, fails definitely, or has an unknown outcome. Invariant: a deadline that passes while
 any attempt is in doubt is never reported as a definite failure.
+
+The batcher retries single requests, at the times that its `Breaker` chooses. Every other loop of retries uses
+`Retries`. Both take their pauses from `backoff_s`.
 """
 
 from __future__ import annotations
 
+import asyncio
+import math
+
+from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import UNHEALTHY, Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, Random
@@ -37,6 +44,74 @@ def backoff_s(failures: int, limits: Limits, random: Random) -> float:
         limits.client_backoff_ms_max, limits.client_backoff_ms_min << min(failures - 1, BACKOFF_DOUBLINGS_MAX)
     )
     return longest_ms * (0.5 + random.random() / 2) / 1000
+
+
+class Retries:
+    """The retries of one operation that is safe to repeat.
+
+        retries = context.retries(deadline)
+        while True:
+            try:
+                return await attempt()
+            except TenfoldError as error:
+                await retries.after(error)
+
+    `deadline` is a time on the client's clock. Only an operation that `writes` can be in doubt.
+    """
+
+    def __init__(
+        self,
+        tasks: Tasks,
+        clock: ClientClock,
+        random: Random,
+        limits: Limits,
+        deadline: float = math.inf,
+        *,
+        writes: bool = True,
+    ) -> None:
+        self._tasks = tasks
+        self._clock = clock
+        self._random = random
+        self._limits = limits
+        self._deadline = deadline
+        self._writes = writes
+        self._doubt: TenfoldError | None = None  # the first failure with an unknown outcome
+        self.failures = 0  # consecutive ones
+
+    def next_pause_s(self) -> float:
+        """Count a failure, and return the pause that must follow it."""
+        self.failures += 1
+        return backoff_s(self.failures, self._limits, self._random)
+
+    def reset(self) -> None:
+        """Start again with the shortest pause, because an attempt has made progress."""
+        self.failures = 0
+
+    async def pause(self) -> bool:
+        """Back off and return True, or return False if no time is left for another attempt."""
+        pause_s = self.next_pause_s()
+        if self._clock.monotonic() + pause_s >= self._deadline:
+            return False
+        await asyncio.sleep(pause_s)
+        return True
+
+    async def after(self, error: TenfoldError) -> None:
+        """Back off after a failed attempt, or raise the operation's error if it is not retried.
+
+        At the deadline, that is the first unknown outcome if there was one, and otherwise `error`.
+        """
+        if self._writes and self._doubt is None and not error.definite:
+            self._doubt = error
+        is_closed = error.code is Code.SHUTTING_DOWN and self._tasks.is_closing
+        if is_closed or not is_transient(error):
+            raise final_error(error, in_doubt=self._doubt is not None)
+        if not await self.pause():
+            raise self._doubt or error
+
+
+def is_transient(error: TenfoldError) -> bool:
+    """Return whether an operation that is safe to repeat may succeed after `error`, given enough time."""
+    return not error.definite or should_retry(error, math.inf)
 
 
 def error_from_reply(code: int, message: str) -> TenfoldError:

@@ -13,15 +13,17 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Coroutine, Iterator
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Coroutine, Iterator
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import update_wrapper
 from inspect import iscoroutine
-from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
-from tenfold.client.core.tasks import wrong_loop_error
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.client.core.iteration import Deliveries, DeliveryLoop
+from tenfold.client.core.tasks import closed_error, wrong_loop_error
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 
 F = TypeVar("F")  # the asynchronous class that is wrapped
 P = ParamSpec("P")
@@ -56,10 +58,13 @@ class Loop:
         if not self.in_owner_process:
             work.close()  # Otherwise Python warns that the coroutine was never awaited.
             raise wrong_loop_error(self._owner_pid)
+        if asyncio._get_running_loop() is self._loop:  # Waiting here would freeze the client.
+            work.close()
+            raise invalid("client", "an async callback cannot make blocking calls; pass a plain function instead")
         with self._close_lock:
             if self._loop.is_closed():
                 work.close()
-                raise TenfoldError(Code.SHUTTING_DOWN, "the client is closed; create a new one")
+                raise closed_error()
             future = asyncio.run_coroutine_threadsafe(work, self._loop)
             self._pending.add(future)
         try:
@@ -69,6 +74,13 @@ class Loop:
             raise
         finally:
             self._pending.discard(future)
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Have the loop call a function before any later work, unless it has stopped. Safe in a signal handler."""
+        if not self.in_owner_process:
+            raise wrong_loop_error(self._owner_pid)
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(function)
 
     def stop(self) -> None:
         """Stop the loop, wait for its thread to exit, and fail the calls that other threads wait for. Idempotent."""
@@ -105,15 +117,68 @@ class SyncWrapper(Generic[F]):
         return blocking_iterator(items, self._loop)
 
 
-def blocking_iterator(items: AsyncIterable[R], loop: Loop) -> Iterator[R]:
+class BlockingIterator(Iterator[R]):
+    """The blocking version of an asynchronous iterator. An interrupted wait, as by Ctrl-C, loses no item.
+
+    `close`, or the end of a `with` block, releases what it holds.
+    """
+
+    def __init__(self, items: AsyncIterable[R], loop: Loop) -> None:
+        self._items = items if isinstance(items, AsyncIterator) else aiter(items)
+        self._loop = loop
+        self._unclaimed: deque[R] = deque()  # An item stays here if its caller is interrupted as it arrives.
+        self._turn = asyncio.Lock()  # An interrupted wait ends before the next one begins.
+
+    def __iter__(self) -> Iterator[R]:
+        items = aiter(self._items)
+        if items is self._items:
+            return self
+        iterator = BlockingIterator(items, self._loop)  # A consumer tells its loops apart.
+        iterator._turn = self._turn
+        return iterator
+
+    def __next__(self) -> R:
+        try:
+            while self._loop.run(self._fetch(self._unclaimed)):
+                with suppress(IndexError):  # Another thread has taken the item.
+                    return self._unclaimed.popleft()
+        except BaseException:
+            if isinstance(self._items, Deliveries | DeliveryLoop):
+                # The next request may come from another loop, and must not acknowledge an item that nobody has seen.
+                self._unclaimed = deque()
+                self._items.abandon()
+            raise
+        raise StopIteration
+
+    async def _fetch(self, unclaimed: deque[R]) -> bool:
+        """Make sure that `unclaimed` has an item. Return False at the end."""
+        async with self._turn:
+            if not unclaimed:
+                with suppress(StopAsyncIteration):
+                    unclaimed.append(await anext(self._items))
+            return bool(unclaimed)
+
+    def close(self) -> None:
+        """End the iteration. As after `break`, a consumer's current item does not count as processed."""
+        with suppress(TenfoldError):  # A closed client has released everything.
+            self._loop.run(self._close())
+
+    async def _close(self) -> None:
+        async with self._turn:
+            self._unclaimed.clear()
+            if isinstance(self._items, AsyncGenerator):
+                await self._items.aclose()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def blocking_iterator(items: AsyncIterable[R], loop: Loop) -> BlockingIterator[R]:
     """Return an iterator that waits for each item. Example: `follow = blocking(Stream.follow, blocking_iterator)`."""
-    iterator = aiter(items)
-    sentinel = cast(R, object())
-
-    async def next_item() -> R:
-        return await anext(iterator, sentinel)
-
-    return iter(lambda: loop.run(next_item()), sentinel)  # This calls the lambda until it returns `sentinel`.
+    return BlockingIterator(items, loop)
 
 
 @overload

@@ -1,19 +1,34 @@
-"""The client's background tasks and clock, and small asyncio helpers."""
+"""The owner of a client's background work, the client's clock, and small asyncio helpers.
+
+A client closes in three steps, each within a time limit:
+
+1. Waits end (`until_closed`), and consumers commit or release what they hold (`cleanup`).
+2. The services send what they have queued (`finish`), and close their connections (`on_close`).
+3. All other tasks are cancelled.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
+import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import copy_context
+from inspect import isawaitable
 from typing import Any, Protocol, TypeVar
 
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.client.core.time_limits import TimeLimits
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.wire.engine import FORK_EARLIER
 
 R = TypeVar("R")
 T = TypeVar("T")
+
+CLOSE_STEP_S_MIN = 1.0
+"""Each step of closing gets this long, even if the earlier ones have used up the time."""
 
 
 class Tasks:
@@ -32,6 +47,13 @@ class Tasks:
         self._owner_pid = 0
         self.close_hooks: dict[Callable[[], Awaitable[None]], None] = {}
         """An ordered set of functions that release resources before the client closes."""
+        self._cleanups: dict[Cleanup, None] = {}
+        self._finishing: dict[asyncio.Task[None], None] = {}
+        self._waits: dict[asyncio.Task[Any], Wait] = {}
+        self.time_limits = TimeLimits()
+        self.is_closing = False
+        self.is_blocking = False
+        """Whether this is a `SyncClient`, whose users' code must not run on the event loop."""
         self.reset_hooks: list[Callable[[], None]] = []
         """Functions that forget cached data, because the cluster was reset."""
 
@@ -56,12 +78,24 @@ class Tasks:
     def __call__(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
         """Run `work` in a new background task called `name`. Raises InvalidArgument outside the owning loop."""
         try:
-            task = self.require_loop().create_task(work, name=name)
+            loop = self.require_loop()
         except TenfoldError:
             work.close()
             raise
+        if self.time_limits.open_blocks:
+            with self.time_limits.suspended():
+                task = loop.create_task(work, name=name)
+        else:
+            task = loop.create_task(work, name=name)
         self._running[task] = None
         task.add_done_callback(self._on_task_done)
+        return task
+
+    def finish(self, work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
+        """Run `work` in a background task for which a closing client waits."""
+        task = self(work, name)
+        self._finishing[task] = None
+        task.add_done_callback(self._finishing.pop)
         return task
 
     async def wait_for_named(self, prefix: str) -> None:
@@ -71,31 +105,62 @@ class Tasks:
             # task's result without yielding to the event loop, so wait for a callback instead.
             await _wait_for_callbacks(matching[0])
 
-    async def run_close_hooks(self) -> None:
-        """Run and remove the close hooks, in the order in which they were added."""
-        while self.close_hooks:
-            hook = next(iter(self.close_hooks))
-            del self.close_hooks[hook]
-            await hook()
+    async def call_user(self, function: Callable[..., R], *arguments: object) -> R:
+        """Call a user's function where it may use the client: inline, or for a `SyncClient` in a thread."""
+        with self.time_limits.suspended():
+            return await run_in_thread(function, *arguments) if self.is_blocking else function(*arguments)
 
-    @asynccontextmanager
-    async def cleanup_on_exit(self, cleanup: Callable[[], Awaitable[None]]) -> AsyncIterator[None]:
-        """Call `cleanup` exactly once: when the block exits or when the client closes, whichever is first.
+    def notify(self, callback: Callable[..., object], *arguments: object) -> None:
+        """Call a user's callback without waiting for it. If it returns an awaitable, that is awaited.
+
+        Its exceptions go to the loop's exception handler.
+        """
+        with self.time_limits.suspended():
+            result = run_in_thread(callback, *arguments) if self.is_blocking else call_guarded(callback, *arguments)
+        if isawaitable(result):
+            self(_await_fully(result), f"callback {getattr(callback, '__name__', type(callback).__name__)}")
+
+    def until_closed(self) -> Wait:
+        """Return a context manager whose block is cancelled when the client closes, and then raises SHUTTING_DOWN."""
+        if self.is_closing:
+            raise closed_error()
+        return Wait(self._waits, self.require_loop())
+
+    def cleanup(self, release: Callable[[], Awaitable[None]]) -> Cleanup:
+        """Have `release` called once: when the result is run or when the client closes, whichever is first.
 
         Asynchronous generators need this. After a `break` or an exception, Python finalizes a generator only when the
         last reference to it is gone, and by then the client may be closed.
         """
-        self.close_hooks[cleanup] = None
-        try:
-            yield
-        finally:
-            if cleanup in self.close_hooks:
-                del self.close_hooks[cleanup]
-                await cleanup()
+        return Cleanup(self, release, self._cleanups)
+
+    def on_close(self, hook: Callable[[], Awaitable[None]]) -> None:
+        """Have `hook` called when the client closes, after the cleanups. Registering it again has no effect."""
+        self.close_hooks[hook] = None
+
+    async def wind_down(self, timeout_s: float) -> None:
+        """Take the first two steps of closing, during which requests can still be sent."""
+        self.is_closing = True
+        now = asyncio.get_running_loop().time
+        give_up_at = now() + timeout_s
+        endings = [wait.interrupt() for wait in self._waits.values()]
+        endings += [cleanup.start() for cleanup in self._cleanups]
+        await _wait_for_all(endings, max(CLOSE_STEP_S_MIN, timeout_s))
+        give_up_at = max(give_up_at, now() + CLOSE_STEP_S_MIN)
+        while (self.close_hooks or self._finishing) and now() < give_up_at:  # A task may start another.
+            hooks, self.close_hooks = self.close_hooks, {}
+            for hook in hooks:
+                self.finish(_await_fully(hook()), "close hook")
+            if not await _wait_for_all(list(self._finishing), give_up_at - now()):
+                return
 
     async def close(self) -> None:
-        """Cancel all tasks and wait for them to finish."""
-        await cancel_and_wait(list(self._running))
+        """Cancel all tasks and wait for them. The wait is limited, because users' code can ignore a cancellation."""
+        self.is_closing = True
+        running = list(self._running)
+        for task in running:
+            task.cancel()
+        await _wait_for_all(running, CLOSE_STEP_S_MIN)
 
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Forget a finished task, and report its exception, if it has one, to the loop's exception handler."""
@@ -103,6 +168,81 @@ class Tasks:
         if not task.cancelled() and (error := task.exception()) is not None:
             message = f"client task {task.get_name()} failed with an unexpected exception"
             task.get_loop().call_exception_handler({"message": message, "exception": error, "task": task})
+
+
+class Wait:
+    """A block that the client interrupts when it closes. Like `asyncio.timeout`, it cancels the block's task."""
+
+    __slots__ = ("_cancellations", "_ended", "_task", "_waits")
+
+    def __init__(self, waits: dict[asyncio.Task[Any], Wait], loop: asyncio.AbstractEventLoop) -> None:
+        task = asyncio.current_task(loop)
+        assert task is not None, "only a task can wait"
+        self._task = task
+        self._cancellations = task.cancelling()
+        self._waits = waits
+        self._ended: asyncio.Future[None] | None = None  # set once it is interrupted
+
+    def __enter__(self) -> None:
+        self._waits.setdefault(self._task, self)  # Of nested blocks, only the outermost is interrupted.
+
+    def interrupt(self) -> asyncio.Future[None]:
+        """Cancel the block, and return a future that completes when it has ended."""
+        if self._ended is None:
+            self._ended = self._task.get_loop().create_future()
+            self._task.cancel()
+        return self._ended
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if self._waits.get(self._task) is self:
+            del self._waits[self._task]
+        if self._ended is not None and not isinstance(error, GeneratorExit):
+            self._ended.set_result(None)
+            is_only_cancellation = self._task.uncancel() <= self._cancellations
+            if is_only_cancellation and isinstance(error, asyncio.CancelledError):
+                raise closed_error() from None
+
+
+class Cleanup:
+    """A release that runs once, in a task of its own, so that no cancellation of its caller cuts it short."""
+
+    def __init__(self, tasks: Tasks, release: Callable[[], Awaitable[None]], pending: dict[Cleanup, None]) -> None:
+        self._tasks = tasks
+        self._release = release
+        self._pending = pending
+        self._task: asyncio.Task[None] | None = None
+        pending[self] = None
+
+    def start(self) -> asyncio.Task[None]:
+        """Start the release unless it has been started, and return its task."""
+        # A program may cancel all its tasks, and close the client afterwards.
+        if self._task is None or self._task.cancelled():
+            self._task = self._tasks(self._release_and_discard(), "cleanup")
+        return self._task
+
+    async def run(self) -> None:
+        """Start the release if necessary, and wait for it."""
+        if self in self._pending:
+            await await_shielded(self.start())
+
+    def discard(self) -> None:
+        """Declare that nothing is left to release."""
+        self._pending.pop(self, None)
+
+    async def __aenter__(self) -> None:
+        """Begin a block at whose end the release runs."""
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.run()
+
+    async def _release_and_discard(self) -> None:
+        await self._release()
+        self.discard()
+
+
+def closed_error() -> TenfoldError:
+    """Build the error for the use of a closed client."""
+    return TenfoldError(Code.SHUTTING_DOWN, "the client is closed; create a new one")
 
 
 def wrong_loop_error(owner_pid: int) -> TenfoldError:
@@ -128,6 +268,42 @@ async def _wait_for_callbacks(future: asyncio.Future[R]) -> None:
         future.remove_done_callback(wake)
 
 
+async def _wait_for_all(futures: Sequence[asyncio.Future[None]], timeout_s: float) -> bool:
+    """Wait for the futures without ever cancelling them. Return False if the time has run out."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            for future in futures:
+                await _wait_for_callbacks(future)
+        return True
+    return False
+
+
+async def _await_fully(result: object) -> None:
+    """Await `result`, and whatever awaitable that returns."""
+    while isawaitable(result):
+        result = await result
+
+
+def run_in_thread(function: Callable[..., R], *arguments: object) -> asyncio.Future[R]:
+    """Call a function in a new thread. A pool could deadlock, because the function may wait for another such call."""
+    outcome: Future[R] = Future()
+    outcome.set_running_or_notify_cancel()
+
+    def call() -> None:
+        try:
+            outcome.set_result(function(*arguments))
+        except (StopIteration, SystemExit, KeyboardInterrupt) as error:
+            # A future cannot hold the first, and the others would stop the client's event loop.
+            replacement = RuntimeError(f"{function!r} raised {type(error).__name__}")
+            replacement.__cause__ = error
+            outcome.set_exception(replacement)
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    threading.Thread(target=copy_context().run, args=(call,), name="tenfold-callback", daemon=True).start()
+    return asyncio.wrap_future(outcome)
+
+
 async def await_shielded(future: asyncio.Future[R]) -> R:
     """Return the result of `future`. Cancelling the caller does not cancel the future, as with `asyncio.shield`.
 
@@ -147,7 +323,7 @@ def call_guarded(callback: Callable[..., R], *arguments: object) -> R | None:
     """
     try:
         return callback(*arguments)
-    except Exception as error:
+    except (Exception, asyncio.CancelledError) as error:  # Nothing cancels a plain call, so it is its own.
         loop = asyncio.get_running_loop()
         loop.call_exception_handler({"message": f"callback {callback!r} raised an exception", "exception": error})
         return None

@@ -85,7 +85,7 @@ class Consumer:
         """
         in_flight = self._in_flight
         extender = asyncio.create_task(in_flight.keep_hidden())
-        async with self._tasks.cleanup_on_exit(in_flight.close):
+        async with self._tasks.cleanup(in_flight.close):
             try:
                 while messages := await in_flight.receive(self._concurrency, _now() + self._idle_s):
                     for message in messages:

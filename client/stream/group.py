@@ -155,7 +155,7 @@ class Member:
         The member leaves the group when the block ends or the client closes. A subclass iterates inside this block.
         """
         self._tasks = [self._start_task(work) for work in (self._track_assignment(), *background)]
-        async with self._context.tasks.cleanup_on_exit(self._leave):
+        async with self._context.tasks.cleanup(self._leave):
             yield
 
     async def _leave(self) -> None:

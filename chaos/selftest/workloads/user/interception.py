@@ -13,7 +13,7 @@ import asyncio
 import inspect
 import sys
 import traceback
-from collections.abc import AsyncIterable, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import cache, partial
 from types import FrameType
@@ -73,7 +73,7 @@ def _is_handle(kind: Any) -> bool:
 
 def _adopt(value: Any, log: CallLog, origin: Call) -> Any:
     """Return the result of a call, with its own calls intercepted if it is a handle."""
-    if inspect.isasyncgen(value):
+    if isinstance(value, AsyncGenerator):
         return (_Listing if origin.name.endswith(LISTINGS) else _Feed)(value, log, origin)
     if _is_handle(value.__class__) and ORIGIN not in vars(value):
         vars(value)[ORIGIN] = (log, origin)
@@ -207,7 +207,8 @@ class _Feed:
         return getattr(self._generator, name)
 
     def __aiter__(self) -> _Feed:
-        return self
+        iterator = aiter(self._generator)  # A consumer gives each loop its own.
+        return self if iterator is self._generator else _Feed(iterator, self._log, self._origin)
 
     async def __anext__(self) -> Any:
         return await _run(self._log, self._next_call("the next of "), anext(self._generator))
