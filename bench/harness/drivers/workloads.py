@@ -29,7 +29,7 @@ from tenfold.client.kv.results import Delete, Put
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.limits import DEFAULT, KIB, MIB
 from tenfold.cluster.ring.ring import shard_of
-from tenfold.node.engines.cache.sharding.leader_table import MEMORY_BYTES_MAX
+from tenfold.node.engines.cache.environment import MEMORY_BYTES_MAX
 
 SCAN_KEYS_MAX = 100
 """YCSB's workload E scans from 1 to this many keys."""

@@ -2,7 +2,8 @@
 
 A *database* is one of Redis's numbered databases, and a *keyspace* holds the keys of one shard in one database.
 
-engine           `CacheEngine`, one per node, to which the protocol layer passes its commands
+engine           `CacheEngine`, one per node, which builds the parts below and runs their maintenance
+environment      the clocks, memory, settings and tasks that all parts share
 commands/        the commands on keys, as functions of a keyspace
 memory/          values, keyspaces, memory limits and eviction
 sharding/        which node serves a key, and how commands get there

@@ -22,10 +22,14 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from tenfold.node.engines.cache.change_feed import HEARTBEAT_S, NO_TOKEN, POLL, UNFOLLOW, ChangeReport, Changes
+from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import (
+    MAINTENANCE_INTERVAL_S,
+    RETRY_PAUSE_S,
+)
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import decode
-from tenfold.node.engines.cache.sharding.leader_table import MAINTENANCE_INTERVAL_S, RETRY_PAUSE_S, LeaderTable
 
 CLAIM_LIFETIME_S = 6 * HEARTBEAT_S
 """A claim lapses unless it is repeated within this time. That bounds how stale a cache gets in a partition."""
@@ -42,9 +46,9 @@ class ChangeFollower:
     """Passes the cluster's changes to `deliver`, from a call of `start` for as long as `is_needed` returns True."""
 
     def __init__(
-        self, table: LeaderTable, deliver: Callable[[Changes], Awaitable[None]], is_needed: Callable[[], bool]
+        self, engine: CacheEngine, deliver: Callable[[Changes], Awaitable[None]], is_needed: Callable[[], bool]
     ) -> None:
-        self._table = table
+        self._engine = engine
         self._deliver = deliver
         self._is_needed = is_needed
         self._starting_count = 0
@@ -60,9 +64,9 @@ class ChangeFollower:
         self._starting_count += 1
         try:
             if self._supervisor is None or self._supervisor.done():
-                self._supervisor = self._table.spawn(self._supervise())
-            deadline_s = self._table.monotonic() + CLAIM_LIFETIME_S
-            while not self._has_all_claims() and self._table.monotonic() < deadline_s:
+                self._supervisor = self._engine.env.spawn(self._supervise())
+            deadline_s = self._engine.env.monotonic() + CLAIM_LIFETIME_S
+            while not self._has_all_claims() and self._engine.env.monotonic() < deadline_s:
                 await asyncio.sleep(RETRY_PAUSE_S)
         finally:
             self._starting_count -= 1
@@ -71,31 +75,31 @@ class ChangeFollower:
         return self._starting_count > 0 or self._is_needed()
 
     def _has_all_claims(self) -> bool:
-        oldest_s = self._table.monotonic() - CLAIM_LIFETIME_S
-        return sum(claim.received_at > oldest_s for claim in self._claims.values()) == self._table.shard_count
+        oldest_s = self._engine.env.monotonic() - CLAIM_LIFETIME_S
+        return sum(claim.received_at > oldest_s for claim in self._claims.values()) == self._engine.env.shard_count
 
     async def _supervise(self) -> None:
         """Poll every node that is up. While a claim is missing, say again and again that everything has changed."""
         next_warning_s = 0.0
         while self._should_follow():
-            for node in self._table.live_nodes():
+            for node in self._engine.links.live_nodes():
                 if node not in self._polls or self._polls[node].done():
-                    self._polls[node] = self._table.spawn(self._follow(node))
+                    self._polls[node] = self._engine.env.spawn(self._follow(node))
             if self._has_all_claims():
                 next_warning_s = 0.0
-            elif self._table.monotonic() >= next_warning_s:
-                next_warning_s = self._table.monotonic() + CLAIM_LIFETIME_S
+            elif self._engine.env.monotonic() >= next_warning_s:
+                next_warning_s = self._engine.env.monotonic() + CLAIM_LIFETIME_S
                 await self._deliver(Changes(is_everything=True))
             await asyncio.sleep(MAINTENANCE_INTERVAL_S)
 
     async def _follow(self, node: str) -> None:
         """Pass on a node's reports until they are no longer needed or a poll fails, which ends its claims."""
-        table = self._table
-        own_name = table.node_id.encode()
+        engine = self._engine
+        own_name = engine.env.node_id.encode()
         token = NO_TOKEN
         try:
             while self._should_follow():
-                reply = await table.call_node(node, Context(), [POLL, own_name, b"%d" % token])
+                reply = await engine.links.call_node(node, Context(), [POLL, own_name, b"%d" % token])
                 report = msgpack.decode(decode(reply), type=ChangeReport)
                 token = report.token
                 changes = Changes(is_everything=True) if self._record_claims(node, report) else report.changes
@@ -107,7 +111,7 @@ class ChangeFollower:
         else:
             self._end_claims(node)
             with suppress(ConnectionError, RedisError):
-                await table.call_node(node, Context(), [UNFOLLOW, own_name])
+                await engine.links.call_node(node, Context(), [UNFOLLOW, own_name])
 
     def _record_claims(self, node: str, report: ChangeReport) -> bool:
         """Adopt the claims of a report, and return whether any is new."""
@@ -116,7 +120,7 @@ class ChangeFollower:
             known = self._claims.get(shard)
             if known is None or known.term <= term:  # Otherwise, the report was delayed.
                 has_new_claim |= known is None or (known.term, known.token) != (term, report.token)
-                self._claims[shard] = Claim(term, report.token, node, self._table.monotonic())
+                self._claims[shard] = Claim(term, report.token, node, self._engine.env.monotonic())
         return has_new_claim
 
     def _end_claims(self, node: str) -> None:

@@ -12,6 +12,7 @@ from functools import partial
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.node.engines.cache.commands.streams import ReadRequest, parse_read
 from tenfold.node.engines.cache.durable.forwarding import Forwarder, Session
+from tenfold.node.engines.cache.environment import Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import Result, decode
@@ -37,12 +38,13 @@ class _Claim:
 class CacheHoldings:
     """The claims of the requests that a gate has watched."""
 
-    def __init__(self, router: Router, forwarder: Forwarder) -> None:
+    def __init__(self, env: Environment, router: Router, forwarder: Forwarder) -> None:
+        self._env = env
         self._router = router
         self._forwarder = forwarder
         self._latest_claims: dict[tuple[int, bytes], _Claim] = {}
-        router.memory.on_key_claimed = self._on_key_claimed
-        router.memory.on_ttl_set = self._on_ttl_set
+        env.memory.on_key_claimed = self._on_key_claimed
+        env.memory.on_ttl_set = self._on_ttl_set
 
     def _on_key_claimed(self, db: int, key: bytes, value: bytes, is_conditional: bool) -> None:
         claims = self._latest_claims
@@ -96,6 +98,6 @@ class CacheHoldings:
         return bool(claimed)
 
     async def _run(self, db: int, *args: bytes) -> Result:
-        if db != MEMCACHED_DATABASE and self._router.is_durable(db):
+        if db != MEMCACHED_DATABASE and self._env.is_durable(db):
             return decode(await Session(self._forwarder).command(Context(db=db), *args))
         return await self._router.query(Context(db=db), list(args))

@@ -61,10 +61,12 @@ class PeerConnection(asyncio.Protocol):
         self._reader.feed(data)
         engine = self._engine
         replies: list[Reply] = []
-        engine.turn += 1  # A new turn makes the engine discard its cached routes to the shards' leaders.
+        engine.executor.turn += 1  # A new turn makes the engine discard its cached routes to the shards' leaders.
         # `serve_pipeline` runs the simple commands itself. It returns the first other command, or None if the replies
         # so far must be sent first, or False if no complete command is left.
-        while (args := engine.serve_pipeline(self._context, self._reader.gets, replies, forwarded=True)) is not False:
+        while (
+            args := engine.router.serve_pipeline(self._context, self._reader.gets, replies, forwarded=True)
+        ) is not False:
             if args is None:  # Continue with the buffered commands in the next iteration of the event loop.
                 asyncio.get_running_loop().call_soon(self.data_received, b"")
                 break
@@ -75,9 +77,9 @@ class PeerConnection(asyncio.Protocol):
                 replies.append(answer_read(engine, args[1]))
             elif args[0] == REQUEST:  # A request for a durable database whose shard this node should lead.
                 handling = engine.durable.handle(self._context, args[1], self._transport.is_closing)
-                replies.append(engine.start_reply(handling))
+                replies.append(engine.env.start_reply(handling))
             else:
-                replies.append(engine.serve(self._context, args, forwarded=True))
+                replies.append(engine.router.serve(self._context, args, forwarded=True))
         if replies and not self._transport.is_closing():
             self._answer(replies)
         while len(self._lock_tokens) > LOCK_TOKENS_MAX:  # Forget the oldest tokens.
@@ -97,7 +99,7 @@ class PeerConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Release the locks that the other node holds, since it may have died."""
-        self._engine.release_abandoned_locks(self._lock_tokens.keys() - {b""})
+        self._engine.executor.release_abandoned_locks(self._lock_tokens.keys() - {b""})
 
     def _reply_or_defer(self, pending: PendingReply) -> bytes:
         """Return a reply that has arrived. Otherwise arrange to send it later, and return the empty placeholder."""

@@ -6,8 +6,6 @@ databases, so it is replicated and backed up like any other key.
 
 Every node has a copy. The node that makes a change sends the internal command `_RELOAD` to all nodes before it replies.
 A node that misses that command learns of the change from its watch on the prefix.
-
-`table` is this node's `LeaderTable`, which gives access to the other nodes and to the cache's state in memory.
 """
 
 from __future__ import annotations
@@ -20,12 +18,12 @@ from msgspec import MsgspecError, msgpack
 
 from tenfold.client.cache import SETTINGS_PREFIX
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import RedisError, error
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY
 from tenfold.node.engines.cache.scripting.functions import FunctionTable, Library
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
-from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
 
 if TYPE_CHECKING:
     from tenfold.client.client import Client
@@ -59,9 +57,9 @@ def _store_error(failure: TenfoldError) -> RedisError:
     return RedisError(f"CLUSTERDOWN the change may or may not have been stored: {failure}")
 
 
-async def set_memcached_flush_time(table: LeaderTable, time_ms: int) -> None:
+async def set_memcached_flush_time(engine: CacheEngine, time_ms: int) -> None:
     """Store the time of a delayed `flush_all`, or 0 for none, and return when all responsive nodes know it."""
-    kv = (await table.host.client()).kv
+    kv = (await engine.env.host.client()).kv
     try:
         if time_ms:
             await kv.put(MEMCACHED_FLUSH_KEY, str(time_ms))
@@ -69,14 +67,14 @@ async def set_memcached_flush_time(table: LeaderTable, time_ms: int) -> None:
             await kv.delete(MEMCACHED_FLUSH_KEY)
     except TenfoldError as failure:
         raise _store_error(failure) from None
-    await broadcast(table, Context(), [RELOAD])
+    await broadcast(engine.links, Context(), [RELOAD])
 
 
 class SharedConfig:
     """This node's copy of the shared configuration, with methods that change the functions and notification flags."""
 
-    def __init__(self, table: LeaderTable, client: Client) -> None:
-        self._table = table
+    def __init__(self, engine: CacheEngine, client: Client) -> None:
+        self._engine = engine
         self._kv = client.kv
         self.functions = FunctionTable()
         self._loading = asyncio.Lock()
@@ -86,9 +84,9 @@ class SharedConfig:
         """Read the functions, the notification flags and the flush time, and adopt them. Raises TenfoldError."""
         async with self._loading:
             libraries, flags, flush = await self._kv.get_many([LIBRARIES_KEY, EVENT_FLAGS_KEY, MEMCACHED_FLUSH_KEY])
-            self._table.memcached.flush_at_ms = _decode_time_ms(flush)
+            self._engine.env.memcached.flush_at_ms = _decode_time_ms(flush)
             self.functions = FunctionTable(_decode_libraries(libraries))
-            self._table.memory.notifier.configure("" if flags is None else flags.value.decode(errors="replace"))
+            self._engine.env.memory.notifier.configure("" if flags is None else flags.value.decode(errors="replace"))
 
     async def on_reload(self, context: Context) -> bytes:
         """Handle `_RELOAD`, which follows a change. Raises CLUSTERDOWN if the store cannot be read."""
@@ -100,12 +98,12 @@ class SharedConfig:
 
     async def set_event_flags(self, flags: str) -> None:
         """Store `notify-keyspace-events`, and return when all responsive nodes follow it."""
-        self._table.require_upgraded_nodes("keyspace notifications")
+        self._engine.env.require_upgraded_nodes("keyspace notifications")
         try:
             await self._kv.put(EVENT_FLAGS_KEY, flags)
         except TenfoldError as failure:
             raise _store_error(failure) from None
-        await broadcast(self._table, Context(), [RELOAD])
+        await broadcast(self._engine.links, Context(), [RELOAD])
 
     async def change_libraries(self, change: Callable[[dict[bytes, Library]], None]) -> None:
         """Change the libraries atomically, and return when all responsive nodes have the result.
@@ -114,10 +112,10 @@ class SharedConfig:
         change. If it raises RedisError, nothing is stored. RedisError is also raised if a node runs an older release,
         if the libraries become too large for one value, or if the store fails.
         """
-        self._table.require_upgraded_nodes("functions")
+        self._engine.env.require_upgraded_nodes("functions")
         while not await self._try_to_change_libraries(change):
             pass
-        await broadcast(self._table, Context(), [RELOAD])
+        await broadcast(self._engine.links, Context(), [RELOAD])
 
     async def _try_to_change_libraries(self, change: Callable[[dict[bytes, Library]], None]) -> bool:
         """Apply `change` with one compare-and-set. Returns False, with nothing changed, after a concurrent change."""
@@ -126,7 +124,7 @@ class SharedConfig:
             libraries = {library.name: library for library in _decode_libraries(entry)}
             change(libraries)
             encoded = msgpack.encode(list(libraries.values()))
-            if len(encoded) > (bytes_max := self._table.limits.value_bytes_max):
+            if len(encoded) > (bytes_max := self._engine.env.limits.value_bytes_max):
                 raise error(f"all libraries together would have {len(encoded)} bytes, must be at most {bytes_max}")
             if entry is not None or libraries:  # Do not create the key only to store an empty list.
                 await self._kv.compare_and_set(LIBRARIES_KEY, encoded, version=0 if entry is None else entry.version)

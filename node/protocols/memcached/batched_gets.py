@@ -89,7 +89,7 @@ class BatchedGets:
                 flags, _cas_token = ITEM_HEADER.unpack_from(item)
                 value = item[header_bytes:]
                 hits.append(b"VALUE %b %d %d\r\n%b\r\n" % (key, flags, len(value), value))
-        counts = self._engine.memcached.counts
+        counts = self._engine.env.memcached.counts
         counts["get_hits"] += len(hits)
         counts["get_misses"] += len(keys) - len(hits)
         return b"".join(hits) + END

@@ -71,16 +71,16 @@ class BatchedSets:
     def _run(self, commands: list[list[bytes]]) -> list[Reply]:
         """Give all commands to the engine, and return their replies in order. Some may still be pending."""
         engine = self._engine
-        engine.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
+        engine.executor.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
         replies: list[Reply] = []
         next_command = iter([*commands, False]).__next__  # False marks the end of a pipeline.
         while True:
-            outcome = engine.serve_pipeline(CONTEXT, next_command, replies)
+            outcome = engine.router.serve_pipeline(CONTEXT, next_command, replies)
             if outcome is False:  # The engine has reached that end.
                 return replies
             if outcome is None:  # The engine has paused before the end.
                 continue
-            replies.append(engine.serve(CONTEXT, outcome))  # A command that the engine's fast path cannot serve.
+            replies.append(engine.router.serve(CONTEXT, outcome))  # A command that the engine's fast path cannot serve.
 
 
 def _answer_on_arrival(answer: Answer, request: Request, pending: PendingReply) -> None:

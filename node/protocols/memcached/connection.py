@@ -95,7 +95,7 @@ class Server(Pipeline[Request, bytes]):
 
     async def _delete_items(self, call: Request) -> None:
         for key in call.keys:
-            await wait_for_reply(self.engine.serve(CONTEXT, [ENGINE_COMMANDS["delete"], key]))
+            await wait_for_reply(self.engine.router.serve(CONTEXT, [ENGINE_COMMANDS["delete"], key]))
 
     async def run(self, call: Request) -> bytes:
         if not _is_pipelined(call):
@@ -104,7 +104,9 @@ class Server(Pipeline[Request, bytes]):
             await self._delete_items(call)
         output = bytearray()
         for number, key in enumerate(call.keys, start=1):
-            reply = await wait_for_reply(self.engine.serve(CONTEXT, [ENGINE_COMMANDS[call.name], key, *call.arguments]))
+            reply = await wait_for_reply(
+                self.engine.router.serve(CONTEXT, [ENGINE_COMMANDS[call.name], key, *call.arguments])
+            )
             output += render_reply(call, key, reply, is_last_key=number == len(call.keys))
             if len(output) > HELD_REPLY_BYTES_MAX:
                 raise MemcachedError(server_error("out of memory writing get response"))
@@ -191,10 +193,10 @@ class Connection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         self._transport.set_write_buffer_limits(UNSENT_BYTES_MAX)
         is_owner = identify_client(transport)
-        self._session = Session(self._engine.host.settings, self._hook, self.close, is_own_user=is_owner)
+        self._session = Session(self._engine.env.host.settings, self._hook, self.close, is_own_user=is_owner)
         self._server.connections.add(self)
-        self._engine.memcached.connections += 1
-        self._engine.memcached.counts["total_connections"] += 1
+        self._engine.env.memcached.connections += 1
+        self._engine.env.memcached.counts["total_connections"] += 1
 
     def data_received(self, data: bytes) -> None:
         """Let a lone `get` or `set` take a shortcut if possible. Otherwise buffer the input and take a turn."""
@@ -218,7 +220,7 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, error: Exception | None) -> None:
         """Unregister the connection. Complete requests that it has received are still executed."""
         self._server.connections.discard(self)
-        self._engine.memcached.connections -= 1
+        self._engine.env.memcached.connections -= 1
         self._session.close()
         self._input_ended = True
         self.resume_writing()  # Nothing is written any more, so backpressure must not block the remaining requests.
@@ -273,7 +275,7 @@ class Connection(asyncio.Protocol):
         """
         if self._held is not None:
             if not self._replies and self._held_task is None and not self._is_writing_paused:
-                self._held_task = self._engine.spawn(self._run_held(self._held))
+                self._held_task = self._engine.env.spawn(self._run_held(self._held))
         elif not self._needs_input:
             if self._may_start():
                 self._schedule_turn()
@@ -306,11 +308,11 @@ class Connection(asyncio.Protocol):
 
         A command that the engine's fast path refuses is started on its general path, and is the last of this turn.
         """
-        self._engine.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
+        self._engine.executor.turn += 1  # Invalidates the routes that the engine has cached for its previous client.
         self._needs_input = False
-        refused_command = self._engine.serve_pipeline(CONTEXT, self._next_command, self._replies)
+        refused_command = self._engine.router.serve_pipeline(CONTEXT, self._next_command, self._replies)
         if refused_command:
-            self._replies.append(self._engine.serve(CONTEXT, refused_command))
+            self._replies.append(self._engine.router.serve(CONTEXT, refused_command))
 
     def _next_command(self) -> list[bytes] | Literal[False]:
         """Return the engine's command for the next key, or False if none may start now."""
@@ -351,7 +353,7 @@ class Connection(asyncio.Protocol):
             if self._session.is_login(request):
                 return False
             self._session.authorize(request)
-        outdated_node = self._engine.peers.outdated_peer_by_feature.get(FEATURE_MEMCACHED)
+        outdated_node = self._engine.env.peers.outdated_peer_by_feature.get(FEATURE_MEMCACHED)
         if outdated_node is not None:
             advice = "run `tenfold restart --rolling` to use Memcached"
             raise FatalError(server_error(f"{outdated_node} runs an older release; {advice}"))
@@ -400,7 +402,7 @@ class Connection(asyncio.Protocol):
 
     def _start_shortcut(self, data: bytes) -> bool:
         """Start a request in a batch with those of other clients. Return False if `data` is not one such request."""
-        if self._hook.is_active or self._engine.peers.outdated_peer_by_feature:
+        if self._hook.is_active or self._engine.env.peers.outdated_peer_by_feature:
             return False
         if plain_get := PLAIN_GET.fullmatch(data):
             keys = plain_get[1].split(b" ")[1:]  # Each key follows a space, so the first piece is empty.

@@ -57,7 +57,7 @@ class ServerCommands:
         """
         if request.is_too_large:
             if request.name == "set":  # As in Memcached, the value that the client meant to replace must not stay.
-                await self._engine.query(memcached.CONTEXT, [ENGINE_COMMANDS["delete"], *request.keys])
+                await self._engine.router.query(memcached.CONTEXT, [ENGINE_COMMANDS["delete"], *request.keys])
             return errors.TOO_LARGE
         match request.name:
             case "flush_all":
@@ -92,7 +92,7 @@ class ServerCommands:
         this_node = {
             "pid": os.getpid(),
             "uptime": int(time.monotonic() - self._started_s),
-            "time": self._engine.clock() // 1000,
+            "time": self._engine.env.clock() // 1000,
             "version": VERSION,
         }
         return _render_statistics(this_node | {name: totals[name] for name in CLUSTER_STATISTICS})

@@ -46,7 +46,7 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
     engine = connection.engine
     assert blocking is not None
     if blocking.kind is not Stream:
-        command.function(scratch_keyspace(engine.clock), *args[1:])  # On an empty database, a pop only validates.
+        command.function(scratch_keyspace(engine.env.clock), *args[1:])  # On an empty database, a pop only validates.
     timeout_s = blocking.timeout_s(args)  # None for XREAD or XREADGROUP without BLOCK.
 
     def deliver(reply: bytes) -> bool:
@@ -71,7 +71,7 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
         await connection.session.block(connection.context, resolved_args, timeout_s, deliver)
         return NULL_ARRAY_REPLY[connection.context.proto]  # Ignored if `deliver` has already sent a reply.
 
-    pending = engine.spawn_reply(run())
+    pending = engine.env.spawn_reply(run())
     if timeout_s is not None:
         connection.begin_blocking(pending)
     return pending
@@ -101,8 +101,8 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
     Unlike in a Redis command, a `timeout_s` of 0 tries once. Infinity waits for ever.
     """
     assert command.blocking is not None
-    deadline_s = connection.engine.monotonic() + timeout_s
-    waiting_since = b"%d" % connection.engine.unique_time_ns()  # The longest wait is served first.
+    deadline_s = connection.engine.env.monotonic() + timeout_s
+    waiting_since = b"%d" % connection.engine.env.unique_time_ns()  # The longest wait is served first.
     group = parse_read(args).group if command.name == "XREADGROUP" else None
     context = connection.context.with_waiting_since(waiting_since, group)
     is_first_try = True
@@ -114,13 +114,13 @@ async def _poll(connection: Connection, command: Command, args: list[bytes], tim
             reply = await _read_streams(connection, args)
         else:
             reply = await _pop_any(connection, command, args, skip_other_types=not is_first_try)
-        if reply is not None or connection.engine.monotonic() >= deadline_s:
+        if reply is not None or connection.engine.env.monotonic() >= deadline_s:
             return reply
         is_first_try = False
-        started_at = connection.engine.monotonic()
+        started_at = connection.engine.env.monotonic()
         woken = await _wait_at_leaders(connection, command.blocking, wait_args, context, deadline_s)
         if not woken:
-            await asyncio.sleep(max(0.0, min(started_at + RETRY_S, deadline_s) - connection.engine.monotonic()))
+            await asyncio.sleep(max(0.0, min(started_at + RETRY_S, deadline_s) - connection.engine.env.monotonic()))
 
 
 async def _pop_any(
@@ -204,7 +204,7 @@ async def _read_groups(connection: Connection, request: ReadRequest) -> tuple[by
     for key, after in zip(request.keys, request.ids, strict=True):
         if connection.ended:  # The entries would be pending for a consumer that never saw them.
             raise ConnectionError
-        reply = await connection.engine.execute(connection.context, [*prefix, b"STREAMS", key, after])
+        reply = await connection.engine.router.execute(connection.context, [*prefix, b"STREAMS", key, after])
         if reply.startswith(b"-") and not replies:
             decode(reply)  # This raises the error.
         # A later error is dropped, because the entries of the earlier streams are pending and must reach the client.
@@ -243,13 +243,15 @@ async def _wait_at_leaders(
     waits = {}
     for node, keys in keys_by_node.items():
         request = _wait_for_entries_request(args, keys) if blocking.kind is Stream else [b"_WAIT", *keys]
-        waits[node] = asyncio.ensure_future(engine.call_node(node, context, request))
-    timeout_s = min(deadline_s - connection.engine.monotonic(), 2 * WAIT_S)  # A healthy leader answers within WAIT_S.
+        waits[node] = asyncio.ensure_future(engine.links.call_node(node, context, request))
+    timeout_s = min(
+        deadline_s - connection.engine.env.monotonic(), 2 * WAIT_S
+    )  # A healthy leader answers within WAIT_S.
     await asyncio.wait(waits.values(), timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
     for node, waiting in waits.items():
         was_waiting = waiting.cancel()
-        if was_waiting and node != engine.node_id:  # Cancelling ends only a local wait.
-            engine.link(node).send(context, [b"_UNWAIT", *keys_by_node[node]], PendingReply())
+        if was_waiting and node != engine.env.node_id:  # Cancelling ends only a local wait.
+            engine.links.link(node).send(context, [b"_UNWAIT", *keys_by_node[node]], PendingReply())
     results = await asyncio.gather(*waits.values(), return_exceptions=True)
     # A leader answers with null if its wait has timed out.
     return any(isinstance(result, bytes) and result != NULL_REPLY[RESP2] for result in results)

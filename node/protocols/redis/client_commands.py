@@ -87,8 +87,8 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"laddr": connection.address("sockname"),
         b"fd": b"%d" % (sock.fileno() if sock else -1),
         b"name": connection.name,
-        b"age": b"%d" % (connection.engine.monotonic() - connection.connected_at),
-        b"idle": b"%d" % (connection.engine.monotonic() - connection.last_input_at),
+        b"age": b"%d" % (connection.engine.env.monotonic() - connection.connected_at),
+        b"idle": b"%d" % (connection.engine.env.monotonic() - connection.last_input_at),
         b"flags": _flags(connection),
         b"db": b"%d" % connection.context.db,
         b"sub": b"%d" % kinds.count(CHANNEL),
@@ -153,7 +153,7 @@ async def _list(connection: Connection, words: Sequence[bytes]) -> bytes:
         ids = {integer(word, "Invalid client ID") for word in words[1:]}
     elif words:
         raise syntax_error()
-    replies = await broadcast(connection.engine, connection.context, [b"_CLIENTS", *filters])
+    replies = await broadcast(connection.engine.links, connection.context, [b"_CLIENTS", *filters])
     clients = sorted(client for reply in replies for client in decode(reply))
     return encode(b"".join(line for client_id, line in clients if ids is None or client_id in ids), RESP2)
 
@@ -187,7 +187,7 @@ async def _kill(connection: Connection, words: Sequence[bytes]) -> bytes:
     filters = [b"addr", words[0]] if by_address else _kill_filters(connection, words)
     connection.is_running_kill = True
     try:
-        killed = sum(map(decode, await broadcast(connection.engine, connection.context, [b"_KILL", *filters])))
+        killed = sum(map(decode, await broadcast(connection.engine.links, connection.context, [b"_KILL", *filters])))
     finally:
         connection.is_running_kill = False
     if by_address and not killed:
@@ -251,10 +251,12 @@ def CLIENT(connection: Connection, subcommand: bytes, *words: bytes) -> bytes | 
 async def MONITOR(connection: Connection) -> bytes:
     """Stream the commands of the clients of all nodes. Syntax: `MONITOR`. Lacks the commands that scripts call."""
     if connection.monitoring is None:
-        connection.engine.require_upgraded_nodes("MONITOR", FEATURE_FIELD_EXPIRY)  # The same release has added both.
+        connection.engine.env.require_upgraded_nodes(
+            "MONITOR", FEATURE_FIELD_EXPIRY
+        )  # The same release has added both.
         poll = [b"_MONITOR", b"%d" % connection.id]
-        await broadcast(connection.engine, Context(), poll)
-        connection.monitoring = connection.engine.spawn(_send_monitored(connection, poll))
+        await broadcast(connection.engine.links, Context(), poll)
+        connection.monitoring = connection.engine.env.spawn(_send_monitored(connection, poll))
     return OK_REPLY
 
 
@@ -262,7 +264,7 @@ async def _send_monitored(connection: Connection, poll: list[bytes]) -> None:
     """Send a monitor the lines of all nodes, each round in the order of time. Disconnect it if it has missed some."""
     while not connection.ended:
         await asyncio.sleep(monitors.POLL_S)
-        by_node = list(map(decode, await broadcast(connection.engine, Context(), poll)))
+        by_node = list(map(decode, await broadcast(connection.engine.links, Context(), poll)))
         if None in by_node:
             connection.close()
         elif any(by_node):

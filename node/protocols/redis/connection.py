@@ -51,8 +51,8 @@ class Clients:
         self.connections: dict[int, Connection] = {}  # by id
         self.trackers: dict[Connection, Tracker] = {}
         self._last_serial = 0
-        self.started_at = engine.monotonic()
-        self.run_id = engine.random.randbytes(20).hex()
+        self.started_at = engine.env.monotonic()
+        self.run_id = engine.env.random.randbytes(20).hex()
         self.monitors = Monitors()
         self.closed_totals: Counter[str] = Counter()
         """The sums of `Connection.totals` over the connections that have ended."""
@@ -64,9 +64,9 @@ class Clients:
 
         The id combines a serial number with the node's position among the cluster's members.
         """
-        self._last_serial = max(self._last_serial + 1, self._engine.node_clock.wall_ns() // SERIAL_STEP_NS)
-        members = [member.node for member in self._engine.map.current.members]
-        member_index = members.index(self._engine.node_id) if self._engine.node_id in members else 0
+        self._last_serial = max(self._last_serial + 1, self._engine.env.node_clock.wall_ns() // SERIAL_STEP_NS)
+        members = [member.node for member in self._engine.env.map.current.members]
+        member_index = members.index(self._engine.env.node_id) if self._engine.env.node_id in members else 0
         return self._last_serial * DEFAULT.nodes_max + member_index
 
 
@@ -85,7 +85,7 @@ class Connection(RespStream):
         """Sends this client's commands to the leaders of durable databases."""
         self.context = Context()
         """The client's RESP version (`proto`) and its selected database (`db`)."""
-        self.authenticated = not engine.secret  # A cluster without a secret needs no login.
+        self.authenticated = not engine.env.secret  # A cluster without a secret needs no login.
         self.credential: Credential | None = None
         """The named credential that the client has logged in with. None for the cluster's owner."""
         self._revocation = RevocationWatch(self.close)
@@ -93,7 +93,7 @@ class Connection(RespStream):
         self.name = b""
         self.library: dict[bytes, bytes] = {}
         """The attributes from CLIENT SETINFO."""
-        self.connected_at = engine.monotonic()
+        self.connected_at = engine.env.monotonic()
         self.queued: list[list[bytes]] | None = None
         """The commands since MULTI. None outside a transaction."""
         self.queue_failed = False
@@ -115,7 +115,7 @@ class Connection(RespStream):
     @property
     def durable(self) -> bool:
         """Whether the selected database is a durable one."""
-        return self.engine.is_durable(self.context.db)
+        return self.engine.env.is_durable(self.context.db)
 
     @property
     def blocked(self) -> bool:
@@ -179,7 +179,7 @@ class Connection(RespStream):
         self.context = Context()
         self._revocation.follow(None)
         self.credential = None
-        self.authenticated = not self.engine.secret
+        self.authenticated = not self.engine.env.secret
 
     def stop_tracking(self) -> None:
         self.tracker = None
@@ -200,7 +200,7 @@ class Connection(RespStream):
 
         Revoking the credential closes the connection. A cluster without a secret accepts any login and ignores it.
         """
-        owner_secret = self.engine.host.settings.secret
+        owner_secret = self.engine.env.host.settings.secret
         if not owner_secret:
             return
         name = user.decode(errors="replace")
@@ -220,7 +220,7 @@ class Connection(RespStream):
         """
         if self.durable:
             return decode(await self.session.command(self.context._replace(proto=RESP3), *args))
-        return await self.engine.query(self.context, list(args))
+        return await self.engine.router.query(self.context, list(args))
 
     async def wait_for_earlier_replies(self) -> None:
         """Wait until the replies to the commands before the current one have arrived, or the connection has ended."""

@@ -170,7 +170,7 @@ class DispatchingConnection(Connection):
         """Track the keys that a command is about to read."""
         tracker.note_command(args, self.queued)
         if tracker.is_full:  # Later, because these invalidations too must follow the command's reply.
-            invalidations = self.engine.host.parts[Invalidations]
+            invalidations = self.engine.env.host.parts[Invalidations]
             asyncio.get_running_loop().call_soon(invalidations.evict_oldest_keys, self, tracker)
 
     def _hold_for_credential(self, name: bytes, args: list[bytes]) -> bool:
@@ -213,7 +213,7 @@ class DispatchingConnection(Connection):
         except RedisError as refusal:
             ticket.report(partial(trace.summarize, args, encode(refusal, RESP2)))
             raise
-        return self.engine.spawn_reply(self._run_with_ticket(ticket, name, args))
+        return self.engine.env.spawn_reply(self._run_with_ticket(ticket, name, args))
 
     async def _run_with_ticket(self, ticket: Ticket, name: bytes, args: list[bytes]) -> bytes:
         """Take a command through the two points of the request pipeline. The commands behind it wait."""
@@ -290,14 +290,14 @@ class DispatchingConnection(Connection):
             return blocking.start(self, spec, args)
         if self.durable and (first := self._as_pipeline_command(args)) is not None:
             if is_alone or self.muting is Muting.NEXT:
-                return self.engine.start_reply(self.session.command(self.context, *first))
+                return self.engine.env.start_reply(self.session.command(self.context, *first))
             tickets = [self._watch(args)] if self.hook.is_active else []
-            return self.engine.start_reply(self._run_pipeline(self._read_pipeline(first, tickets), tickets))
+            return self.engine.env.start_reply(self._run_pipeline(self._read_pipeline(first, tickets), tickets))
         if name in PUBLIC:
-            return self.engine.serve(self.context, args)
+            return self.engine.router.serve(self.context, args)
         # The command is one of CONNECTION_COMMANDS.
         reply: Reply | Coroutine[None, None, bytes] | None = spec.function(self, *args[1:])
-        return self.engine.spawn_reply(reply) if asyncio.iscoroutine(reply) else reply
+        return self.engine.env.spawn_reply(reply) if asyncio.iscoroutine(reply) else reply
 
     def _look_up_and_check(self, name: bytes, args: list[bytes]) -> Command:
         """Return the command that `args` calls, after checking its arity, the client's rights and its use in MULTI.
@@ -403,10 +403,10 @@ class DispatchingConnection(Connection):
         several hosts (it has `peer_streams`), because its nodes then use a separate port. A `recipient` after the
         secret must be this node.
         """
-        if recipient and recipient != self.engine.host.node.config.node_address.recipient.encode():
+        if recipient and recipient != self.engine.env.host.node.config.node_address.recipient.encode():
             self._quitting = True  # The commands that follow must not run as those of a client.
             return f"-{WRONG_NODE}\r\n".encode()
-        if self.engine.peer_streams is not None or not hmac.compare_digest(secret, self.engine.secret):
+        if self.engine.links.peer_streams is not None or not hmac.compare_digest(secret, self.engine.env.secret):
             return b"-WRONGPASS\r\n"
         peer = PeerConnection(self.engine, self.reader)
         peer.connection_made(self.transport)

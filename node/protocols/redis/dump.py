@@ -22,17 +22,19 @@ from tenfold.node.engines.dump_source import (
 async def dump(source: DumpSource) -> AsyncIterator[Record]:
     """Yield each key with its whole value."""
     engine = source.host.parts[CacheEngine]
-    persisted = {db: settings.store for db, settings in enumerate(engine.settings) if settings.write in PERSISTED_MODES}
+    persisted = {
+        db: settings.store for db, settings in enumerate(engine.env.settings) if settings.write in PERSISTED_MODES
+    }
     source.reported_key_prefixes += [prefix.encode() for prefix in persisted.values()]
     for replica in source.replicas:
-        state = await engine.wait_for_lease(replica.shard)
+        state = await engine.leases.wait_for_lease(replica.shard)
         source.reported_key_prefixes.append(state.rows_prefix)
         for db in sorted(state.spaces.keys() | persisted.keys()):
             space = state.space(db)
             for record in _read_keys(engine, space, space.keys()):
                 yield record
-        for db in filter(engine.is_durable, range(len(engine.settings))):
-            if engine.shard_of_key(db, b"") == replica.shard:
+        for db in filter(engine.env.is_durable, range(len(engine.env.settings))):
+            if engine.env.shard_of_key(db, b"") == replica.shard:
                 database = await engine.durable.open(db)
                 async with database.all_keys() as keys:
                     for record in _read_keys(engine, database.space, keys):
@@ -45,7 +47,7 @@ def _read_keys(engine: CacheEngine, space: Keyspace, keys: list[bytes]) -> Itera
         if space.db == MEMCACHED_DATABASE and isinstance(value, bytes):
             yield Record("memcached", "", key_text(key), plain(value[ITEM_HEADER.size :]), Contract.EPHEMERAL)
         elif value is not None:
-            settings = engine.settings[space.db]
+            settings = engine.env.settings[space.db]
             is_cache = settings.write == "none" and (space.db == CACHE_DATABASE or settings.bytes_max > 0)
             has_only_expiring_fields = isinstance(value, ExpiringHash) and len(value.expiries) == len(value)
             expires = has_only_expiring_fields or space.expiry_ms(key) is not None

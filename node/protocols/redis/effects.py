@@ -80,4 +80,4 @@ async def _query(connection: Connection, *args: bytes) -> Result:
     context = Context(db=connection.context.db)
     if connection.durable:
         return decode(await connection.session.command(context, *args))
-    return await connection.engine.query(context, list(args))
+    return await connection.engine.router.query(context, list(args))

@@ -16,11 +16,13 @@ from tenfold.client.client import Client
 from tenfold.node.engines.cache import change_feed
 from tenfold.node.engines.cache.durable.messages import DELIVERY, DELIVERY_QUERY
 from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import RETRY_PAUSE_S
 from tenfold.node.engines.cache.peer_connection import PeerConnection
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding import memcached, shard_operations, waits
 from tenfold.node.engines.cache.sharding.change_reports import ChangeReports
-from tenfold.node.engines.cache.sharding.leader_table import RETRY_PAUSE_S, TERM_BEFORE, InternalCommand
+from tenfold.node.engines.cache.sharding.handover import TERM_BEFORE
+from tenfold.node.engines.cache.sharding.links import InternalCommand
 from tenfold.node.engines.cache.sharding.missed_messages import MISSED
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
 from tenfold.node.engines.cache.shared_config import RELOAD, SharedConfig
@@ -61,10 +63,10 @@ def internal_commands(
         b"_EVAL": partial(isolation.evaluate_for_peer, engine),
         b"_EXEC": partial(multi_exec.on_exec, engine),
         b"_FREE": partial(locks.on_unlock, engine),
-        b"_GIVE": engine.on_hand_over,
+        b"_GIVE": engine.handover.on_hand_over,
         INVALIDATE: invalidations.on_invalidate,
         b"_KILL": partial(client_commands.on_kill, clients),
-        b"_LEADS": engine.on_list_led_shards,
+        b"_LEADS": engine.leaders.on_list_led_shards,
         LOCATE: invalidations.on_locate,
         b"_LOCK": partial(locks.on_lock, engine),
         memcached.FLUSH: partial(memcached.on_flush, engine),
@@ -83,7 +85,7 @@ def internal_commands(
         b"_SPUBLISH": channels.on_shard_publish,
         b"_STATS": partial(keyspace_commands.report_statistics, engine),
         b"_SUBSCRIPTIONS": channels.on_list,
-        TERM_BEFORE: engine.on_term_before,
+        TERM_BEFORE: engine.handover.on_term_before,
         change_feed.UNFOLLOW: change_reports.on_unfollow,
         b"_UNWAIT": partial(waits.stop_waiting, engine),
         b"_WAIT": partial(waits.wait_for_keys, engine),
@@ -97,13 +99,13 @@ class RedisServer:
     def __init__(self, host: EngineHost, client: Client) -> None:
         engine = self.engine = CacheEngine(host)
         self.clients = Clients(engine, host.node.request_hook("redis"))
-        self.channels = Channels(engine.monotonic)
+        self.channels = Channels(engine.env.monotonic)
         config = SharedConfig(engine, client)
-        self._scripts = ScriptCache(engine, config)
+        self._scripts = ScriptCache(engine.links, config)
         self._invalidations = Invalidations(engine, self.clients)
         self._settings_watch = SettingsWatch(engine, client, config)
         self._maintenance: asyncio.Task[None] | None = None
-        engine.internal_commands |= internal_commands(
+        engine.links.internal_commands |= internal_commands(
             engine, self.clients, self.channels, self._scripts, self._invalidations
         )
 
@@ -111,10 +113,10 @@ class RedisServer:
         """Load the databases' settings, and offer the engine to Memcached and to resets of the cluster's data."""
         engine = self.engine
         await self._settings_watch.load()  # A takeover must know each database's persistence.
-        self._maintenance = engine.spawn(engine.run_maintenance())
-        engine.host.parts.add(engine)
-        engine.host.parts.add(self._invalidations)
-        engine.host.reset_hooks["redis"] = RedisReset(engine, self._scripts, self._settings_watch)
+        self._maintenance = engine.env.spawn(engine.run_maintenance())
+        engine.env.host.parts.add(engine)
+        engine.env.host.parts.add(self._invalidations)
+        engine.env.host.reset_hooks["redis"] = RedisReset(engine, self._scripts, self._settings_watch)
 
     def accept(self) -> DispatchingConnection:
         """Create the protocol of a new connection."""
@@ -126,7 +128,7 @@ class RedisServer:
             self._maintenance.cancel()
         self._settings_watch.cancel()
         self.engine.durable.close()
-        self.engine.scripts.close()
+        self.engine.executor.scripts.close()
 
 
 async def open_endpoint(endpoints: Endpoints, sockets: Sequence[socket.socket]) -> Callable[[], Awaitable[None]]:
@@ -169,10 +171,10 @@ async def _wait_for_handover(engine: CacheEngine) -> None:
 
     If the node is stopping, this first waits until it has stopped. Each of the two waits is limited to `HANDOVER_S`.
     """
-    node = engine.host.node
+    node = engine.env.host.node
     if node.stopping:
         await asyncio.wait([node.stopped], timeout=HANDOVER_S)
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + HANDOVER_S
-    while engine.has_pending_handover() and loop.time() < deadline_s:
+    while engine.handover.has_pending_handover() and loop.time() < deadline_s:
         await asyncio.sleep(RETRY_PAUSE_S)

@@ -78,7 +78,7 @@ async def _load(connection: Connection, options: Sequence[bytes], source: bytes)
     for option in options:
         if option.upper() != b"REPLACE":
             raise error(f"Unknown option given: {printable(option)}")
-    library = await compile_library(connection.engine.scripts, source)
+    library = await compile_library(connection.engine.executor.scripts, source)
     config = connection.scripts.config
     may_replace = bool(options)  # REPLACE is the only option.
     await config.change_libraries(lambda libraries: add_library(libraries, library, replace=may_replace))
@@ -139,7 +139,7 @@ async def _restore(connection: Connection, payload: bytes, policy: bytes) -> Non
     """Run FUNCTION RESTORE, which adds all libraries of the payload or none."""
     if policy not in (b"FLUSH", b"APPEND", b"REPLACE"):
         raise error("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    restored = [await compile_library(connection.engine.scripts, source) for source in _sources_in(payload)]
+    restored = [await compile_library(connection.engine.executor.scripts, source) for source in _sources_in(payload)]
 
     def add_all(libraries: dict[bytes, Library]) -> None:
         """Add the restored libraries to `libraries` under the policy: FLUSH, REPLACE or APPEND."""

@@ -23,12 +23,12 @@ Section = Mapping[str, str | int | float]
 
 def acknowledges_on_disk(connection: Connection) -> bool:
     """Return whether the selected database replies to a write only after it is committed."""
-    return connection.engine.settings[connection.context.db].write in ("durable", "through", "around")
+    return connection.engine.env.settings[connection.context.db].write in ("durable", "through", "around")
 
 
 def eviction_policy(connection: Connection) -> str:
     """Return the selected database's eviction policy in the words of Redis's `maxmemory-policy`."""
-    settings = connection.engine.settings[connection.context.db]
+    settings = connection.engine.env.settings[connection.context.db]
     return f"allkeys-{settings.policy}" if settings.write == "none" else "noeviction"
 
 
@@ -49,12 +49,14 @@ def node_sections(connection: Connection) -> dict[str, Section]:
         "Memory": _memory(connection),
         "Persistence": {
             **_zeros("loading async_loading rdb_changes_since_last_save rdb_bgsave_in_progress rdb_saves"),
-            "rdb_last_save_time": int(connection.engine.clock() / 1000 - _uptime_s(connection)),  # As if never saved.
+            "rdb_last_save_time": int(
+                connection.engine.env.clock() / 1000 - _uptime_s(connection)
+            ),  # As if never saved.
             "aof_enabled": int(acknowledges_on_disk(connection)),
             **_zeros("aof_rewrite_in_progress aof_rewrite_scheduled aof_rewrites"),
             "rdb_last_bgsave_status": "ok",
             "aof_last_bgrewrite_status": "ok",
-            "aof_last_write_status": "err" if connection.engine.host.node.ready_loop.disk_full else "ok",
+            "aof_last_write_status": "err" if connection.engine.env.host.node.ready_loop.disk_full else "ok",
         },
         "Stats": _statistics(connection),
         "Replication": {
@@ -79,7 +81,7 @@ def _zeros(names: str) -> dict[str, int]:
 
 
 def _uptime_s(connection: Connection) -> float:
-    return connection.engine.monotonic() - connection.clients.started_at
+    return connection.engine.env.monotonic() - connection.clients.started_at
 
 
 def _server(connection: Connection) -> Section:
@@ -94,8 +96,8 @@ def _server(connection: Connection) -> Section:
         "multiplexing_api": "epoll",
         "process_id": os.getpid(),
         "run_id": connection.clients.run_id,
-        "tcp_port": connection.engine.host.ports["redis"],
-        "server_time_usec": connection.engine.clock() * 1000,
+        "tcp_port": connection.engine.env.host.ports["redis"],
+        "server_time_usec": connection.engine.env.clock() * 1000,
         "uptime_in_seconds": int(_uptime_s(connection)),
         "uptime_in_days": int(_uptime_s(connection) // SECONDS_PER_DAY),
         "executable": sys.executable,
@@ -117,7 +119,7 @@ def _clients(connection: Connection) -> Section:
 
 
 def _memory(connection: Connection) -> Section:
-    memory = connection.engine.memory
+    memory = connection.engine.env.memory
     resident_bytes = psutil.Process().memory_info().rss
     sizes = {
         "used_memory": memory.used_bytes,
@@ -141,11 +143,11 @@ def _statistics(connection: Connection) -> Section:
     totals = clients.closed_totals.copy()
     for client in clients.connections.values():
         totals.update(client.totals())
-    now, commands = connection.engine.monotonic(), totals["total_commands_processed"]
+    now, commands = connection.engine.env.monotonic(), totals["total_commands_processed"]
     sampled_at, commands_before = clients.rate_sample
     if now - sampled_at >= RATE_PERIOD_S:
         clients.rate_sample = (now, commands)
-    pools = connection.engine.memory.pools.values()
+    pools = connection.engine.env.memory.pools.values()
     subscribed = {entry for entries in connection.channels.subscriptions.values() for entry in entries}
     kinds = [kind for kind, _ in subscribed]
     return {

@@ -69,7 +69,7 @@ class Invalidations:
         if not (invalidations := _readable(connection, invalidations)):
             return None
         if tracker.redirect is not None:
-            return self._engine.spawn(self._redirect(connection, tracker, tracker.redirect, invalidations))
+            return self._engine.env.spawn(self._redirect(connection, tracker, tracker.redirect, invalidations))
         if connection.context.proto == RESP3:  # As in Redis, RESP2 needs a redirect.
             _push(connection, invalidations)
         return None
@@ -79,7 +79,7 @@ class Invalidations:
     ) -> None:
         args = [INVALIDATE, b"%d" % target.client_id, msgpack.encode(invalidations)]
         try:
-            has_target = decode(await self._engine.call_node(target.node, Context(), args))
+            has_target = decode(await self._engine.links.call_node(target.node, Context(), args))
         except (ConnectionError, RedisError):
             connection.close()
             return
@@ -98,7 +98,7 @@ class Invalidations:
     async def locate(self, connection: Connection, client_id: int) -> Redirect | None:
         """Return the client with this id on any node. A named credential finds only its own clients."""
         user = b"" if connection.credential is None else connection.credential.name.encode()
-        for reply in await broadcast(self._engine, Context(), [LOCATE, b"%d" % client_id, user]):
+        for reply in await broadcast(self._engine.links, Context(), [LOCATE, b"%d" % client_id, user]):
             if node := decode(reply):
                 return Redirect(client_id, node.decode())
         return None
@@ -108,7 +108,7 @@ class Invalidations:
         client = self._clients.connections.get(int(client_id))
         if client is not None and user and (client.credential is None or client.credential.name.encode() != user):
             client = None
-        return encode(None if client is None else self._engine.node_id.encode(), RESP2)
+        return encode(None if client is None else self._engine.env.node_id.encode(), RESP2)
 
 
 def _readable(connection: Connection, invalidations: list[Invalidation]) -> list[Invalidation]:

@@ -61,7 +61,9 @@ async def _run_on_shard(connection: Connection, shard: int, operation: bytes, *w
     engine = connection.engine
     args = [b"_ALL", operation, b"%d" % shard, *words]
     return await retry_until_served(
-        lambda: engine.call_node(engine.serving_node(shard) or engine.node_id, connection.context, args),
+        lambda: engine.links.call_node(
+            engine.leases.serving_node(shard) or engine.env.node_id, connection.context, args
+        ),
         idempotent=True,
     )
 
@@ -72,7 +74,7 @@ async def _run_on_all_shards(connection: Connection, *words: bytes) -> list[byte
     `words` are the name of the operation and its arguments, as in `_run_on_shard`.
     """
     return await asyncio.gather(
-        *(_run_on_shard(connection, shard, *words) for shard in range(1, connection.engine.shard_count + 1))
+        *(_run_on_shard(connection, shard, *words) for shard in range(1, connection.engine.env.shard_count + 1))
     )
 
 
@@ -80,9 +82,9 @@ async def count_keys(connection: Connection) -> dict[int, KeyCounts]:
     """Return the key counts of all databases, by database number."""
     engine = connection.engine
     counts = {}
-    for db in filter(engine.is_durable, range(DATABASES)):
+    for db in filter(engine.env.is_durable, range(DATABASES)):
         # In a task of its own, because INFO may time out, and cancelling a running request closes its database.
-        counting = engine.start_reply(connection.session.command(Context(db=db), b"_COUNT"))
+        counting = engine.env.start_reply(connection.session.command(Context(db=db), b"_COUNT"))
         total, expiring = decode(await wait_for_reply(counting))
         counts[db] = KeyCounts(total, expiring)
     distributed_dbs = [db for db in range(DATABASES) if db not in counts]
@@ -113,7 +115,7 @@ async def RANDOMKEY(connection: Connection) -> bytes:
     if not any(sizes):
         return NULL_REPLY[connection.context.proto]
     # Weighting the shards by their sizes makes every key equally likely.
-    (shard,) = connection.engine.random.choices(range(1, len(sizes) + 1), sizes)
+    (shard,) = connection.engine.env.random.choices(range(1, len(sizes) + 1), sizes)
     return encode(decode(await _run_on_shard(connection, shard, b"ANY")), connection.context.proto)
 
 
@@ -124,7 +126,7 @@ async def SCAN(connection: Connection, cursor: bytes, *words: bytes) -> bytes:
     """
     start = ScanCursor.unpack(scan_cursor(cursor))
     options = scan_options(words, with_type=True)
-    if start.shard > connection.engine.shard_count:
+    if start.shard > connection.engine.env.shard_count:
         return encode([b"0", []], RESP2)
     # For the shard, an empty name means no filter. So an empty TYPE from the client becomes a name that no key has.
     type_name = b""
@@ -135,7 +137,7 @@ async def SCAN(connection: Connection, cursor: bytes, *words: bytes) -> bytes:
     scan_id, position = map(decode, continuation)
     if position:  # This shard has more keys.
         next_cursor = ScanCursor(start.shard, position, scan_id).pack()
-    elif start.shard < connection.engine.shard_count:
+    elif start.shard < connection.engine.env.shard_count:
         next_cursor = ScanCursor(start.shard + 1).pack()
     else:
         next_cursor = 0  # The scan is complete.
@@ -164,7 +166,7 @@ async def FLUSHDB(connection: Connection, *words: bytes) -> bytes:
 async def FLUSHALL(connection: Connection, *words: bytes) -> bytes:
     """Delete all keys of all databases. Syntax: `FLUSHALL [SYNC|ASYNC]`."""
     _check_flush_mode(words)
-    for db in filter(connection.engine.is_durable, range(DATABASES)):
+    for db in filter(connection.engine.env.is_durable, range(DATABASES)):
         decode(await connection.session.command(Context(db=db), b"FLUSHDB"))  # Raises if the reply is an error.
     await _run_on_all_shards(connection, b"FLUSH")
     return OK_REPLY
@@ -182,11 +184,11 @@ async def CACHE(connection: Connection, subcommand: bytes, *words: bytes) -> byt
         return encode(sum(map(decode, await _run_on_all_shards(connection, b"DROP", selector, words[1]))), RESP2)
     if subcommand.upper() != b"STATS" or words:
         raise syntax_error()
-    per_node = await broadcast(connection.engine, connection.context, [b"_STATS"])
+    per_node = await broadcast(connection.engine.links, connection.context, [b"_STATS"])
     return encode(b"[%b]" % b",".join(map(decode, per_node)), RESP2)
 
 
 async def report_statistics(engine: CacheEngine, context: Context) -> bytes:
     """Handle `_STATS`: return this node's statistics as JSON."""
-    pools = {db: pool.statistics() for db, pool in engine.memory.pools.items()}
-    return encode(msgspec.json.encode({"node": engine.node_id, "databases": pools}), RESP2)
+    pools = {db: pool.statistics() for db, pool in engine.env.memory.pools.items()}
+    return encode(msgspec.json.encode({"node": engine.env.node_id, "databases": pools}), RESP2)

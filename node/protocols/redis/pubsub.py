@@ -67,12 +67,12 @@ async def PUBLISH(connection: Connection, channel: bytes, message: bytes) -> byt
     """Send a message to the subscribers of a channel and return their number. Syntax: `PUBLISH channel message`."""
     # A subscriber may rely on a write that was pipelined before the message.
     await connection.wait_for_earlier_replies()
-    return encode(await publish(connection.engine, channel, message), RESP2)
+    return encode(await publish(connection.engine.links, channel, message), RESP2)
 
 
 def SSUBSCRIBE(connection: Connection, first: bytes, *more: bytes) -> None:
     """Receive the messages of these shard channels. Syntax: `SSUBSCRIBE channel...`."""
-    connection.engine.require_upgraded_nodes("shard channels")
+    connection.engine.env.require_upgraded_nodes("shard channels")
     _subscribe(connection, SHARD_CHANNEL, (first, *more))
 
 
@@ -87,13 +87,13 @@ async def SPUBLISH(connection: Connection, channel: bytes, message: bytes) -> by
     Syntax: `SPUBLISH channel message`. Lacks use in transactions and scripts.
     """
     await connection.wait_for_earlier_replies()
-    return encode(await publish_to_shard_channel(connection.engine, channel, message), RESP2)
+    return encode(await publish_to_shard_channel(connection.engine.links, channel, message), RESP2)
 
 
 async def _subscriber_counts(connection: Connection, kind: bytes) -> Counter[bytes]:
     """Return the number of subscribers on all nodes for each channel or pattern of this kind that has any."""
     counts: Counter[bytes] = Counter()
-    for reply in await broadcast(connection.engine, connection.context, [b"_SUBSCRIPTIONS", kind]):
+    for reply in await broadcast(connection.engine.links, connection.context, [b"_SUBSCRIPTIONS", kind]):
         counts.update(dict(decode(reply)))
     return counts
 

@@ -39,7 +39,7 @@ class SavedMemory(SavedState):
         for source in self._sources:
             self._scripts.add(source)
         for shard, keys in self.keys.items():
-            state = await self._engine.wait_for_lease(shard)
+            state = await self._engine.leases.wait_for_lease(shard)
             for db, key, expiry_ms, packed_value, tags in keys:
                 state.space(db).import_key(key, expiry_ms, packed_value, list(tags))
         await _empty_client_caches(self._engine)
@@ -63,7 +63,7 @@ class RedisReset(ResetHook):
         It first waits for the leader's lease on the shard. By then, the keys that the previous leader hands over have
         arrived, so they cannot reappear after they were discarded.
         """
-        state = await self._engine.wait_for_lease(replica.shard)
+        state = await self._engine.leases.wait_for_lease(replica.shard)
         for db in list(state.spaces):  # These are the databases that have a keyspace in this shard.
             state.reset_database(db)
         state.scans.clear()
@@ -80,10 +80,10 @@ class RedisReset(ResetHook):
         notifications, and the time of a delayed Memcached `flush_all`.
         """
         await self._scripts.on_flush(Context())
-        defaults = self._engine.map.current.defaults
-        has_custom_settings = self._engine.settings != [default_settings(db, defaults) for db in range(DATABASES)]
-        has_functions_or_notifications = bool(self._scripts.config.functions or self._engine.memory.notifier.flags)
-        if has_custom_settings or has_functions_or_notifications or self._engine.memcached.flush_at_ms:
+        defaults = self._engine.env.map.current.defaults
+        has_custom_settings = self._engine.env.settings != [default_settings(db, defaults) for db in range(DATABASES)]
+        has_functions_or_notifications = bool(self._scripts.config.functions or self._engine.env.memory.notifier.flags)
+        if has_custom_settings or has_functions_or_notifications or self._engine.env.memcached.flush_at_ms:
             # `SettingsWatch` also notices the change by itself, but perhaps only after the reset has ended.
             await self._settings.load()
 
@@ -91,13 +91,13 @@ class RedisReset(ResetHook):
         """Copy what is only in memory. The keys of durable and persisted databases are among the shards' rows."""
         engine = self._engine
         saved = SavedMemory(engine, self._scripts, self._settings)
-        if engine.memcached.flush_at_ms > engine.clock():
-            lifetime.limit(engine.memcached.flush_at_ms - engine.clock(), "Memcached flushes its items")
-        for state in filter(None, engine.shard_states):
+        if engine.env.memcached.flush_at_ms > engine.env.clock():
+            lifetime.limit(engine.env.memcached.flush_at_ms - engine.env.clock(), "Memcached flushes its items")
+        for state in filter(None, engine.handover.shard_states):
             keys = saved.keys[state.replica.shard] = []
             for db, space in state.spaces.items():
                 if not isinstance(space, PersistedKeyspace):
-                    keys += _export_keys(space, lifetime, engine.clock())
+                    keys += _export_keys(space, lifetime, engine.env.clock())
                 elif space.uncommitted_keys():
                     raise NotRestorable(f"the Redis database {db} has writes that are not committed yet")
         return saved
@@ -105,8 +105,8 @@ class RedisReset(ResetHook):
 
 async def _empty_client_caches(engine: CacheEngine) -> None:
     """Tell the clients that use CLIENT TRACKING that every key may have changed."""
-    engine.changes.record_everything()
-    await wait_for_deliveries(engine.changes.pending_deliveries())
+    engine.env.changes.record_everything()
+    await wait_for_deliveries(engine.env.changes.pending_deliveries())
 
 
 def _export_keys(space: Keyspace, lifetime: Lifetime, now_ms: int) -> Iterator[ExportedKey]:

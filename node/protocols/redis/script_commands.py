@@ -62,15 +62,15 @@ async def SCRIPT(connection: Connection, subcommand: bytes, *words: bytes) -> by
     engine = connection.engine
     name = subcommand.upper()
     if name == b"LOAD" and len(words) == 1:
-        await engine.scripts.check(words[0])
-        digests = await broadcast(engine, connection.context, [b"_SCRIPT", words[0]])
+        await engine.executor.scripts.check(words[0])
+        digests = await broadcast(engine.links, connection.context, [b"_SCRIPT", words[0]])
         return digests[0]  # Every node returns the same one.
     if name == b"EXISTS" and words:
         return encode([int(await connection.scripts.find(digest) is not None) for digest in words], RESP2)
     if name == b"FLUSH":
         if [word.upper() for word in words] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise error("SCRIPT FLUSH only support SYNC|ASYNC option")
-        await broadcast(engine, connection.context, [b"_SCRIPT_FLUSH"])
+        await broadcast(engine.links, connection.context, [b"_SCRIPT_FLUSH"])
         return OK_REPLY
     if name == b"DEBUG" and [word.upper() for word in words] == [b"NO"]:
         return OK_REPLY

@@ -131,7 +131,7 @@ def ROLE(connection: Connection) -> bytes:
 
 def TIME(connection: Connection) -> bytes:
     """Return the node's Unix time as seconds and microseconds. Syntax: `TIME`."""
-    return encode(server_time(connection.engine.node_clock), RESP2)
+    return encode(server_time(connection.engine.env.node_clock), RESP2)
 
 
 async def WAIT(connection: Connection, replicas: bytes, timeout: bytes) -> bytes:
@@ -145,7 +145,7 @@ async def WAIT(connection: Connection, replicas: bytes, timeout: bytes) -> bytes
     if integer(timeout, "timeout is not an integer or out of range") < 0:
         raise error("timeout is negative")
     await connection.wait_for_earlier_replies()
-    shard = connection.engine.map.shard(1)  # The replica count of the first data shard is used for all shards.
+    shard = connection.engine.env.map.shard(1)  # The replica count of the first data shard is used for all shards.
     if not shard or not acknowledges_on_disk(connection):
         return encode(0, RESP2)
     # A committed write is on a majority of the replicas: the leader and this many followers.
@@ -194,9 +194,9 @@ def _config_parameters(connection: Connection) -> dict[bytes, bytes]:
         b"appendfsync": b"always" if on_disk else b"no",
         b"cluster-enabled": b"no",
         b"databases": b"%d" % DATABASES,
-        b"maxmemory": b"%d" % connection.engine.memory.limit_bytes,
+        b"maxmemory": b"%d" % connection.engine.env.memory.limit_bytes,
         b"maxmemory-policy": eviction_policy(connection).encode(),
-        NOTIFY_SETTING: connection.engine.memory.notifier.flags.encode(),
+        NOTIFY_SETTING: connection.engine.env.memory.notifier.flags.encode(),
     }
 
 

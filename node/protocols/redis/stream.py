@@ -1,7 +1,7 @@
 """The transport layer of a Redis client's connection: parses RESP requests and sends the replies in the same order.
 
 A reply is either encoded bytes or a `PendingReply`, which arrives later, for example from another node. The *fast path*
-is `CacheEngine.serve_pipeline`, which takes consecutive single-key commands straight from the parser. Every other
+is `Router.serve_pipeline`, which takes consecutive single-key commands straight from the parser. Every other
 command goes to `handle_command`. During a *pause*, no command starts: the connection is waiting for a pending reply, or
 for its send buffer to drain.
 
@@ -125,7 +125,7 @@ class RespStream(asyncio.Protocol):
         self.command_count = 0
         self.last_command: Sequence[bytes] = ()
         """The name of the latest command, and its subcommand if it has one."""
-        self.last_input_at = self.engine.monotonic()
+        self.last_input_at = self.engine.env.monotonic()
         self.received_bytes = 0
         self.sent_bytes = 0
         self.reader = Reader()
@@ -194,7 +194,7 @@ class RespStream(asyncio.Protocol):
         """
         if self.ended:
             return
-        self.last_input_at = self.engine.monotonic()
+        self.last_input_at = self.engine.env.monotonic()
         self.received_bytes += len(data)
         if self._paused_for is not None or self.write_paused or self._unparsed:
             # Keep reading, because many clients send a whole pipeline before they read any reply.
@@ -339,7 +339,7 @@ class RespStream(asyncio.Protocol):
         """
         replies = self.replies
         engine = self.engine
-        engine.turn += 1  # Tells the engine that time has passed, so that it does not reuse its cached routes.
+        engine.executor.turn += 1  # Tells the engine that time has passed, so that it does not reuse its cached routes.
         unsent_bytes = 0
         if self.tally.wants_sample:
             self.begin_sample()
@@ -353,7 +353,7 @@ class RespStream(asyncio.Protocol):
                     args = next_request()
                 else:
                     served_before = len(self.uncounted)
-                    args = engine.serve_pipeline(
+                    args = engine.router.serve_pipeline(
                         context, next_request, replies, read_ahead=self._read_ahead, served=self.uncounted
                     )
                     if served := len(self.uncounted) - served_before:
@@ -485,13 +485,13 @@ class RespStream(asyncio.Protocol):
         """Begin a timed batch, unless one is in progress. `flush` ends it once all its commands are answered."""
         self.tally.begin_sample()
         if not self._sample_started_at:
-            self._sample_started_at = self.engine.monotonic()
+            self._sample_started_at = self.engine.env.monotonic()
             self.uncounted = []
 
     def end_sample(self) -> None:
         """End the timed batch, if one is in progress, and report its commands and its duration to the tally."""
         if self._sample_started_at:
-            self.tally.end_sample(self.uncounted, self.engine.monotonic() - self._sample_started_at)
+            self.tally.end_sample(self.uncounted, self.engine.env.monotonic() - self._sample_started_at)
             self._sample_started_at = 0.0
             self.uncounted = self.tally.untimed
 

@@ -32,7 +32,7 @@ class TrackingOptions:
 
 async def set_tracking(connection: Connection, switch: bytes, words: Sequence[bytes]) -> bytes:
     """Run CLIENT TRACKING. A second ON keeps the tracked keys, adds prefixes, and replaces REDIRECT and NOLOOP."""
-    invalidations = connection.engine.host.parts[Invalidations]
+    invalidations = connection.engine.env.host.parts[Invalidations]
     options = await _parse_options(connection, invalidations, words)
     if keyword(switch, b"ON", b"OFF") == b"OFF":
         connection.stop_tracking()
@@ -41,7 +41,7 @@ async def set_tracking(connection: Connection, switch: bytes, words: Sequence[by
     _check_prefixes(options.prefixes, connection.tracker.prefixes if connection.tracker else [])
     if options.skips_own_writes and not connection.durable:
         raise error("NOLOOP of CLIENT TRACKING is supported only in a durable database")
-    connection.engine.require_upgraded_nodes("CLIENT TRACKING", FEATURE_TRACKING)
+    connection.engine.env.require_upgraded_nodes("CLIENT TRACKING", FEATURE_TRACKING)
     await invalidations.follower.start()
     tracker = connection.tracker or Tracker(mode)
     tracker.mode = mode

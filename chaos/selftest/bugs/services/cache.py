@@ -15,7 +15,7 @@ from tenfold.node.engines.cache.durable.receipts import Receipts
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
-from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.handover import Handover
 
 ORIGINAL_FLUSH = PersistedKeyspace.flush
 ORIGINAL_INVALIDATE = PersistedKeyspace._invalidate_if_stale
@@ -94,10 +94,10 @@ def cache_invalidation_race(keyspace: PersistedKeyspace, key: bytes, index: int)
         ORIGINAL_INVALIDATE(keyspace, key, index)
 
 
-@plant(LeaderTable, "_term_before_unserved", workload="cache", faults="succession")
-def cache_values_return(table: LeaderTable, shard: int, term: int) -> int:
+@plant(Handover, "_term_before_unserved", workload="cache", faults="succession")
+def cache_values_return(handover: Handover, shard: int, term: int) -> int:
     """A leader that has discarded its keys answers as if it had never served, so an older leader's keys return."""
-    replica = table.shards.replicas.get(shard)
+    replica = handover._env.shards.replicas.get(shard)
     return 0 if replica is None else replica.previous_terms.get(term, 0)
 
 

@@ -33,7 +33,7 @@ from tenfold.cluster.local import master_keys
 from tenfold.cluster.ports import Clock, Spawn
 from tenfold.node.app import Node
 from tenfold.node.engines.background import BackgroundTasks
-from tenfold.node.engines.cache.sharding import leader_table
+from tenfold.node.engines.cache import engine as cache_engine
 from tenfold.node.engines.host import EngineHost
 from tenfold.node.engines.items.background import ItemTasks
 from tenfold.node.engines.queue.background import QueueTasks
@@ -122,7 +122,7 @@ class FileServices:
         """Yield what makes the services repeatable, and lets all machines agree on the date."""
         yield from CACHE_PATCHES
         if len(self.cluster.hosts) == 1:
-            yield Patch(leader_table, "MAINTENANCE_INTERVAL_S", SINGLE_NODE_MAINTENANCE_S)
+            yield Patch(cache_engine, "MAINTENANCE_INTERVAL_S", SINGLE_NODE_MAINTENANCE_S)
             # One node stands for a whole cluster. It stores whole the objects whose fragments it cannot spread.
             yield Patch(Bodies, "check_coding", lambda bodies, coding: coding and fragment_count(coding))
         entropy = random.Random(f"{seed}/keys")

@@ -34,10 +34,11 @@ from tenfold.node.engines.cache.durable.messages import Kind, Publication, Reque
 from tenfold.node.engines.cache.durable.persistence import Encoder
 from tenfold.node.engines.cache.durable.receipts import Receipt, Receipts
 from tenfold.node.engines.cache.durable.waiters import Outcome, Waiter
+from tenfold.node.engines.cache.environment import Environment
 from tenfold.node.engines.cache.errors import RedisError, error
 from tenfold.node.engines.cache.resp import NULL_ARRAY, OK_REPLY, RESP2, encode
 from tenfold.node.engines.cache.scripting.runner import ScriptAborted, ScriptRunner
-from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.leases import Leases
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.engines.cache.transactions import atomic
 
@@ -57,8 +58,8 @@ class Database:
     """One durable database on the leader of its shard, for one term. It executes one request at a time.
 
     - `db` is the database's number.
-    - `table` is this node's view of the shards and their leaders. It also provides the clock and the memory limit, and
-      runs background tasks.
+    - `env` provides the clock and the memory limit, and runs background tasks.
+    - `leases` says whether this node may still serve the shard.
     - `scripts` runs Lua scripts.
     - `state` is the shard's state for this term, which is used to check the leader lease.
     - `journal` commits the database's records.
@@ -71,7 +72,8 @@ class Database:
     def __init__(
         self,
         db: int,
-        table: LeaderTable,
+        env: Environment,
+        leases: Leases,
         scripts: ScriptRunner,
         state: ShardState,
         journal: Journal,
@@ -79,32 +81,33 @@ class Database:
         count_subscribers: Callable[[bytes], Awaitable[int]],
     ) -> None:
         self._state = state
-        self._table = table
+        self._env = env
+        self._leases = leases
         self._scripts = scripts
         self._journal = journal
         self._executor = Executor(
-            lambda on_change: DurableKeyspace(db, journal.view, log_index, table.memory, on_change),
+            lambda on_change: DurableKeyspace(db, journal.view, log_index, env.memory, on_change),
             count_subscribers,
-            table.node_clock,
-            table.tokens,
-            table.require_upgraded_nodes,
-            table.changes,
-            table.slices,
+            env.node_clock,
+            env.tokens,
+            env.require_upgraded_nodes,
+            env.changes,
+            env.slices,
         )
         self.space = self._executor.space
         self.waiters = self._executor.waiters
-        self.receipts = Receipts(journal.view, self.space.names, self._table.monotonic)
+        self.receipts = Receipts(journal.view, self.space.names, self._env.monotonic)
         self.closed = False
         self._exclusive = asyncio.Lock()
         """Held while a request runs or a batch is encoded."""
         self._commit_wanted = asyncio.Event()
         """Wakes the commit task."""
-        self._group_commit = GroupCommit(table.monotonic)
+        self._group_commit = GroupCommit(env.monotonic)
         self._has_garbage = True
         """Whether the shard's state may hold records that nothing refers to."""
         self._garbage_due = False
         """Set once per tick, which limits the rate of garbage collection."""
-        self._commit_task = table.spawn(self._write_batches())
+        self._commit_task = env.spawn(self._write_batches())
 
     @property
     def current(self) -> bool:
@@ -116,7 +119,7 @@ class Database:
         self.receipts.remove_expired()
         self._garbage_due = self._has_garbage
         expiry_ms = self._executor.next_expiry_ms
-        has_expired_keys = expiry_ms is not None and expiry_ms <= self._table.clock()
+        has_expired_keys = expiry_ms is not None and expiry_ms <= self._env.clock()
         if self._garbage_due or self.receipts.changed_sessions or has_expired_keys:
             self._commit_wanted.set()
 
@@ -133,7 +136,7 @@ class Database:
         if self.space.committing is not None:
             self.space.committing.end(LeadershipLost)
         self.space.open_batch.end(LeadershipLost)
-        self._table.spawn(self._release_memory())
+        self._env.spawn(self._release_memory())
 
     async def _release_memory(self) -> None:
         """Free the keys once no request is running any more."""
@@ -203,7 +206,7 @@ class Database:
         """Wait for the leader lease. Raises TRYAGAIN if the term in which the database was opened is over."""
         if not self.closed:
             shard = self._state.replica.shard
-            state = self._table.leased_state(shard) or await self._table.wait_for_lease(shard)
+            state = self._leases.leased_state(shard) or await self._leases.wait_for_lease(shard)
             if state is self._state and not self.closed:  # It may have been closed during the wait.
                 return
         raise RedisError("TRYAGAIN the shard has a new leader")
@@ -279,8 +282,8 @@ class Database:
         if self.space.write_count != writes_before or request.repeated:
             self.receipts.record(request, response)
             self.space.dependency = self.space.open_batch
-        if self._table.memory.over_limit:
-            self._table.memory.evict()
+        if self._env.memory.over_limit:
+            self._env.memory.evict()
         return Outcome(response, self.space.dependency)
 
     async def _run_pipeline(self, request: Request, proto: int, replies: list[bytes]) -> None:
@@ -327,7 +330,7 @@ class Database:
             raise LeadershipLost
         self.space.open_batch.end(RolledBack)
         self.space.roll_back()
-        self.receipts = Receipts(self._journal.view, self.space.names, self._table.monotonic)
+        self.receipts = Receipts(self._journal.view, self.space.names, self._env.monotonic)
         self._executor.next_expiry_ms = 0  # Keys that were deleted as expired are back, so check all expiry times.
         self.waiters.dismiss_all()  # An element that was popped may be back.
 
@@ -387,7 +390,7 @@ class Database:
             for waiter in waiters.waiting_for(key):
                 if waiter.group in drained_groups:
                     continue
-                await self._table.slices.turn()
+                await self._env.slices.turn()
                 value = space.find(key)
                 if value is None:  # Nothing is left for the remaining waiters.
                     break
@@ -436,18 +439,18 @@ class Database:
             batch = space.open_batch
             space.committing = batch
             space.open_batch = Batch()
-            encoder = Encoder(space, self._table.slices)
+            encoder = Encoder(space, self._env.slices)
             await encoder.encode(batch)
             self.receipts.move_changes_to(encoder.atomic)
             expiries = [ms for ms in (executor.next_expiry_ms, encoder.earliest_expiry_ms) if ms is not None]
             executor.next_expiry_ms = min(expiries, default=None)
-        started_s = self._table.monotonic()
-        deliveries = self._table.changes.pending_deliveries()
+        started_s = self._env.monotonic()
+        deliveries = self._env.changes.pending_deliveries()
         # `atomic` holds the writes that take effect together. `unreferenced` holds new rows that only those refer to.
         if encoder.atomic:
             await self._journal.commit(encoder.unreferenced, encoder.atomic)
         self._has_garbage |= encoder.made_garbage
-        self._group_commit.record_commit(batch, space.open_batch, self._table.monotonic() - started_s)
+        self._group_commit.record_commit(batch, space.open_batch, self._env.monotonic() - started_s)
         if deliveries:
             await wait_for_deliveries(deliveries)
         space.committing = None

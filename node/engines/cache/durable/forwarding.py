@@ -2,7 +2,7 @@
 
 A durable database is a Redis database whose keys are all in one shard, and whose writes are committed to that shard's
 Raft log. This module runs on the node that the client is connected to. A session is one client connection, and a
-`Context` carries its database number and RESP version. `table` is this node's view of the shards and their leaders.
+`Context` carries its database number and RESP version.
 
 A repeated request takes effect once, because the leader stores each session's last response as a receipt. If the
 outcome of a write stays unknown for RETRY_WINDOW_S, the connection is closed. A client of Redis sees the same when the
@@ -32,6 +32,7 @@ from tenfold.node.engines.cache.durable.messages import (
     decode_response,
 )
 from tenfold.node.engines.cache.durable.service import DurableService
+from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.reply import (
     NOT_LEADER,
@@ -43,7 +44,8 @@ from tenfold.node.engines.cache.reply import (
 )
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.broadcast import publish
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, RETRY_PAUSE_S, LeaderTable
+from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.links import Links
 
 POLL_S = 4.0
 """A blocking request waits this long at the leader, and is then sent again."""
@@ -75,8 +77,10 @@ class Forwarder:
     `local_service` executes a request if this node is itself the leader.
     """
 
-    def __init__(self, table: LeaderTable, local_service: DurableService) -> None:
-        self.table = table
+    def __init__(self, env: Environment, links: Links, leaders: LeaderTable, local_service: DurableService) -> None:
+        self.env = env
+        self.links = links
+        self._leaders = leaders
         self.local_service = local_service
         self._attempts: dict[Attempt, None] = {}
         """An ordered set."""
@@ -84,7 +88,7 @@ class Forwarder:
 
     def give_up_requests(self) -> None:
         """Make no further attempt for the requests that are in progress."""
-        self._given_up_at = self.table.monotonic()
+        self._given_up_at = self.env.monotonic()
 
     def tick(self) -> None:
         """Give up on attempts whose node no longer leads, or has not replied within ATTEMPT_S_MAX.
@@ -92,17 +96,16 @@ class Forwarder:
         Such an attempt ends with OUTCOME_UNKNOWN. If an attempt's shard has no known leader and no replica on this
         node, the other nodes are asked who leads it.
         """
-        table = self.table
-        now_s = self.table.monotonic()
+        now_s = self.env.monotonic()
         for attempt in list(self._attempts):
-            leader = table.leader(attempt.shard)  # Empty if no leader is known.
+            leader = self._leaders.leader(attempt.shard)  # Empty if no leader is known.
             has_other_leader = leader != "" and leader != attempt.node
             if has_other_leader or now_s - attempt.sent_at > ATTEMPT_S_MAX:
                 del self._attempts[attempt]
                 attempt.is_given_up = True
                 attempt.interrupt()
-            elif not leader and attempt.shard not in table.shards.replicas:
-                table.refresh_leaders()
+            elif not leader and attempt.shard not in self.env.shards.replicas:
+                self._leaders.refresh_leaders()
 
     async def send(self, context: Context, request: Request) -> tuple[Response, float]:
         """Send a request to the leader. Returns the response, and the monotonic time at which its attempt was sent.
@@ -113,16 +116,15 @@ class Forwarder:
         Raises CLUSTERDOWN if no leader executed the request, TRYAGAIN if the database is no longer durable, and
         ConnectionError if the outcome is unknown. Any other error of the leader is raised as RedisError.
         """
-        table = self.table
-        shard = table.shard_of_key(context.db, b"")  # All keys of the database are in this shard.
-        began_at = table.monotonic()
+        shard = self.env.shard_of_key(context.db, b"")  # All keys of the database are in this shard.
+        began_at = self.env.monotonic()
         deadline = began_at + DEADLINE_S
         may_have_run = False
-        while (sent_at := self.table.monotonic()) < deadline and table.is_durable(context.db):
+        while (sent_at := self.env.monotonic()) < deadline and self.env.is_durable(context.db):
             if began_at < self._given_up_at:
                 break
-            node = table.leader(shard)
-            if node == table.node_id:
+            node = self._leaders.leader(shard)
+            if node == self.env.node_id:
                 reply = await self._attempt_here(shard, context, request)
             else:
                 reply = await self._attempt_on(node, shard, context, request) if node else NOT_LEADER
@@ -136,21 +138,21 @@ class Forwarder:
                 if reply.startswith(b"-"):  # A RESP error in place of a response.
                     decode(reply)  # This raises the error.
                 return decode_response(reply), sent_at
-            if shard in table.shards.replicas:  # The local replica will learn of the next leader.
+            if shard in self.env.shards.replicas:  # The local replica will learn of the next leader.
                 await asyncio.sleep(RETRY_PAUSE_S)
             else:  # Other callers share the refresh task, so it must not be cancelled with this one.
-                await asyncio.shield(table.refresh_leaders())
+                await asyncio.shield(self._leaders.refresh_leaders())
         if may_have_run:
             raise ConnectionError
-        if not table.is_durable(context.db):
+        if not self.env.is_durable(context.db):
             raise RedisError(f"TRYAGAIN the settings of database {context.db} have just changed")
         raise RedisError("CLUSTERDOWN the database's shard has no leader; a majority of its nodes must be up")
 
     async def _attempt_on(self, node: str, shard: int, context: Context, request: Request) -> bytes:
         """Send a request to a peer. Returns the encoded response, an error reply, NOT_LEADER or OUTCOME_UNKNOWN."""
         pending = PendingReply()
-        self.table.link(node).send(context, [REQUEST, msgpack.encode(request)], pending)
-        attempt = Attempt(shard, node, self.table.monotonic(), partial(pending.set_reply, OUTCOME_UNKNOWN))
+        self.links.link(node).send(context, [REQUEST, msgpack.encode(request)], pending)
+        attempt = Attempt(shard, node, self.env.monotonic(), partial(pending.set_reply, OUTCOME_UNKNOWN))
         self._attempts[attempt] = None
         try:
             return await wait_for_reply(pending)
@@ -166,7 +168,7 @@ class Forwarder:
         """
         task = asyncio.current_task()
         assert task is not None
-        attempt = Attempt(shard, self.table.node_id, self.table.monotonic(), task.cancel)
+        attempt = Attempt(shard, self.env.node_id, self.env.monotonic(), task.cancel)
         self._attempts[attempt] = None
         try:
             return await self.local_service.handle(context, msgpack.encode(request), lambda: attempt.is_given_up)
@@ -186,8 +188,9 @@ class Session:
 
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
-        self._table = forwarder.table
-        self.id = self._table.random.randbytes(SESSION_ID_BYTES)
+        self._env = forwarder.env
+        self._links = forwarder.links
+        self.id = self._env.random.randbytes(SESSION_ID_BYTES)
         self._sequence = 0
         self._blocking_context: Context | None = None
         """The context of the blocking command that is in progress, if there is one."""
@@ -205,7 +208,7 @@ class Session:
         """
         response, _ = await self._forwarder.send(context, request)
         for publication in response.publications:
-            receivers = await publish(self._table, publication.channel, publication.message)
+            receivers = await publish(self._links, publication.channel, publication.message)
             if publication.reply_index is not None and response.replies is not None:
                 response.replies[publication.reply_index] = encode(receivers, RESP2)
         return response.replies
@@ -245,17 +248,17 @@ class Session:
         have to be put back.
         """
         request = self._new_request(Kind.BLOCKING, [args])
-        timeout_at = self._table.monotonic() + timeout_s
-        request.waiting_since_ns = self._table.unique_time_ns()
+        timeout_at = self._env.monotonic() + timeout_s
+        request.waiting_since_ns = self._env.unique_time_ns()
         self._blocking_context = context
         response = Response(None)  # The error handler reads this, even if no response has arrived.
         try:
             while not self._disconnected:
-                wait_s = min(POLL_S, timeout_at - self._table.monotonic())
+                wait_s = min(POLL_S, timeout_at - self._env.monotonic())
                 request.wait_ms = round(1000 * max(WAIT_S_MIN, wait_s))
                 response, sent_at = await self._forwarder.send(context, request)
                 if response.replies is None:  # There was nothing to take within this poll.
-                    if self._table.monotonic() + WAIT_S_MIN >= timeout_at:
+                    if self._env.monotonic() + WAIT_S_MIN >= timeout_at:
                         return False
                     continue
                 if response.needs_confirmation and not self._may_deliver_popped(sent_at):
@@ -283,9 +286,9 @@ class Session:
         again from the receipt, and restarts the leader's timer. Raises ConnectionError if this node is stopping: if the
         whole cluster stops, the delivery could no longer be committed.
         """
-        if self._table.host.node.stopping:
+        if self._env.host.node.stopping:
             raise ConnectionError
-        return self._table.monotonic() - sent_at <= FRESH_S
+        return self._env.monotonic() - sent_at <= FRESH_S
 
     def disconnected(self) -> None:
         """Record that the client has disconnected, so that no element is popped for it any more.
@@ -302,10 +305,9 @@ class Session:
         The report is written to the sockets at once, so that a crash of this node is unlikely to lose it. Every node
         gets it, because the leader may fail before it has committed the report.
         """
-        table = self._table
         report = (self.id, b"%d" % sequence, b"%d" % delivered)
-        for node in table.live_peers():
-            link = table.link(node)
+        for node in self._links.live_peers():
+            link = self._links.link(node)
             link.send(context, [DELIVERY, *report], PendingReply())
             link.flush()
-        table.spawn(self._forwarder.local_service.report_delivery(context, *report))
+        self._env.spawn(self._forwarder.local_service.report_delivery(context, *report))

@@ -25,11 +25,15 @@ from tenfold.node.engines.cache.durable.database import Database
 from tenfold.node.engines.cache.durable.journal import SERVICE_NAME, Journal, LeadershipLost
 from tenfold.node.engines.cache.durable.layout import RecordNames
 from tenfold.node.engines.cache.durable.messages import DELIVERY_QUERY, RECEIPT_LIFETIME_S, decode_request
+from tenfold.node.engines.cache.environment import Environment
 from tenfold.node.engines.cache.errors import RedisError, error
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, encode
+from tenfold.node.engines.cache.scripting.runner import ScriptRunner
 from tenfold.node.engines.cache.sharding.broadcast import broadcast, count_subscribers
-from tenfold.node.engines.cache.sharding.executor import LocalExecutor
+from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.leases import Leases
+from tenfold.node.engines.cache.sharding.links import Links
 
 YES = encode(1, RESP2)
 NO = encode(0, RESP2)
@@ -51,8 +55,14 @@ class Delivery(NamedTuple):
 class DurableService:
     """The durable databases whose shard this node leads, and the deliveries that it has heard of."""
 
-    def __init__(self, executor: LocalExecutor) -> None:
-        self._executor = executor
+    def __init__(
+        self, env: Environment, links: Links, leaders: LeaderTable, leases: Leases, scripts: ScriptRunner
+    ) -> None:
+        self._env = env
+        self._links = links
+        self._leaders = leaders
+        self._leases = leases
+        self._scripts = scripts
         self.databases: dict[int, Database] = {}
         self._opening = asyncio.Lock()
         self._deliveries: OrderedDict[bytes, Delivery] = OrderedDict()
@@ -83,35 +93,40 @@ class DurableService:
 
         Raises TRYAGAIN if another node leads or the database is not durable here, and an error during an upgrade.
         """
-        executor = self._executor
         async with self._opening:
             self._close_stale()
             if db in self.databases:
                 return self.databases[db]
-            if not executor.is_durable(db):
+            if not self._env.is_durable(db):
                 raise RedisError(f"TRYAGAIN database {db} is not durable on the leader of its shard")
-            if SERVICE_NAME in executor.peers.outdated_peer_by_feature:
-                node = executor.peers.outdated_peer_by_feature[SERVICE_NAME]
+            if SERVICE_NAME in self._env.peers.outdated_peer_by_feature:
+                node = self._env.peers.outdated_peer_by_feature[SERVICE_NAME]
                 raise error(f"{node} runs an older release; run `tenfold restart --rolling` to use a durable database")
             # All keys of a durable database are in one shard, so the empty key finds that shard too.
-            state = await executor.wait_for_lease(executor.shard_of_key(db, b""))
+            state = await self._leases.wait_for_lease(self._env.shard_of_key(db, b""))
             journal = Journal(state.replica, state.term, RecordNames(db))
             try:
                 log_index = await journal.recover()
             except LeadershipLost:
                 raise RedisError("TRYAGAIN the shard has a new leader") from None
             self.databases[db] = Database(
-                db, executor, executor.scripts, state, journal, log_index, partial(count_subscribers, executor)
+                db,
+                self._env,
+                self._leases,
+                self._scripts,
+                state,
+                journal,
+                log_index,
+                partial(count_subscribers, self._links),
             )
             return self.databases[db]
 
     def _leads_unopened(self, db: int) -> bool:
         """Return whether a database is durable, led by this node, and not open yet."""
-        executor = self._executor
         return (
-            executor.is_durable(db)
+            self._env.is_durable(db)
             and db not in self.databases
-            and executor.leader(executor.shard_of_key(db, b"")) == executor.node_id
+            and self._leaders.leader(self._env.shard_of_key(db, b"")) == self._env.node_id
         )
 
     async def _open_without_request(self, db: int) -> None:
@@ -126,7 +141,7 @@ class DurableService:
     def _close_stale(self) -> None:
         """Close the databases that this node no longer leads, or that are no longer durable."""
         for db, database in list(self.databases.items()):
-            if not database.current or not self._executor.is_durable(db):
+            if not database.current or not self._env.is_durable(db):
                 self.databases.pop(db).close()
 
     @asynccontextmanager
@@ -135,8 +150,8 @@ class DurableService:
 
         If the shard has a durable database, the databases of other shards cannot be opened within the block either.
         """
-        dbs = [db for db in range(DATABASES) if self._executor.shard_of_key(db, b"") == shard]
-        if not any(self._executor.is_durable(db) for db in dbs):
+        dbs = [db for db in range(DATABASES) if self._env.shard_of_key(db, b"") == shard]
+        if not any(self._env.is_durable(db) for db in dbs):
             yield
             return
         async with self._opening:
@@ -157,10 +172,10 @@ class DurableService:
         database that this node leads. `_open_without_request` explains why.
         """
         self._close_stale()
-        must_report_expiry = self._executor.memory.notifier.enabled or self._executor.changes.followers
+        must_report_expiry = self._env.memory.notifier.enabled or self._env.changes.followers
         if (self._deliveries or must_report_expiry) and not self._opening.locked():
             for db in filter(self._leads_unopened, range(DATABASES)):
-                self._executor.spawn(self._open_without_request(db))
+                self._env.spawn(self._open_without_request(db))
         for database in self.databases.values():
             for session in database.receipts.unconfirmed_sessions():
                 self._check_delivery(database, session)
@@ -169,7 +184,7 @@ class DurableService:
 
     def _forget_old_reports(self) -> None:
         """Drop the delivery reports that are older than RECEIPT_LIFETIME_S."""
-        cutoff = self._executor.monotonic() - RECEIPT_LIFETIME_S
+        cutoff = self._env.monotonic() - RECEIPT_LIFETIME_S
         while self._deliveries and next(iter(self._deliveries.values())).reported_at < cutoff:
             self._deliveries.popitem(last=False)
 
@@ -179,7 +194,7 @@ class DurableService:
         `delivered` is `1` if the reply was written to the client, and `0` if the client has disconnected.
         """
         was_delivered = delivered == b"1"
-        self._deliveries[session] = Delivery(int(sequence), was_delivered, self._executor.monotonic())
+        self._deliveries[session] = Delivery(int(sequence), was_delivered, self._env.monotonic())
         self._deliveries.move_to_end(session)
         if (database := self.databases.get(context.db)) is not None:
             if not was_delivered:
@@ -207,7 +222,7 @@ class DurableService:
         abandoned = delivery is not None and delivery.sequence == receipt.sequence  # The client has disconnected.
         if (abandoned or database.receipts.is_overdue(session)) and session not in self._resolving:
             self._resolving.add(session)
-            task = self._executor.spawn(self._put_back_or_confirm(database, session, abandoned=abandoned))
+            task = self._env.spawn(self._put_back_or_confirm(database, session, abandoned=abandoned))
             task.add_done_callback(lambda _: self._resolving.discard(session))
 
     async def _put_back_or_confirm(self, database: Database, session: bytes, *, abandoned: bool) -> None:
@@ -226,7 +241,7 @@ class DurableService:
             return is_pending() and (abandoned or database.receipts.is_overdue(session))
 
         query = [DELIVERY_QUERY, session, b"%d" % receipt.sequence]
-        if abandoned or YES not in await broadcast(self._executor, Context(), query):
+        if abandoned or YES not in await broadcast(self._links, Context(), query):
             await database.put_back(session, must_put_back)
         elif is_pending():
             database.confirm_delivery(session)

@@ -11,7 +11,7 @@ from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, decode, encode
 from tenfold.node.engines.cache.scripting.functions import FUNCTION_CALLS
 from tenfold.node.engines.cache.scripting.runner import script_digest
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
-from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.links import Links
 from tenfold.node.engines.cache.shared_config import SharedConfig
 
 SCRIPTS_MAX = 1000
@@ -21,12 +21,12 @@ SCRIPTS_MAX = 1000
 class ScriptCache:
     """The sources of scripts, by digest.
 
-    `table` reaches the other nodes, and `config` holds the functions that FUNCTION LOAD has stored.
+    `links` reaches the other nodes, and `config` holds the functions that FUNCTION LOAD has stored.
     """
 
-    def __init__(self, table: LeaderTable, config: SharedConfig) -> None:
+    def __init__(self, links: Links, config: SharedConfig) -> None:
         self.config = config
-        self._table = table
+        self._links = links
         self._sources: dict[bytes, bytes] = {}
 
     def add(self, source: bytes) -> bytes:
@@ -45,7 +45,7 @@ class ScriptCache:
         """Return a script's source, or None if no node that responds has it. One from another node is cached here."""
         digest = digest.lower()
         if digest not in self._sources:
-            replies = await broadcast(self._table, Context(), [b"_SCRIPT_SOURCE", digest])
+            replies = await broadcast(self._links, Context(), [b"_SCRIPT_SOURCE", digest])
             for source in map(decode, replies):
                 if source is not None:
                     self.add(source)

@@ -1,7 +1,7 @@
 """Requests of the Redis engine that go to every node, such as publishing a message.
 
 They are internal commands: commands that only nodes send each other, with names that start with an underscore.
-The `LeaderTable` holds this node's handlers of those commands and its links to the other nodes.
+`Links` holds this node's handlers of those commands and its links to the other nodes.
 """
 
 from __future__ import annotations
@@ -14,25 +14,23 @@ from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import decode
-from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.links import Links
 from tenfold.node.engines.cache.sharding.missed_messages import Delivery
 
 LIVENESS_POLL_S = 0.1
 """How often a broadcast checks whether the nodes that it waits for are still responding."""
 
 
-async def broadcast(
-    table: LeaderTable, context: Context, args: list[bytes], channels: Sequence[bytes] = ()
-) -> list[bytes]:
+async def broadcast(links: Links, context: Context, args: list[bytes], channels: Sequence[bytes] = ()) -> list[bytes]:
     """Send an internal command to all nodes and return their encoded replies, this node's first.
 
     The result has no reply for a node that fails or has stopped responding. The command is not cancelled, so such a
     node may still run it later. `channels` are those on which the command publishes.
     """
-    nodes = [table.node_id, *_reachable_peers(table, channels)]
-    tasks = {table.spawn(_reply_or_none(table, node, context, args, channels)): node for node in nodes}
+    nodes = [links.env.node_id, *_reachable_peers(links, channels)]
+    tasks = {links.env.spawn(_reply_or_none(links, node, context, args, channels)): node for node in nodes}
     while True:
-        pending = [task for task, node in tasks.items() if not task.done() and table.is_responsive(node)]
+        pending = [task for task, node in tasks.items() if not task.done() and links.is_responsive(node)]
         if not pending:
             break
         await asyncio.wait(pending, timeout=LIVENESS_POLL_S)
@@ -40,48 +38,48 @@ async def broadcast(
     return [reply for reply in replies if reply is not None]
 
 
-def _reachable_peers(table: LeaderTable, channels: Sequence[bytes]) -> list[str]:
+def _reachable_peers(links: Links, channels: Sequence[bytes]) -> list[str]:
     """Return the other nodes that are up, and record that the rest misses a message on `channels`."""
-    peers = table.live_peers()
+    peers = links.live_peers()
     if channels:
-        for node in sorted({*table.peers.members()}.difference(peers)):
-            table.missed_messages.note(node, channels, table.monotonic())
+        for node in sorted({*links.env.peers.members()}.difference(peers)):
+            links.missed_messages.note(node, channels, links.env.monotonic())
     return peers
 
 
 async def _reply_or_none(
-    table: LeaderTable, node: str, context: Context, args: list[bytes], channels: Sequence[bytes]
+    links: Links, node: str, context: Context, args: list[bytes], channels: Sequence[bytes]
 ) -> bytes | None:
     """Run an internal command on a node, and return its encoded reply, or None if it fails."""
-    sent_at = table.monotonic()
+    sent_at = links.env.monotonic()
     try:
-        return await table.call_node(node, context, args)
+        return await links.call_node(node, context, args)
     except (ConnectionError, RedisError):
         if channels:
-            table.missed_messages.note(node, channels, sent_at)
+            links.missed_messages.note(node, channels, sent_at)
         return None
 
 
-async def publish(table: LeaderTable, channel: bytes, message: bytes) -> int:
+async def publish(links: Links, channel: bytes, message: bytes) -> int:
     """Deliver a message to the subscribers on all nodes that respond, and return their number."""
-    return sum(map(decode, await broadcast(table, Context(), [b"_PUBLISH", channel, message], [channel])))
+    return sum(map(decode, await broadcast(links, Context(), [b"_PUBLISH", channel, message], [channel])))
 
 
-async def count_subscribers(table: LeaderTable, channel: bytes) -> int:
+async def count_subscribers(links: Links, channel: bytes) -> int:
     """Return how many clients of the nodes that respond would receive a message on a channel now."""
-    return sum(map(decode, await broadcast(table, Context(), [b"_RECEIVERS", channel])))
+    return sum(map(decode, await broadcast(links, Context(), [b"_RECEIVERS", channel])))
 
 
-def publish_notifications(table: LeaderTable, messages: list[Message]) -> None:
+def publish_notifications(links: Links, messages: list[Message]) -> None:
     """Send keyspace notifications to the subscribers on all nodes, in order, without waiting for any."""
     words = list(chain.from_iterable(messages))  # Channels alternate with payloads.
-    table.spawn(table.internal_commands[b"_NOTIFY"](Context(), *words))
+    links.env.spawn(links.internal_commands[b"_NOTIFY"](Context(), *words))
     channels = words[::2]
-    for node in _reachable_peers(table, channels):  # A node without heartbeats may be busy, or have a full disk.
-        table.link(node).send(Context(), [b"_NOTIFY", *words], Delivery(table.missed_messages, node, channels))
+    for node in _reachable_peers(links, channels):  # A node without heartbeats may be busy, or have a full disk.
+        links.link(node).send(Context(), [b"_NOTIFY", *words], Delivery(links.missed_messages, node, channels))
 
 
-async def publish_to_shard_channel(table: LeaderTable, channel: bytes, message: bytes) -> int:
+async def publish_to_shard_channel(links: Links, channel: bytes, message: bytes) -> int:
     """Deliver a message to the clients that have used SSUBSCRIBE, and return their number."""
-    replies = await broadcast(table, Context(), [b"_SPUBLISH", channel, message], [channel])
+    replies = await broadcast(links, Context(), [b"_SPUBLISH", channel, message], [channel])
     return sum(map(decode, replies))

@@ -1,4 +1,4 @@
-"""Runs Redis commands on the keys of shards that this node serves. Its subclass `Router` decides where they run.
+"""Runs Redis commands on the keys of shards that this node serves. The `Router` decides where they run.
 
 A persisted database is also written to "the store", the cluster's replicated key-value store, and a flush is one batch
 of such writes. A keyspace is suspended, and serves no command, from a failed flush until its other flushes have ended.
@@ -18,6 +18,7 @@ from typing import cast
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.node.engines.cache.commands.notifications import run_and_notify
 from tenfold.node.engines.cache.commands.spec import Command
+from tenfold.node.engines.cache.environment import DEADLINE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import MultiShardKeyspace, copy_back
@@ -25,9 +26,9 @@ from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import Context, PendingReply, Reply, reply_after_all
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Raw, Result, encode, encode_in_slices, is_long
 from tenfold.node.engines.cache.scripting.runner import ScriptRunner
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, LeaderTable
+from tenfold.node.engines.cache.sharding.handover import Handover
+from tenfold.node.engines.cache.sharding.leases import Leases
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
-from tenfold.node.engines.host import EngineHost
 
 LocalKeys = dict[bytes, ShardState]
 """Keys that this node serves, each with the state of its shard."""
@@ -75,20 +76,19 @@ def _pending_commits(persisted_keys: PersistedKeys) -> list[PendingReply]:
     return [commit for space, keys in persisted_keys.items() if (commit := space.pending_commit(keys)) is not None]
 
 
-class LocalExecutor(LeaderTable):
-    """Executes commands in memory. The caller has checked that this node holds the leases of their shards.
+class LocalExecutor:
+    """Executes commands in memory. The caller has checked that this node holds the leases of their shards."""
 
-    `_run_on_key`, `_put_strings` and `_run_in_thread` are for the subclass `Router`, and have no caller here.
-    """
-
-    def __init__(self, host: EngineHost) -> None:
-        super().__init__(host)
+    def __init__(self, env: Environment, handover: Handover, leases: Leases) -> None:
+        self._env = env
+        self._handover = handover
+        self._leases = leases
         self.turn = 0
         """Incremented whenever the node starts to serve another client, or the same one after a pause.
 
         What is cached for one client, such as the routes to shards, is valid only while this stays the same.
         """
-        self.scripts = ScriptRunner(self.monotonic)
+        self.scripts = ScriptRunner(self._env.monotonic)
         self.shard_scan_lock = asyncio.Lock()
         """Admits one operation on a whole shard per iteration of the event loop."""
         self.abandoned_tokens: set[bytes] = set()
@@ -121,10 +121,10 @@ class LocalExecutor(LeaderTable):
             # A command such as LMOVE stores the element that it returns, so that counts towards the size.
             _finish_writes(spaces, [*args, result] if type(result) is bytes else args)
         commits = _pending_commits(persisted_keys)
-        if self.memory.over_limit:
-            self.memory.evict()
-        if self.changes.followers and command.write and context.db != MEMCACHED_DATABASE:
-            commits += self.changes.pending_deliveries()
+        if self._env.memory.over_limit:
+            self._env.memory.evict()
+        if self._env.changes.followers and command.write and context.db != MEMCACHED_DATABASE:
+            commits += self._env.changes.pending_deliveries()
         if commits:
             return reply_after_all(commits, encode(result, context.proto))
         return self._encode_result(result, context.proto)
@@ -132,7 +132,7 @@ class LocalExecutor(LeaderTable):
     def _check_allowed(self, command: Command, persisted_keys: PersistedKeys, args: list[bytes]) -> None:
         """Raise RedisError if a rolling upgrade forbids the command, or if it writes more than the store accepts."""
         if command.needs_upgrade:
-            self.require_upgraded_nodes(command.name, command.needs_upgrade)
+            self._env.require_upgraded_nodes(command.name, command.needs_upgrade)
         if command.write:
             for space, keys in persisted_keys.items():
                 space.check_store_limits(command, keys, args)
@@ -141,11 +141,11 @@ class LocalExecutor(LeaderTable):
         self, command: Command, function: Callable[..., Result], space: Keyspace, context: Context, args: list[bytes]
     ) -> Result:
         """Call `function` with the command's arguments, and publish a write's keyspace notifications if enabled."""
-        if command.write and self.memory.notifier.enabled and context.db != MEMCACHED_DATABASE:
+        if command.write and self._env.memory.notifier.enabled and context.db != MEMCACHED_DATABASE:
             return run_and_notify(command, function, space, args)
         return function(space, *args[1:])
 
-    def _run_on_key(self, command: Command, space: Keyspace, context: Context, args: list[bytes]) -> Reply | None:
+    def run_on_key(self, command: Command, space: Keyspace, context: Context, args: list[bytes]) -> Reply | None:
         """Run a single-key command without yielding, and return its reply, or None if the command has to wait.
 
         This is the fast path of `run_locally`. It too returns an error as the reply, and evicts keys if memory is full.
@@ -176,15 +176,15 @@ class LocalExecutor(LeaderTable):
         if write:
             space.finish_write(key, args)
         flush = None if persisted is None else persisted.flush_to_wait_for([key])
-        if self.memory.over_limit:
-            self.memory.evict()
+        if self._env.memory.over_limit:
+            self._env.memory.evict()
         if flush is not None:
             return flush.hold_reply(encode(result, context.proto), self.turn)
         if type(result) in (bytes, str, int):  # These are never sliced, so this saves two calls.
             return encode(result, RESP2)
         return self._encode_result(result, context.proto)
 
-    def _put_strings(self, space: Keyspace, pairs: dict[bytes, bytes], pending: PendingReply) -> None:
+    def put_strings(self, space: Keyspace, pairs: dict[bytes, bytes], pending: PendingReply) -> None:
         """Store several strings for the router's batches of SETs, and evict keys if memory is full.
 
         `pending` is set to OK at once, or in a persisted database when the next flush is committed.
@@ -194,16 +194,16 @@ class LocalExecutor(LeaderTable):
             space.next_flush.held_replies.append((pending, OK_REPLY))
         else:
             pending.set_reply(OK_REPLY)
-        if self.memory.over_limit:
-            self.memory.evict()
+        if self._env.memory.over_limit:
+            self._env.memory.evict()
 
     def _encode_result(self, result: Result, proto: int) -> Reply:
         """Encode a result. A long one is encoded in slices, so that other clients are served in between."""
         if is_long(result):
-            return self.spawn_reply(encode_in_slices(result, proto, self.slices))
+            return self._env.spawn_reply(encode_in_slices(result, proto, self._env.slices))
         return encode(result, proto)
 
-    async def _run_in_thread(
+    async def run_in_thread(
         self,
         command: Command,
         local_keys: LocalKeys,
@@ -237,7 +237,7 @@ class LocalExecutor(LeaderTable):
         try:
             outcome = await asyncio.to_thread(compute_reply)
             with suppress(RedisError):  # Another node leads.
-                current_states = [await self.wait_for_lease(state.replica.shard) for state in states]
+                current_states = [await self._leases.wait_for_lease(state.replica.shard) for state in states]
                 if current_states == states:  # No shard has had a new term, which would have replaced its state.
                     return self.run_locally(command, local_keys, context, args, apply_changes)
             return None
@@ -251,7 +251,7 @@ class LocalExecutor(LeaderTable):
         """Release the locks of a node whose link has broken, and refuse the locks that it is still waiting for."""
         self.abandoned_tokens |= tokens
         asyncio.get_running_loop().call_later(DEADLINE_S, self.abandoned_tokens.difference_update, tokens)
-        for state in self.shard_states:
+        for state in self._handover.shard_states:
             if state is None:
                 continue
             for token in sorted(tokens.intersection(state.locks.values())):

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from itertools import count
 from typing import Protocol, cast
 
@@ -26,8 +27,8 @@ import structlog
 from hiredis import Reader
 
 from tenfold.client.cache import pack
-from tenfold.cluster.limits import Limits
 from tenfold.cluster.tcp import Connect
+from tenfold.node.engines.cache.environment import Environment
 from tenfold.node.engines.cache.reply import NOT_LEADER, OUTCOME_UNKNOWN, Context, PendingReply
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.wire import pack_in_pieces, write_pieces
@@ -54,10 +55,10 @@ log = structlog.get_logger("redis")
 
 
 class LinkOwner(Protocol):
-    """The part of `LeaderTable`, a node's view of the shards and of the other nodes, that a link uses."""
+    """The part of `Links`, which holds all links of a node, that a link uses."""
 
-    links: dict[str, PeerLink]
-    limits: Limits
+    env: Environment
+    by_node: dict[str, PeerLink]
     network: Network
     """Applies injected network faults, such as partitions, to connections."""
     peer_streams: PeerStreams | None
@@ -68,17 +69,11 @@ class LinkOwner(Protocol):
     def link_greeting(self, node: str) -> list[bytes]:
         """Return the command that opens a link to the Redis port of `node`."""
 
-    def monotonic(self) -> float:
-        """Return the node's monotonic time in seconds."""
-
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint. Raises OSError unless the node is a peer."""
 
     def is_responsive(self, node: str) -> bool:
         """Return whether a node's heartbeats are arriving."""
-
-    def leader(self, shard: int) -> str:
-        """Return the node that is believed to lead a shard, or an empty string."""
 
 
 async def connect_directly(owner: LinkOwner, node: str, protocol: asyncio.Protocol) -> None:
@@ -109,7 +104,7 @@ class PeerLink(asyncio.Protocol):
         self._deferred: dict[int, PendingReply] = {}
         self._deferred_numbers = count()
         self._flush_scheduled = True  # `connection_made` flushes.
-        self._last_heard_at = self._owner.monotonic()
+        self._last_heard_at = self._owner.env.monotonic()
 
     async def connect(self) -> None:
         """Open the connection. If that fails, the buffered commands get NOT_LEADER, which means "not executed"."""
@@ -151,7 +146,7 @@ class PeerLink(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Match the replies that have arrived with their commands."""
-        self._last_heard_at = self._owner.monotonic()
+        self._last_heard_at = self._owner.env.monotonic()
         self._reader.feed(data)
         next_message = self._reader.gets
         awaiting_reply = self._awaiting_reply
@@ -192,7 +187,7 @@ class PeerLink(asyncio.Protocol):
             self.transport.abort()
             self._fail_all(OUTCOME_UNKNOWN)
         elif not self.unanswered():
-            del self._owner.links[self.node]
+            del self._owner.by_node[self.node]
             asyncio.get_running_loop().call_later(close_after_s, self.transport.close)
 
     def give_up(self) -> None:
@@ -204,7 +199,7 @@ class PeerLink(asyncio.Protocol):
             reset_on_close(self.transport, "reset")
             self.transport.abort()
 
-    def check_liveness(self, now_s: float) -> None:
+    def check_liveness(self, now_s: float, leader_of: Callable[[int], str]) -> None:
         """Abort the link if the other node is frozen: it keeps its connections open and answers nothing.
 
         Aborting fails the commands that wait for it, so that their clients can retry at the next leader. If only
@@ -213,30 +208,30 @@ class PeerLink(asyncio.Protocol):
         silent_s = now_s - self._last_heard_at
         if not self._awaiting_reply and not self._deferred:
             self._last_heard_at = now_s
-        elif self.transport is not None and self._is_frozen(silent_s):
+        elif self.transport is not None and self._is_frozen(silent_s, leader_of):
             log.warning("peer does not respond", node=self.node, seconds=round(silent_s, 1))
             self.transport.abort()
         elif silent_s > PROBE_AFTER_S and not self._awaiting_reply:
             # A deferred reply, such as that of BLPOP, may take any time. Probe with a command that answers at once.
             self.send(Context(), [LIST_LED_SHARDS], PendingReply())
 
-    def _is_frozen(self, silent_s: float) -> bool:
+    def _is_frozen(self, silent_s: float, leader_of: Callable[[int], str]) -> bool:
         """Return whether to give up on the other node, which has sent nothing on this link for `silent_s` seconds.
 
         The limit is FROZEN_S. It is only DEPOSED_S if the node's heartbeats have stopped too, and another node now
         leads the shard of an unanswered command.
         """
-        if silent_s > FROZEN_S * self._owner.limits.silence_s:
+        if silent_s > FROZEN_S * self._owner.env.limits.silence_s:
             return True
         if silent_s <= DEPOSED_S or self._owner.is_responsive(self.node):
             return False
         shards = {pending.shard for pending in self.unanswered() if isinstance(pending, RoutedCommand)}
-        return any(self._owner.leader(shard) not in ("", self.node) for shard in shards)
+        return any(leader_of(shard) not in ("", self.node) for shard in shards)
 
     def _fail_all(self, reply: bytes) -> None:
         """Unregister the link, and give every unanswered command this reply."""
-        if self._owner.links.get(self.node) is self:
-            del self._owner.links[self.node]
+        if self._owner.by_node.get(self.node) is self:
+            del self._owner.by_node[self.node]
         unanswered = self.unanswered()
         self._awaiting_reply.clear()
         self._deferred.clear()

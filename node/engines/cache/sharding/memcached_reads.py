@@ -17,9 +17,9 @@ from msgspec import msgpack
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.ring.ring import shards_of
 from tenfold.node.engines.cache.commands.table import TABLE
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.sharding.memcached import CONTEXT
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.wire import UNSENT_BYTES_MAX
 
 Lookup = bytes | None
@@ -36,19 +36,19 @@ _decode_keys = msgpack.Decoder(KeysByShard).decode
 _decode_lookups = msgpack.Decoder(list[Lookup]).decode
 
 
-def read_items(router: Router, keys: list[bytes], on_progress: Callable[[dict[bytes, Lookup]], None]) -> None:
+def read_items(engine: CacheEngine, keys: list[bytes], on_progress: Callable[[dict[bytes, Lookup]], None]) -> None:
     """Look up keys at their leaders. `on_progress` gets all lookups so far, whenever a node has added its own.
 
     The read is complete when every key has a lookup. For this node's keys, `on_progress` is called before this returns.
     """
-    key_prefix = router.key_prefixes[MEMCACHED_DATABASE]
-    shards = shards_of([key_prefix + key for key in keys], router.shard_count)
+    key_prefix = engine.env.key_prefixes[MEMCACHED_DATABASE]
+    shards = shards_of([key_prefix + key for key in keys], engine.env.shard_count)
     keys_by_shard: KeysByShard = defaultdict(list)
     for shard, key in zip(shards, keys, strict=True):
         keys_by_shard[shard].append(key)
     keys_by_node: dict[str, KeysByShard] = defaultdict(dict)
     for shard, shard_keys in keys_by_shard.items():
-        keys_by_node[router.leader(shard) or router.node_id][shard] = shard_keys
+        keys_by_node[engine.leaders.leader(shard) or engine.env.node_id][shard] = shard_keys
     lookups: dict[bytes, Lookup] = {}
 
     def add_lookups(node_keys: KeysByShard, node_lookups: Sequence[Lookup]) -> None:
@@ -56,20 +56,20 @@ def read_items(router: Router, keys: list[bytes], on_progress: Callable[[dict[by
         lookups.update(zip(keys_in_order, node_lookups, strict=True))
         on_progress(lookups)
 
-    local_keys = keys_by_node.pop(router.node_id, None)
+    local_keys = keys_by_node.pop(engine.env.node_id, None)
     for node, node_keys in keys_by_node.items():
-        forwarded = _ForwardedRead(router, node_keys, partial(add_lookups, node_keys))
-        router.link(node).send(CONTEXT, forwarded.args, forwarded)
+        forwarded = _ForwardedRead(engine, node_keys, partial(add_lookups, node_keys))
+        engine.links.link(node).send(CONTEXT, forwarded.args, forwarded)
     if local_keys is not None:
-        add_lookups(local_keys, _read_locally(router, local_keys))
+        add_lookups(local_keys, _read_locally(engine, local_keys))
 
 
-def answer_read(router: Router, encoded_keys: bytes) -> bytes:
+def answer_read(engine: CacheEngine, encoded_keys: bytes) -> bytes:
     """Handle another node's `_MCREAD`: look up a MessagePack map from shards to keys, and encode the lookups."""
-    return READ_REPLY + msgpack.encode(_read_locally(router, _decode_keys(encoded_keys)))
+    return READ_REPLY + msgpack.encode(_read_locally(engine, _decode_keys(encoded_keys)))
 
 
-def _read_locally(router: Router, keys_by_shard: KeysByShard) -> list[Lookup]:
+def _read_locally(engine: CacheEngine, keys_by_shard: KeysByShard) -> list[Lookup]:
     """Look up the keys of the shards whose lease this node holds. Items beyond UNSENT_BYTES_MAX are not read.
 
     There is one lookup for each key, in order. None of a shard's keys is read if its keyspace is suspended (it serves
@@ -78,7 +78,7 @@ def _read_locally(router: Router, keys_by_shard: KeysByShard) -> list[Lookup]:
     lookups: list[Lookup] = []
     bytes_left = UNSENT_BYTES_MAX
     for shard, keys in keys_by_shard.items():
-        state = router.leased_state(shard)
+        state = engine.leases.leased_state(shard)
         if state is None or state.needs_slow_path or state.space(MEMCACHED_DATABASE).suspended:
             lookups += [None] * len(keys)
             continue
@@ -103,10 +103,10 @@ class _ForwardedRead(RoutedCommand):
     __slots__ = ("_key_count", "_on_lookups")
 
     def __init__(
-        self, router: Router, keys_by_shard: KeysByShard, on_lookups: Callable[[Sequence[Lookup]], None]
+        self, engine: CacheEngine, keys_by_shard: KeysByShard, on_lookups: Callable[[Sequence[Lookup]], None]
     ) -> None:
         args = [READ, msgpack.encode(keys_by_shard)]
-        super().__init__(router, next(iter(keys_by_shard)), CONTEXT, args, TABLE[b"_MCGET"])
+        super().__init__(engine.router, next(iter(keys_by_shard)), CONTEXT, args, TABLE[b"_MCGET"])
         self._key_count = sum(map(len, keys_by_shard.values()))
         self._on_lookups = on_lookups
 

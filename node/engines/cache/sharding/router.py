@@ -29,6 +29,7 @@ from tenfold.cluster.ring.ring import BRACE, shard_of
 from tenfold.node.engines.cache.commands.sort import reads_unnamed_keys
 from tenfold.node.engines.cache.commands.spec import Command
 from tenfold.node.engines.cache.commands.table import PUBLIC, TABLE
+from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError, unknown_command
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace, snapshot_if_large
@@ -36,17 +37,20 @@ from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import NOT_LEADER, Context, PendingReply, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, RESP3, SLICE_ELEMENTS, Result, decode, encode
 from tenfold.node.engines.cache.sharding.executor import LocalExecutor, LocalKeys, find_conflict
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, RETRY_PAUSE_S, Route
+from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
+from tenfold.node.engines.cache.sharding.leases import Leases
 from tenfold.node.engines.cache.sharding.link import PeerLink
+from tenfold.node.engines.cache.sharding.links import Links
 from tenfold.node.engines.cache.sharding.routed_command import RoutedCommand
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.engines.cache.wire import ONLY_BYTES, UNSENT_BYTES_MAX, ParsedRequest
-from tenfold.node.engines.host import EngineHost
 
 GET = TABLE[b"GET"]
 SET = TABLE[b"SET"]
 UNLIMITED_READ_AHEAD = 1 << 30
 """A value for the `read_ahead` of `serve_pipeline` that is never reached."""
+Route = ShardState | PeerLink
+"""Where a shard's commands go: to its state on this node, or over the link to its leader."""
 ShardWait = Callable[[int], Awaitable[None]]
 
 
@@ -79,11 +83,19 @@ def _needs_preload(space: Keyspace, key: bytes) -> bool:
     return isinstance(space, PersistedKeyspace) and space.needs_preload(key)
 
 
-class Router(LocalExecutor):
+class Router:
     """Serves the commands on keys of all databases except the durable ones, which each live in one shard's log."""
 
-    def __init__(self, host: EngineHost) -> None:
-        super().__init__(host)
+    def __init__(
+        self, env: Environment, links: Links, leaders: LeaderTable, leases: Leases, executor: LocalExecutor
+    ) -> None:
+        self._env = env
+        self._links = links
+        self._leaders = leaders
+        self._leases = leases
+        self._executor = executor
+        self._routes: dict[int, Route] = {}
+        """The routes that were looked up in this turn."""
         self._routes_turn = 0
         """The turn in which the cached routes were looked up."""
         self._parked: dict[int, list[RoutedCommand]] = {}
@@ -99,7 +111,7 @@ class Router(LocalExecutor):
 
     async def execute(self, context: Context, args: list[bytes], *, forwarded: bool = False) -> bytes:
         """Run a command and return its encoded reply. Raises ConnectionError if the outcome is unknown."""
-        self.turn += 1
+        self._executor.turn += 1
         return await wait_for_reply(self.serve(context, args, forwarded=forwarded))
 
     async def query(self, context: Context, args: list[bytes]) -> Result:
@@ -121,15 +133,15 @@ class Router(LocalExecutor):
             needs_slow_path = unserved is args  # The fast path hands back a request that it cannot serve.
             if not needs_slow_path:
                 return replies[0]
-        if forwarded and args[0] in self.internal_commands:
-            return self.spawn_reply(self.internal_commands[args[0]](context, *args[1:]))
+        if forwarded and args[0] in self._links.internal_commands:
+            return self._env.spawn_reply(self._links.internal_commands[args[0]](context, *args[1:]))
         command = TABLE.get(args[0].upper())
         try:
             if command is None:
                 raise unknown_command(args)
             command.check_arity(args)
             if not command.keys(args):  # The arguments are malformed, and the command says how.
-                return encode(command.function(scratch_keyspace(self.clock), *args[1:]), context.proto)
+                return encode(command.function(scratch_keyspace(self._env.clock), *args[1:]), context.proto)
         except RedisError as error:
             return encode(error, RESP2)
         return self._route_command(command, context, args, forwarded, retry_of)
@@ -157,8 +169,8 @@ class Router(LocalExecutor):
         - None if the last reply should arrive or be sent before more are served. This is also the case after a
           forwarded read once there are `read_ahead` replies, because their sizes are not known in advance.
         """
-        if self._routes_turn != self.turn:
-            self._routes_turn = self.turn
+        if self._routes_turn != self._executor.turn:
+            self._routes_turn = self._executor.turn
             self._routes.clear()
         batches: dict[int, SetBatch] = {}
         if served is None:
@@ -187,9 +199,9 @@ class Router(LocalExecutor):
         """
         db = context.db
         commands = self._memcached_commands if db == MEMCACHED_DATABASE else self._single_key_commands
-        key_prefix = self.key_prefixes[db]
+        key_prefix = self._env.key_prefixes[db]
         routes = self._routes
-        shard_count = self.shard_count
+        shard_count = self._env.shard_count
         unsent_bytes = 0
         while (args := next_request()) is not False:
             try:
@@ -265,7 +277,7 @@ class Router(LocalExecutor):
             return batches[shard]
         elif command is not GET and command is not SET and _needs_preload(space, key):  # That check reads the store.
             return None
-        return self._run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
+        return self._executor.run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
 
     def _forward(
         self,
@@ -299,17 +311,21 @@ class Router(LocalExecutor):
         if shard in self._parked:
             return None
         route: Route
-        if (state := self.leased_state(shard)) is not None:
-            if state.needs_slow_path or self.memory.notifier.enabled or self.changes.followers:
+        if (state := self._leases.leased_state(shard)) is not None:
+            if state.needs_slow_path or self._env.memory.notifier.enabled or self._env.changes.followers:
                 return None
             route = state
         else:
-            leader = self.leader(shard)
-            if leader in ("", self.node_id):
+            leader = self._leaders.leader(shard)
+            if leader in ("", self._env.node_id):
                 return None
-            route = self.link(leader)
+            route = self._links.link(leader)
         self._routes[shard] = route
         return route
+
+    def forget_route(self, shard: int) -> None:
+        """Discard the cached route of a shard that this node has stopped serving."""
+        self._routes.pop(shard, None)
 
     def _delay_if_rerouted(
         self, shard: int, route: Route | None, context: Context, args: list[bytes], replies: MutableSequence[Reply]
@@ -330,7 +346,7 @@ class Router(LocalExecutor):
             return False
         earlier = [reply for reply in replies if isinstance(reply, RoutedCommand) and reply in in_flight]
         if earlier:
-            replies.append(self.spawn_reply(self._execute_after(earlier, context, args)))
+            replies.append(self._env.spawn_reply(self._execute_after(earlier, context, args)))
         return bool(earlier)
 
     async def _execute_after(self, earlier: Iterable[PendingReply], context: Context, args: list[bytes]) -> bytes:
@@ -349,19 +365,20 @@ class Router(LocalExecutor):
         """
         if command is not SET or len(args) != 3 or type(args[2]) is not bytes:
             return False
-        settings = self.settings[db]
-        if settings.write == "back" or settings.ttl_ms or self.memory.notifier.enabled or self.changes.followers:
+        env = self._env
+        settings = env.settings[db]
+        if settings.write == "back" or settings.ttl_ms or env.memory.notifier.enabled or env.changes.followers:
             return False
         _, key, value = args
-        limits = self.limits
-        name_bytes = len(self.key_prefixes[db]) + len(key)
+        limits = env.limits
+        name_bytes = len(env.key_prefixes[db]) + len(key)
         return name_bytes <= limits.key_bytes_max and len(value) <= limits.value_bytes_max
 
     def _submit_batch(self, batch: SetBatch) -> None:
         """Store a batch of SETs here, or forward it to its leader as one MSET."""
         route = batch.route
         if isinstance(route, ShardState):
-            self._put_strings(route.space(batch.context.db), batch.pairs, batch)
+            self._executor.put_strings(route.space(batch.context.db), batch.pairs, batch)
         else:
             batch.args = [b"MSET", *chain.from_iterable(batch.pairs.items())]
             route.send(batch.context, batch.args, batch)
@@ -383,8 +400,8 @@ class Router(LocalExecutor):
         if not self._is_batchable_set(context.db, SET, largest_set):
             return None
         pairs = dict(zip(keys, values, strict=True))
-        key_prefix = self.key_prefixes[context.db]
-        shard, *other_shards = {shard_of(key_prefix + key, self.shard_count) for key in pairs}
+        key_prefix = self._env.key_prefixes[context.db]
+        shard, *other_shards = {shard_of(key_prefix + key, self._env.shard_count) for key in pairs}
         route = self._routes.get(shard) or self._look_up_route(shard)
         may_overtake = not forwarded and route is not self._last_routes.get(shard)
         if other_shards or may_overtake or not isinstance(route, ShardState):
@@ -396,7 +413,7 @@ class Router(LocalExecutor):
         if shard in batches:
             self._submit_batch(batches.pop(shard))
         pending = PendingReply()
-        self._put_strings(space, pairs, pending)
+        self._executor.put_strings(space, pairs, pending)
         return pending
 
     # The slow path
@@ -406,8 +423,8 @@ class Router(LocalExecutor):
     ) -> Reply:
         """Park a command, run it here, forward it, or coordinate it across nodes, depending on where its keys are."""
         keys = command.keys(args)
-        key_shards = {key: self.shard_of_key(context.db, key) for key in keys}
-        states = {shard: self.leased_state(shard) for shard in dict.fromkeys(key_shards.values())}
+        key_shards = {key: self._env.shard_of_key(context.db, key) for key in keys}
+        states = {shard: self._leases.leased_state(shard) for shard in dict.fromkeys(key_shards.values())}
         for shard, state in states.items():
             if self._must_park(shard, state, context.db):
                 routed = retry_of or RoutedCommand(self, shard, context, args, command, forwarded=forwarded)
@@ -417,7 +434,9 @@ class Router(LocalExecutor):
             local_keys = {key: local_states[shard] for key, shard in key_shards.items()}
             conflict = find_conflict(context, local_keys, write=command.write)
             if conflict is not None:
-                return self.spawn_reply(self._execute_when_unlocked(conflict.next_unlock(), context, args, forwarded))
+                return self._env.spawn_reply(
+                    self._execute_when_unlocked(conflict.next_unlock(), context, args, forwarded)
+                )
             if retry_of is None or not retry_of.is_preloaded:  # Only once, because one value may evict another.
                 for key, state in local_keys.items():
                     if _needs_preload(state.space(context.db), key):
@@ -429,11 +448,11 @@ class Router(LocalExecutor):
             return self._run_or_offload(command, local_keys, context, args)
         if forwarded:
             return NOT_LEADER
-        nodes = {self.leader(shard) if state is None else self.node_id for shard, state in states.items()}
+        nodes = {self._leaders.leader(shard) if state is None else self._env.node_id for shard, state in states.items()}
         if len(nodes) > 1:  # This node coordinates the command, in the handler of `_ACROSS`.
-            return self.spawn_reply(self.internal_commands[b"_ACROSS"](context, *args))
+            return self._env.spawn_reply(self._links.internal_commands[b"_ACROSS"](context, *args))
         routed = retry_of or RoutedCommand(self, next(iter(states)), context, args, command)
-        return self.link(nodes.pop()).send(context, args, routed)
+        return self._links.link(nodes.pop()).send(context, args, routed)
 
     def _run_or_offload(self, command: Command, local_keys: LocalKeys, context: Context, args: list[bytes]) -> Reply:
         """Run a command whose keys are served here and free. A slow command on large values runs on a thread."""
@@ -442,8 +461,8 @@ class Router(LocalExecutor):
             if (snapshot := snapshot_if_large(spaces, SLICE_ELEMENTS)) is not None:
                 for key, space in spaces.items():  # Mark them now: other clients run before the task starts.
                     space.busy_keys[key] += 1
-                return self.spawn_reply(self._offload(command, local_keys, context, args, spaces, snapshot))
-        return self.run_locally(command, local_keys, context, args)
+                return self._env.spawn_reply(self._offload(command, local_keys, context, args, spaces, snapshot))
+        return self._executor.run_locally(command, local_keys, context, args)
 
     async def _offload(
         self,
@@ -458,7 +477,7 @@ class Router(LocalExecutor):
 
         `spaces` gives the keyspace of each key, and `snapshot` is the scratch keyspace that the thread reads.
         """
-        reply = await self._run_in_thread(command, local_keys, context, args, spaces, snapshot)
+        reply = await self._executor.run_in_thread(command, local_keys, context, args, spaces, snapshot)
         if reply is None:
             return await self.execute(context, args)
         return await wait_for_reply(reply)
@@ -468,13 +487,13 @@ class Router(LocalExecutor):
         for key, state in local_keys.items():
             if isinstance(space := state.spaces.get(db), PersistedKeyspace):
                 try:
-                    await space.preload(key, self.slices)
+                    await space.preload(key, self._env.slices)
                 except Exception as failure:  # Only this command fails, and the queue goes on.
                     loader = self._parked[shard].pop(0)
                     loader.set_reply(encode(RedisError(f"ERR the stored value cannot be read: {failure!r}"), RESP2))
                     break
         for routed in self._parked[shard]:
-            routed.deadline_s = self.monotonic() + DEADLINE_S  # They have not been waiting for a leader.
+            routed.deadline_s = self._env.monotonic() + DEADLINE_S  # They have not been waiting for a leader.
 
     async def _execute_when_unlocked(
         self, unlocked: asyncio.Future[None], context: Context, args: list[bytes], forwarded: bool
@@ -494,7 +513,7 @@ class Router(LocalExecutor):
             return True
         if state is not None:
             return state.space(db).suspended
-        return not self._is_led_elsewhere(shard)
+        return not self._leaders.is_led_elsewhere(shard)
 
     def park(self, routed: RoutedCommand, shard: int, wait: ShardWait | None = None) -> PendingReply:
         """Queue a command until `shard`, one of those of its keys, may have a leader. Then serve it again.
@@ -503,12 +522,12 @@ class Router(LocalExecutor):
         The first command in a queue may name something else to `wait` for.
         """
         if not routed.deadline_s:
-            routed.deadline_s = self.monotonic() + DEADLINE_S
+            routed.deadline_s = self._env.monotonic() + DEADLINE_S
         routed.blocks_connection = True
         self._routes.pop(shard, None)
         if shard not in self._parked:
             self._parked[shard] = []
-            self.spawn(self._retry_parked(shard, wait or self._prompt_leader))
+            self._env.spawn(self._retry_parked(shard, wait or self._leases.prompt_leader))
         self._parked[shard].append(routed)
         return routed
 
@@ -516,14 +535,14 @@ class Router(LocalExecutor):
         """Make the commands that wait for a leader fail instead of being tried again."""
         for commands in self._parked.values():
             for routed in commands:
-                routed.deadline_s = self.monotonic()
+                routed.deadline_s = self._env.monotonic()
 
     async def _retry_parked(self, shard: int, wait: ShardWait) -> None:
         """Wait for a shard, and serve its parked commands again in order. Overdue ones fail."""
         await wait(shard)
-        self.turn += 1
+        self._executor.turn += 1
         for routed in self._parked.pop(shard):
-            if self.monotonic() > routed.deadline_s:
+            if self._env.monotonic() > routed.deadline_s:
                 routed.set_reply(b"-CLUSTERDOWN nobody leads the key's shard\r\n")
             else:
                 routed.adopt_reply(self.serve(routed.context, routed.args, forwarded=routed.forwarded, retry_of=routed))

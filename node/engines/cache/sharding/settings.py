@@ -15,7 +15,10 @@ import structlog
 from tenfold.client.cache import SETTINGS_PREFIX, Settings
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.errors import TenfoldError
-from tenfold.node.engines.cache.sharding.leader_table import DEFAULT_KEY_PREFIX, LeaderTable
+from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import (
+    DEFAULT_KEY_PREFIX,
+)
 from tenfold.node.engines.cache.shared_config import SharedConfig
 
 if TYPE_CHECKING:
@@ -28,14 +31,14 @@ log = structlog.get_logger("redis")
 
 
 class SettingsWatch:
-    """Owns the task that copies the stored settings into `table`.
+    """Owns the task that copies the stored settings into `engine`.
 
     After each change, the task also reloads `config`, which holds what applies to all databases, such as functions.
     """
 
-    def __init__(self, table: LeaderTable, client: Client, config: SharedConfig) -> None:
+    def __init__(self, engine: CacheEngine, client: Client, config: SharedConfig) -> None:
         self._config = config
-        self._table = table
+        self._engine = engine
         self._client = client
         self._task: asyncio.Task[None] | None = None
 
@@ -43,7 +46,7 @@ class SettingsWatch:
         """Start the watch, in place of any earlier one, and return once the current settings are in force."""
         self.cancel()
         loaded = asyncio.Event()
-        self._task = self._table.spawn(_watch_settings(self._table, self._client, self._config, loaded))
+        self._task = self._engine.env.spawn(_watch_settings(self._engine, self._client, self._config, loaded))
         await loaded.wait()
 
     def cancel(self) -> None:
@@ -52,7 +55,7 @@ class SettingsWatch:
             self._task.cancel()
 
 
-async def _watch_settings(table: LeaderTable, client: Client, config: SharedConfig, loaded: asyncio.Event) -> None:
+async def _watch_settings(engine: CacheEngine, client: Client, config: SharedConfig, loaded: asyncio.Event) -> None:
     """Apply the current settings and then every change, until cancelled. After an error, it starts again.
 
     `loaded` is set after the first successful read. No client may be served before that.
@@ -60,27 +63,27 @@ async def _watch_settings(table: LeaderTable, client: Client, config: SharedConf
     while True:
         try:
             async with client.kv.watch(prefix=SETTINGS_PREFIX) as watch:
-                _apply_settings(table, await client.cache.settings())
+                _apply_settings(engine, await client.cache.settings())
                 await config.load()
                 loaded.set()
                 async for _ in watch:
-                    _apply_settings(table, await client.cache.settings())
+                    _apply_settings(engine, await client.cache.settings())
                     await config.load()
         except TenfoldError as error:
             log.warning("keeping the previous database settings", error=str(error))
             await asyncio.sleep(RETRY_S)
 
 
-def _apply_settings(table: LeaderTable, settings: list[Settings]) -> None:
+def _apply_settings(engine: CacheEngine, settings: list[Settings]) -> None:
     """Adopt new settings. If a database's persistence changes, its keys in memory are discarded as outdated."""
-    for db, (old, new) in enumerate(zip(table.settings, settings, strict=True)):
+    for db, (old, new) in enumerate(zip(engine.env.settings, settings, strict=True)):
         if old == new:
             continue
-        table.settings[db] = new
-        table.key_prefixes[db] = _key_prefix(db, new)
-        table.memory.pool(db, new)  # Applies the new memory limit and eviction policy.
+        engine.env.settings[db] = new
+        engine.env.key_prefixes[db] = _key_prefix(db, new)
+        engine.env.memory.pool(db, new)  # Applies the new memory limit and eviction policy.
         if (old.write, old.store) != (new.write, new.store):
-            table.reset_database(db)
+            engine.handover.reset_database(db)
 
 
 def _key_prefix(db: int, settings: Settings) -> bytes:

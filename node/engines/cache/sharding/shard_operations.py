@@ -16,13 +16,13 @@ from tenfold.client.cache import PERSISTED_MODES
 from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.commands.arguments import ScanOptions
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.keyspace import EXACT_COUNT_KEYS, RANDOM_KEY_ATTEMPTS, Keyspace
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Result, encode
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.sharding.shard_state import KeyCount, ShardState
 
 SCAN_ID_BITS = 18
@@ -41,7 +41,7 @@ class ScanPage(NamedTuple):
     keys: list[bytes]
 
 
-async def run_on_shard(router: Router, context: Context, operation: bytes, shard: bytes, *words: bytes) -> bytes:
+async def run_on_shard(engine: CacheEngine, context: Context, operation: bytes, shard: bytes, *words: bytes) -> bytes:
     """Handle `_ALL`: run an operation on the keys of one shard that this node leads.
 
     The operations are FLUSH, COUNT (for INFO), DROP (for CACHE DROP), SIZE (for DBSIZE), ANY (for RANDOMKEY), KEYS and
@@ -51,27 +51,27 @@ async def run_on_shard(router: Router, context: Context, operation: bytes, shard
     KEYS, and those of `_scan_page` for SCAN. FLUSH empties all databases, or with any argument only the context's.
     """
     # Start at most one shard's operation per iteration of the event loop, so that other clients are served in between.
-    async with router.shard_scan_lock:
+    async with engine.executor.shard_scan_lock:
         await asyncio.sleep(0)
-    state = await router.wait_for_lease(int(shard))
+    state = await engine.leases.wait_for_lease(int(shard))
     if operation in (b"SIZE", b"ANY") and isinstance(persisted := state.space(context.db), PersistedKeyspace):
         await PersistedListing(persisted, state.replica).fill_count_cache()
-        state = await router.wait_for_lease(int(shard))  # The lease may have ended while the keys were counted.
+        state = await engine.leases.wait_for_lease(int(shard))  # The lease may have ended while the keys were counted.
     if operation == b"FLUSH":
         is_flushdb = bool(words)  # FLUSHDB is marked by an extra argument. FLUSHALL has none.
-        return await _delete_all_keys(state, {context.db} if is_flushdb else _databases_with_keys(router, state))
+        return await _delete_all_keys(state, {context.db} if is_flushdb else _databases_with_keys(engine, state))
     if operation == b"COUNT":
         counts: list[int] = []  # Two numbers for each database.
         for db in map(int, words):
-            counts += await _run_leased(router, state, partial(_count_keys, db=db))
-            state = await router.wait_for_lease(int(shard))
+            counts += await _run_leased(engine, state, partial(_count_keys, db=db))
+            state = await engine.leases.wait_for_lease(int(shard))
         return encode(counts, RESP2)
     if operation == b"DROP":
-        return encode(await _run_leased(router, state, lambda state: state.invalidate(context.db, *words)), RESP2)
+        return encode(await _run_leased(engine, state, lambda state: state.invalidate(context.db, *words)), RESP2)
     return _run_on_database(state, context.db, operation, words)
 
 
-async def _run_leased(router: Router, state: ShardState, start: Callable[[ShardState], Pieces[Result]]) -> Result:
+async def _run_leased(engine: CacheEngine, state: ShardState, start: Callable[[ShardState], Pieces[Result]]) -> Result:
     """Do work on a shard in time slices, each piece under the lease, and start it again in a new term.
 
     Raises TRYAGAIN if another node leads.
@@ -82,8 +82,8 @@ async def _run_leased(router: Router, state: ShardState, start: Callable[[ShardS
             next(pieces)
         except StopIteration as finished:
             return finished.value
-        await router.slices.turn()
-        if (current := await router.wait_for_lease(state.replica.shard)) is not state:
+        await engine.env.slices.turn()
+        if (current := await engine.leases.wait_for_lease(state.replica.shard)) is not state:
             state = current
             pieces = start(state)
 
@@ -100,9 +100,9 @@ def _run_on_database(state: ShardState, db: int, operation: bytes, words: tuple[
     return _scan_page(state, space, *words)  # SCAN is the only operation left.
 
 
-def _databases_with_keys(router: Router, state: ShardState) -> set[int]:
+def _databases_with_keys(engine: CacheEngine, state: ShardState) -> set[int]:
     """Return the Redis databases that may have keys in a shard: those in its memory, and all persisted ones."""
-    persisted = {db for db, settings in enumerate(router.settings) if settings.write in PERSISTED_MODES}
+    persisted = {db for db, settings in enumerate(engine.env.settings) if settings.write in PERSISTED_MODES}
     return (persisted | state.spaces.keys()) - {MEMCACHED_DATABASE}
 
 

@@ -56,7 +56,7 @@ DatabaseKey = tuple[int, bytes]
 
 
 class ShardHost(Protocol):
-    """The part of `LeaderTable`, which owns the states of all shards on this node, that one state uses."""
+    """The part of the engine's `Environment` that a shard's state uses."""
 
     shard_count: int
     limits: Limits

@@ -11,11 +11,11 @@ import asyncio
 from collections.abc import Callable
 
 from tenfold.node.engines.cache.commands.streams import parse_id
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.stream import Stream
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, encode
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.sharding.shard_state import BlockedClient, DatabaseKey, ShardState
 from tenfold.node.engines.cache.transactions.locks import wait_for_leases
 
@@ -24,14 +24,17 @@ WAIT_S = 5.0
 
 
 async def wait_for_keys(
-    router: Router, context: Context, *keys: bytes, is_ready: Callable[[bytes, Value], bool] = lambda key, value: True
+    engine: CacheEngine,
+    context: Context,
+    *keys: bytes,
+    is_ready: Callable[[bytes, Value], bool] = lambda key, value: True,
 ) -> bytes:
     """Handle `_WAIT`: return the first of the keys that exists or comes to exist, or a null reply after WAIT_S.
 
     A key that already exists counts only if `is_ready` accepts the key and its value. The reply is also null if
     `stop_waiting` or a change of leader ends the wait. Raises TRYAGAIN if another node leads one of the keys.
     """
-    local_keys = await wait_for_leases(router, context, keys)
+    local_keys = await wait_for_leases(engine, context, keys)
     for key, state in local_keys.items():
         if (value := state.space(context.db).find(key)) is not None and is_ready(key, value):
             return encode(key, RESP2)
@@ -56,7 +59,7 @@ def _remove_blocked_client(state: ShardState, db_key: DatabaseKey, client: Block
             del state.blocked_clients[db_key]
 
 
-async def wait_for_entries(router: Router, context: Context, *pairs: bytes) -> bytes:
+async def wait_for_entries(engine: CacheEngine, context: Context, *pairs: bytes) -> bytes:
     """Handle `_NEWS`: wait until one of the streams has an entry after its position.
 
     `pairs` alternates between a stream's key and the id of the last entry that the client has read. The reply is as
@@ -67,13 +70,13 @@ async def wait_for_entries(router: Router, context: Context, *pairs: bytes) -> b
     def has_newer(key: bytes, value: Value) -> bool:
         return isinstance(value, Stream) and value.newest_id > positions[key]
 
-    return await wait_for_keys(router, context, *positions, is_ready=has_newer)
+    return await wait_for_keys(engine, context, *positions, is_ready=has_newer)
 
 
-async def stop_waiting(router: Router, context: Context, *keys: bytes) -> bytes:
+async def stop_waiting(engine: CacheEngine, context: Context, *keys: bytes) -> bytes:
     """Handle `_UNWAIT`: end this client's waits for the keys, so that it is not woken in place of another client."""
     for key in keys:
-        state = router.shard_states[router.shard_of_key(context.db, key)]
+        state = engine.handover.shard_states[engine.env.shard_of_key(context.db, key)]
         if state is None:
             continue
         for client in state.blocked_clients.get((context.db, key), ()):

@@ -17,13 +17,13 @@ from tenfold.node.engines.cache.commands.arguments import keyword
 from tenfold.node.engines.cache.commands.generic import export_key, import_key
 from tenfold.node.engines.cache.commands.notifications import run_and_notify
 from tenfold.node.engines.cache.commands.table import TABLE
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import wrong_arity
 from tenfold.node.engines.cache.memory.events import Message
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import OK_REPLY, encode
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.transactions.locks import KeyLocks, group_keys_by_node, retry_until_served
 
 SPLITTABLE = frozenset(("DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"))
@@ -31,7 +31,7 @@ SPLITTABLE = frozenset(("DEL", "EXISTS", "MGET", "MSET", "TOUCH", "UNLINK"))
 LIST_MOVES = frozenset(("LMOVE", "RPOPLPUSH"))
 
 
-async def run_across_nodes(router: Router, context: Context, *words: bytes) -> bytes:
+async def run_across_nodes(engine: CacheEngine, context: Context, *words: bytes) -> bytes:
     """Handle `_ACROSS`: run a command whose keys are on several nodes, with this node as the coordinator.
 
     `words` is the client's command, including its name.
@@ -48,10 +48,10 @@ async def run_across_nodes(router: Router, context: Context, *words: bytes) -> b
         strategy = _move_list_element
     else:
         strategy = _run_on_copies
-    return await retry_until_served(lambda: strategy(router, context, args, keys))
+    return await retry_until_served(lambda: strategy(engine, context, args, keys))
 
 
-async def _split_and_merge(router: Router, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
+async def _split_and_merge(engine: CacheEngine, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
     """Run a command on each node's share of the keys, and merge the replies.
 
     A *share* is the list of the keys that one node serves.
@@ -61,10 +61,10 @@ async def _split_and_merge(router: Router, context: Context, args: list[bytes], 
     name = args[0].upper()
     if name == b"MSET" and len(args) % 2 == 0:  # The name must be followed by whole pairs of a key and a value.
         raise wrong_arity("MSET")
-    async with KeyLocks(router, context, keys) as locked_context:
-        shares = list(group_keys_by_node(router, context, keys).values())
+    async with KeyLocks(engine, context, keys) as locked_context:
+        shares = list(group_keys_by_node(engine, context, keys).values())
         commands = _split_mset(args, shares) if name == b"MSET" else [[name, *share] for share in shares]
-        replies = await asyncio.gather(*(router.query(locked_context, command) for command in commands))
+        replies = await asyncio.gather(*(engine.router.query(locked_context, command) for command in commands))
     if name == b"MSET":
         return OK_REPLY
     if name == b"MGET":  # Put the values back into the order of the client's keys.
@@ -79,7 +79,7 @@ def _split_mset(args: list[bytes], shares: list[list[bytes]]) -> list[list[bytes
     return [[b"MSET", *chain.from_iterable((key, values[key]) for key in share)] for share in shares]
 
 
-async def _move_list_element(router: Router, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
+async def _move_list_element(engine: CacheEngine, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
     """Move one element without copying the lists.
 
     It is pushed before it is popped, so a failure between the two steps leaves it in both lists.
@@ -91,15 +91,15 @@ async def _move_list_element(router: Router, context: Context, args: list[bytes]
         source_side, destination_side = args[3:5]  # LMOVE source destination LEFT|RIGHT LEFT|RIGHT
     from_left = keyword(source_side, b"LEFT", b"RIGHT") == b"LEFT"
     to_left = keyword(destination_side, b"LEFT", b"RIGHT") == b"LEFT"
-    async with KeyLocks(router, context, keys) as locked_context:
-        element = await router.query(locked_context, [b"LINDEX", source, b"0" if from_left else b"-1"])
+    async with KeyLocks(engine, context, keys) as locked_context:
+        element = await engine.router.query(locked_context, [b"LINDEX", source, b"0" if from_left else b"-1"])
         if element is not None:
-            await router.query(locked_context, [b"LPUSH" if to_left else b"RPUSH", destination, element])
-            await router.query(locked_context, [b"LPOP" if from_left else b"RPOP", source])
+            await engine.router.query(locked_context, [b"LPUSH" if to_left else b"RPUSH", destination, element])
+            await engine.router.query(locked_context, [b"LPOP" if from_left else b"RPOP", source])
         return encode(element, context.proto)
 
 
-async def _run_on_copies(router: Router, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
+async def _run_on_copies(engine: CacheEngine, context: Context, args: list[bytes], keys: list[bytes]) -> bytes:
     """Copy the values to this node, run the command on the copies, and write back those that it changed.
 
     The copies are in a temporary (scratch) keyspace. The command's keyspace notifications are published after the
@@ -107,16 +107,16 @@ async def _run_on_copies(router: Router, context: Context, args: list[bytes], ke
     """
     command = TABLE[args[0].upper()]
     keys = list(dict.fromkeys(keys))
-    async with KeyLocks(router, context, keys) as locked_context:
+    async with KeyLocks(engine, context, keys) as locked_context:
         changed_keys: set[bytes] = set()
-        space = scratch_keyspace(router.clock, lambda db, key: changed_keys.add(key), db=context.db)
+        space = scratch_keyspace(engine.env.clock, lambda db, key: changed_keys.add(key), db=context.db)
         # `_DUMP` and `_RESTORE` transfer a serialized value. An empty one stands for a missing key.
-        dumps = await asyncio.gather(*(router.query(locked_context, [b"_DUMP", key]) for key in keys))
+        dumps = await asyncio.gather(*(engine.router.query(locked_context, [b"_DUMP", key]) for key in keys))
         before = {key: dump or b"" for key, dump in zip(keys, dumps, strict=True)}
         for key, dump in before.items():
             import_key.function(space, key, dump)
         changed_keys.clear()  # Importing the copies is not a change.
-        notifications = _collect_notifications(space, context.db, router.memory.notifier.flags)
+        notifications = _collect_notifications(space, context.db, engine.env.memory.notifier.flags)
         reply = encode(run_and_notify(command, command.function, space, args), context.proto)
         if command.write:
             for key in keys:
@@ -124,9 +124,9 @@ async def _run_on_copies(router: Router, context: Context, args: list[bytes], ke
             after = {key: export_key.function(space, key) or b"" for key in keys}
             for key in _order_writes(before, after):
                 if key in changed_keys:
-                    await router.query(locked_context, [b"_RESTORE", key, after[key]])
+                    await engine.router.query(locked_context, [b"_RESTORE", key, after[key]])
         if notifications:
-            router.memory.notifier.publish(notifications)
+            engine.env.memory.notifier.publish(notifications)
         return reply
 
 

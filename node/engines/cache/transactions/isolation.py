@@ -16,12 +16,12 @@ from contextlib import suppress
 
 from tenfold.client.cache import CACHE_DATABASE
 from tenfold.node.engines.cache.commands.table import TABLE
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import QUOTED_BYTES_MAX, RedisError, error, printable
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.resp import NULL_ARRAY_REPLY, OK_REPLY, RESP2, array, encode
 from tenfold.node.engines.cache.scripting.runner import ScriptAborted
 from tenfold.node.engines.cache.sharding.broadcast import publish
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.transactions import atomic
 from tenfold.node.engines.cache.transactions.locks import KeyLocks, retry_until_served
 from tenfold.node.engines.cache.transactions.multi_exec import fetch_watch_tokens
@@ -51,9 +51,9 @@ class LockingHost:
     `release`.
     """
 
-    def __init__(self, router: Router, context: Context, keys: Iterable[bytes] = ()) -> None:
-        self.node_clock = router.node_clock
-        self._router = router
+    def __init__(self, engine: CacheEngine, context: Context, keys: Iterable[bytes] = ()) -> None:
+        self.node_clock = engine.env.node_clock
+        self._engine = engine
         self._context = context
         self._locked_keys = set(keys)
         self._undeclared_locks: list[tuple[KeyLocks, asyncio.Task[bytes]]] = []
@@ -62,13 +62,13 @@ class LockingHost:
     async def run(self, args: list[bytes]) -> bytes:
         """Run one command or script of a transaction, and return its encoded reply."""
         try:
-            return await atomic.run(self, self._router.scripts, args, self._context.proto)
+            return await atomic.run(self, self._engine.executor.scripts, args, self._context.proto)
         except ScriptAborted as failure:
             return encode(failure, RESP2)
 
     async def publish(self, channel: bytes, message: bytes) -> int:
         """Publish a message to the subscribers on all nodes, and return the number of its receivers."""
-        return await publish(self._router, channel, message)
+        return await publish(self._engine.links, channel, message)
 
     async def call(self, args: list[bytes], proto: int) -> bytes:
         """Run a command for a script, after locking the keys that the script did not declare.
@@ -84,22 +84,22 @@ class LockingHost:
                 await self._lock(undeclared)
         except RedisError as refusal:
             return encode(refusal, RESP2)
-        return await self._router.execute(self._context._replace(proto=proto), args)
+        return await self._engine.router.execute(self._context._replace(proto=proto), args)
 
     def release(self) -> None:
         """Unlock the undeclared keys in the background, even those whose lock is granted after the script gave up."""
         for lock, acquiring in self._undeclared_locks:
-            self._router.spawn(_release(lock, acquiring))
+            self._engine.env.spawn(_release(lock, acquiring))
 
     def _refuse_other_shards(self, keys: list[bytes]) -> None:
         """Raise RedisError if one of these undeclared keys is in a shard in which the script has locked no key."""
-        router = self._router
+        engine = self._engine
         db = self._context.db
         # If the script has declared no keys, the first one that it uses selects the shard.
         anchor_keys = self._locked_keys or keys[:1]
-        allowed_shards = {router.shard_of_key(db, key) for key in anchor_keys}
+        allowed_shards = {engine.env.shard_of_key(db, key) for key in anchor_keys}
         for key in keys:
-            if router.shard_of_key(db, key) not in allowed_shards:
+            if engine.env.shard_of_key(db, key) not in allowed_shards:
                 quoted_key = printable(key[:QUOTED_BYTES_MAX])
                 raise error(
                     f"the script uses the key '{quoted_key}' of another shard without declaring it; "
@@ -108,11 +108,11 @@ class LockingHost:
 
     async def _lock(self, keys: list[bytes]) -> None:
         """Lock undeclared keys for the rest of the script. Raises RedisError if that is refused or takes too long."""
-        router = self._router
+        engine = self._engine
         db = self._context.db
-        if db == CACHE_DATABASE and router.settings[db].write == "none":  # The persistence mode is "memory only".
+        if db == CACHE_DATABASE and engine.env.settings[db].write == "none":  # The persistence mode is "memory only".
             self._refuse_other_shards(keys)
-        lock = KeyLocks(router, self._context, keys)
+        lock = KeyLocks(engine, self._context, keys)
 
         async def acquire() -> bytes:
             """Take the lock until `release`. The result is unused, but `retry_until_served` expects a reply."""
@@ -120,7 +120,7 @@ class LockingHost:
             return OK_REPLY
 
         # The task keeps running after the timeout, so that `release` can free a lock that is granted late.
-        acquiring = router.spawn(retry_until_served(acquire))
+        acquiring = engine.env.spawn(retry_until_served(acquire))
         self._undeclared_locks.append((lock, acquiring))
         await asyncio.wait([acquiring], timeout=UNDECLARED_LOCK_S)
         if not acquiring.done():
@@ -138,7 +138,7 @@ async def _release(lock: KeyLocks, acquiring: asyncio.Task[bytes]) -> None:
 
 
 async def run_isolated(
-    router: Router, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]
+    engine: CacheEngine, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]
 ) -> list[bytes] | None:
     """Run commands under locks on their keys, and return the encoded reply of each.
 
@@ -147,10 +147,10 @@ async def run_isolated(
     The commands continue even if a lock expires or is lost with its leader, and are then no longer isolated.
     """
     keys = [*watched, *(key for args in commands for key in declared_keys(args))]
-    async with KeyLocks(router, context, keys) as locked_context:
-        if watched and await fetch_watch_tokens(router, locked_context, watched) != watched:
+    async with KeyLocks(engine, context, keys) as locked_context:
+        if watched and await fetch_watch_tokens(engine, locked_context, watched) != watched:
             return None
-        host = LockingHost(router, locked_context, keys)
+        host = LockingHost(engine, locked_context, keys)
         try:
             return [await host.run(args) for args in commands]
         except (RedisError, TimeoutError):  # These mean "not executed", but earlier commands may have run.
@@ -160,41 +160,41 @@ async def run_isolated(
 
 
 async def transact_with_scripts(
-    router: Router, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]
+    engine: CacheEngine, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]
 ) -> bytes:
     """Run a transaction that contains scripts, and return the reply of EXEC."""
 
     async def attempt() -> bytes:
-        replies = await run_isolated(router, context, watched, commands)
+        replies = await run_isolated(engine, context, watched, commands)
         return NULL_ARRAY_REPLY[context.proto] if replies is None else array(replies)
 
     return await retry_until_served(attempt)
 
 
-async def evaluate_here(router: Router, context: Context, *words: bytes, name: bytes = b"EVAL") -> bytes:
+async def evaluate_here(engine: CacheEngine, context: Context, *words: bytes, name: bytes = b"EVAL") -> bytes:
     """Run a script on this node. `name` is EVAL or a variant, and `words` are its arguments.
 
     Raises TRYAGAIN only before the script has started.
     """
-    replies = await run_isolated(router, context, {}, [[name, *words]])
+    replies = await run_isolated(engine, context, {}, [[name, *words]])
     assert replies is not None  # No key is watched.
     return replies[0]
 
 
-async def evaluate_for_peer(router: Router, context: Context, *words: bytes) -> bytes:
+async def evaluate_for_peer(engine: CacheEngine, context: Context, *words: bytes) -> bytes:
     """Handle `_EVAL`: run a script for another node.
 
     That node repeats the request on TRYAGAIN, which must not happen once the script has run. If the script itself
     returns such an error, it is therefore sent as a RESP3 bulk error, which starts with `!`.
     """
-    reply = await evaluate_here(router, context, *words)
+    reply = await evaluate_here(engine, context, *words)
     if not reply.startswith(b"-TRYAGAIN"):
         return reply
     message = reply.removeprefix(b"-").removesuffix(b"\r\n")
     return b"!%d\r\n%b\r\n" % (len(message), message)
 
 
-async def evaluate(router: Router, context: Context, args: list[bytes]) -> bytes:
+async def evaluate(engine: CacheEngine, context: Context, args: list[bytes]) -> bytes:
     """Run a script on the node that leads its first key, where most of its commands need no round trip.
 
     Returns the encoded reply. A script without keys, and any variant other than EVAL, runs on this node.
@@ -204,12 +204,12 @@ async def evaluate(router: Router, context: Context, args: list[bytes]) -> bytes
 
     async def attempt() -> bytes:
         """Run the script once, on this node or on the one that serves its first key, and return the reply."""
-        node = router.node_id
+        node = engine.env.node_id
         if keys and name == b"EVAL":  # `_EVAL` cannot carry the other variants.
-            node = router.serving_node(router.shard_of_key(context.db, keys[0])) or router.node_id
-        if node == router.node_id:
-            return await evaluate_here(router, context, *args[1:], name=name)
-        reply = await router.call_node(node, context, [b"_EVAL", *args[1:]])
+            node = engine.leases.serving_node(engine.env.shard_of_key(context.db, keys[0])) or engine.env.node_id
+        if node == engine.env.node_id:
+            return await evaluate_here(engine, context, *args[1:], name=name)
+        reply = await engine.links.call_node(node, context, [b"_EVAL", *args[1:]])
         if reply.startswith(b"!"):  # Turn the bulk error from `evaluate_for_peer` back into a simple one.
             _, _, message = reply.partition(b"\r\n")
             return b"-" + message

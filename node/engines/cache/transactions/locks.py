@@ -13,22 +13,25 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
 
+from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import (
+    DEADLINE_S,
+    RETRY_PAUSE_S,
+)
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.reply import Context, PendingReply
 from tenfold.node.engines.cache.resp import RESP2, decode, encode
 from tenfold.node.engines.cache.sharding.executor import LocalKeys, find_conflict
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, RETRY_PAUSE_S
-from tenfold.node.engines.cache.sharding.router import Router
 
 LOCK_TTL_S = 5.0
 """A lock is released after this long, even if its holder is still running."""
 
 
-def group_keys_by_node(router: Router, context: Context, keys: Iterable[bytes]) -> dict[str, list[bytes]]:
+def group_keys_by_node(engine: CacheEngine, context: Context, keys: Iterable[bytes]) -> dict[str, list[bytes]]:
     """Group keys by the node that serves them. Keys without a leader go to this node, which waits for one."""
     groups: dict[str, list[bytes]] = {}
     for key in keys:
-        node = router.serving_node(router.shard_of_key(context.db, key)) or router.node_id
+        node = engine.leases.serving_node(engine.env.shard_of_key(context.db, key)) or engine.env.node_id
         groups.setdefault(node, []).append(key)
     return groups
 
@@ -64,18 +67,20 @@ class KeyLocks:
     A lock ends early, without notice to its holder, after LOCK_TTL_S or when its shard gets a new leader.
     """
 
-    def __init__(self, router: Router, context: Context, keys: Iterable[bytes]) -> None:
-        self._router = router
+    def __init__(self, engine: CacheEngine, context: Context, keys: Iterable[bytes]) -> None:
+        self._engine = engine
         self._keys = dict.fromkeys(keys)
-        self._context = context if context.lock_token else context.with_lock_token(b"%d" % next(router.tokens))
+        self._context = context if context.lock_token else context.with_lock_token(b"%d" % next(engine.env.tokens))
         self._acquired: dict[str, list[bytes]] = {}
         """The keys that this object has locked, by node. Those that the token held before are not included."""
 
     async def __aenter__(self) -> Context:
         """Lock the keys node by node, and return the context that holds them. A failure releases those taken so far."""
         try:
-            for node, keys in sorted(group_keys_by_node(self._router, self._context, self._keys).items()):
-                self._acquired[node] = decode(await self._router.call_node(node, self._context, [b"_LOCK", *keys]))
+            for node, keys in sorted(group_keys_by_node(self._engine, self._context, self._keys).items()):
+                self._acquired[node] = decode(
+                    await self._engine.links.call_node(node, self._context, [b"_LOCK", *keys])
+                )
         except BaseException:
             await self.__aexit__()
             raise
@@ -84,28 +89,28 @@ class KeyLocks:
     async def __aexit__(self, *_: object) -> None:
         """Release the locks that this object has taken, without waiting for other nodes to confirm."""
         for node, keys in self._acquired.items():
-            if node == self._router.node_id:
-                await on_unlock(self._router, self._context, *keys)
+            if node == self._engine.env.node_id:
+                await on_unlock(self._engine, self._context, *keys)
             else:
-                self._router.link(node).send(self._context, [b"_FREE", *keys], PendingReply())
+                self._engine.links.link(node).send(self._context, [b"_FREE", *keys], PendingReply())
 
 
-async def wait_for_leases(router: Router, context: Context, keys: Collection[bytes]) -> LocalKeys:
+async def wait_for_leases(engine: CacheEngine, context: Context, keys: Collection[bytes]) -> LocalKeys:
     """Wait until this node may serve all the keys at the same moment, and return the state of each key's shard.
 
     Raises TRYAGAIN if another node leads one of the shards, and TimeoutError if a lease takes longer than DEADLINE_S.
     """
     while True:
-        key_shards = {key: router.shard_of_key(context.db, key) for key in keys}
+        key_shards = {key: engine.env.shard_of_key(context.db, key) for key in keys}
         for shard in dict.fromkeys(key_shards.values()):
-            await router.wait_for_lease(shard)
-        local_keys = {key: state for key, shard in key_shards.items() if (state := router.leased_state(shard))}
+            await engine.leases.wait_for_lease(shard)
+        local_keys = {key: state for key, shard in key_shards.items() if (state := engine.leases.leased_state(shard))}
         if len(local_keys) == len(key_shards):  # Otherwise one lease has ended during the wait for another.
             return local_keys
 
 
 async def wait_until_unlocked(
-    router: Router, context: Context, keys: Collection[bytes], *, write: bool = False
+    engine: CacheEngine, context: Context, keys: Collection[bytes], *, write: bool = False
 ) -> LocalKeys:
     """Wait until this node may serve all the keys and no other client has locked any. Return their shards' states.
 
@@ -115,20 +120,22 @@ async def wait_until_unlocked(
     """
     async with asyncio.timeout(DEADLINE_S):
         while True:
-            local_keys = await wait_for_leases(router, context, keys)
+            local_keys = await wait_for_leases(engine, context, keys)
             conflict = find_conflict(context, local_keys, write=write)
             if conflict is None:
                 return local_keys
             await conflict.next_unlock()
 
 
-async def on_lock(router: Router, context: Context, *keys: bytes) -> bytes:
+async def on_lock(engine: CacheEngine, context: Context, *keys: bytes) -> bytes:
     """Handle `_LOCK`: lock keys of this node, and return those that the context's token did not hold already.
 
     It waits until no other client has locked any of them. The locks are released after `LOCK_TTL_S` at the latest.
     """
-    local_keys = await wait_until_unlocked(router, context, keys)
-    if context.lock_token in router.abandoned_tokens:  # The requesting node has disconnected and cannot unlock them.
+    local_keys = await wait_until_unlocked(engine, context, keys)
+    if (
+        context.lock_token in engine.executor.abandoned_tokens
+    ):  # The requesting node has disconnected and cannot unlock them.
         raise ConnectionError
     acquired = {key: state for key, state in local_keys.items() if (context.db, key) not in state.locks}
     grant = object()
@@ -139,9 +146,9 @@ async def on_lock(router: Router, context: Context, *keys: bytes) -> bytes:
     return encode(list(acquired), RESP2)
 
 
-async def on_unlock(router: Router, context: Context, *keys: bytes) -> bytes:
+async def on_unlock(engine: CacheEngine, context: Context, *keys: bytes) -> bytes:
     """Handle `_FREE`: release the locks that the context's token holds on these keys."""
-    states = {key: router.shard_states[router.shard_of_key(context.db, key)] for key in keys}
+    states = {key: engine.handover.shard_states[engine.env.shard_of_key(context.db, key)] for key in keys}
     _release({key: state for key, state in states.items() if state is not None}, context)
     return encode(1, RESP2)  # No caller reads the value.
 

@@ -16,10 +16,10 @@ from itertools import groupby
 from msgspec import msgpack
 
 from tenfold.node.engines.cache.commands.table import TABLE
+from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_ARRAY_REPLY, RESP2, array, decode, encode
-from tenfold.node.engines.cache.sharding.router import Router
 from tenfold.node.engines.cache.transactions.locks import (
     KeyLocks,
     group_keys_by_node,
@@ -29,23 +29,25 @@ from tenfold.node.engines.cache.transactions.locks import (
 )
 
 
-async def fetch_watch_tokens(router: Router, context: Context, keys: Iterable[bytes]) -> dict[bytes, int]:
+async def fetch_watch_tokens(engine: CacheEngine, context: Context, keys: Iterable[bytes]) -> dict[bytes, int]:
     """Start watching keys on any nodes, and return their watch tokens, to be compared with those of a later call."""
-    groups = group_keys_by_node(router, context, keys)
-    requests = [router.call_node(node, context, [b"_WATCH", *group]) for node, group in groups.items()]
+    groups = group_keys_by_node(engine, context, keys)
+    requests = [engine.links.call_node(node, context, [b"_WATCH", *group]) for node, group in groups.items()]
     tokens: dict[bytes, int] = {}
     for group, reply in zip(groups.values(), await asyncio.gather(*requests), strict=True):
         tokens.update(zip(group, decode(reply), strict=True))
     return tokens
 
 
-async def on_watch(router: Router, context: Context, *keys: bytes) -> bytes:
+async def on_watch(engine: CacheEngine, context: Context, *keys: bytes) -> bytes:
     """Handle `_WATCH`: return the watch token of each key."""
-    local_keys = await wait_for_leases(router, context, keys)
+    local_keys = await wait_for_leases(engine, context, keys)
     return encode([local_keys[key].watch(context.db, key) for key in keys], RESP2)
 
 
-async def transact(router: Router, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]) -> bytes:
+async def transact(
+    engine: CacheEngine, context: Context, watched: dict[bytes, int], commands: list[list[bytes]]
+) -> bytes:
     """Run a transaction and return the reply of EXEC, which is null if a watched key has changed.
 
     `watched` maps each watched key to its token from `fetch_watch_tokens`.
@@ -54,15 +56,15 @@ async def transact(router: Router, context: Context, watched: dict[bytes, int], 
 
     async def attempt() -> bytes:
         """Try the transaction once: on one node if that has all the keys, otherwise under key locks."""
-        nodes = group_keys_by_node(router, context, keys)
+        nodes = group_keys_by_node(engine, context, keys)
         if len(nodes) <= 1:
             payload = msgpack.encode([list(watched.items()), commands])
-            node = next(iter(nodes), router.node_id)  # A transaction without keys runs on this node.
-            return await router.call_node(node, context, [b"_EXEC", payload])
-        async with KeyLocks(router, context, keys) as locked_context:
-            if watched and await fetch_watch_tokens(router, locked_context, watched) != watched:
+            node = next(iter(nodes), engine.env.node_id)  # A transaction without keys runs on this node.
+            return await engine.links.call_node(node, context, [b"_EXEC", payload])
+        async with KeyLocks(engine, context, keys) as locked_context:
+            if watched and await fetch_watch_tokens(engine, locked_context, watched) != watched:
                 return NULL_ARRAY_REPLY[context.proto]
-            return array(await _run_commands(router, locked_context, commands))
+            return array(await _run_commands(engine, locked_context, commands))
 
     return await retry_until_served(attempt)
 
@@ -73,7 +75,7 @@ def _transaction_keys(commands: list[list[bytes]], watched: Iterable[bytes]) -> 
     return list(dict.fromkeys([*used_keys, *watched]))
 
 
-async def _run_commands(router: Router, context: Context, commands: list[list[bytes]]) -> list[bytes]:
+async def _run_commands(engine: CacheEngine, context: Context, commands: list[list[bytes]]) -> list[bytes]:
     """Run commands in order. Consecutive single-key commands are sent concurrently.
 
     That is safe because the router keeps the commands on one key in order.
@@ -81,13 +83,13 @@ async def _run_commands(router: Router, context: Context, commands: list[list[by
     replies: list[bytes] = []
     for is_single_key, group in groupby(commands, lambda args: TABLE[args[0].upper()].single_key):
         if is_single_key:
-            replies += await asyncio.gather(*(router.execute(context, args) for args in group))
+            replies += await asyncio.gather(*(engine.router.execute(context, args) for args in group))
         else:
-            replies += [await router.execute(context, args) for args in group]
+            replies += [await engine.router.execute(context, args) for args in group]
     return replies
 
 
-async def on_exec(router: Router, context: Context, payload: bytes) -> bytes:
+async def on_exec(engine: CacheEngine, context: Context, payload: bytes) -> bytes:
     """Handle `_EXEC`: run a transaction whose keys are all on this node, without yielding between its commands.
 
     Raises TRYAGAIN only before any command has run.
@@ -97,7 +99,7 @@ async def on_exec(router: Router, context: Context, payload: bytes) -> bytes:
     """
     watched_pairs, commands = msgpack.decode(payload)
     watched = dict(watched_pairs)
-    local_keys = await wait_until_unlocked(router, context, _transaction_keys(commands, watched), write=True)
+    local_keys = await wait_until_unlocked(engine, context, _transaction_keys(commands, watched), write=True)
     # A keyspace is suspended while one of its commits has failed and others are still in flight.
     if any(state.space(context.db).suspended for state in local_keys.values()):
         raise RedisError("TRYAGAIN the shard's log is behind")
@@ -107,7 +109,7 @@ async def on_exec(router: Router, context: Context, payload: bytes) -> bytes:
     for args in commands:
         command = TABLE[args[0].upper()]
         if command_keys := {key: local_keys[key] for key in command.keys(args)}:
-            replies.append(router.run_locally(command, command_keys, context, args))
+            replies.append(engine.executor.run_locally(command, command_keys, context, args))
         else:  # No keys were found because the arguments are malformed. `serve` returns the error.
-            replies.append(router.serve(context, args))
+            replies.append(engine.router.serve(context, args))
     return array([await wait_for_reply(reply) for reply in replies])

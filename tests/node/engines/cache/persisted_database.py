@@ -16,8 +16,8 @@ class PersistedDatabase:
         endpoints = self.world.endpoints["n1"]
         self.engine = CacheEngine(endpoints)
         self.kv = (await endpoints.client()).kv
-        self.engine.settings[2] = Settings(write=self.mode, store="users/")
-        self.state = await self.engine.wait_for_lease(1)
+        self.engine.env.settings[2] = Settings(write=self.mode, store="users/")
+        self.state = await self.engine.leases.wait_for_lease(1)
         self.space = self.state.space(2)
         return self
 
@@ -25,7 +25,7 @@ class PersistedDatabase:
         self.state.close()
 
     async def query(self, *words, db=2):
-        return await self.engine.query(
+        return await self.engine.router.query(
             Context(db=db), [item if isinstance(item, bytes) else str(item).encode() for item in words]
         )
 

@@ -43,7 +43,7 @@ async def test_write_none_makes_it_a_cache_and_its_stored_keys_return_with_write
         await client.set("key", "durable")
         for write, value in (("none", None), ("durable", b"durable")):
             await cache.set(0, write=write)
-            await world.until(lambda write=write: world.engines["n1"].settings[0].write == write, "it follows")
+            await world.until(lambda write=write: world.engines["n1"].env.settings[0].write == write, "it follows")
             assert await client.get("key") == value
             await client.set("key", write)
 
@@ -152,7 +152,7 @@ async def test_keys_leave_a_full_memory_and_stay_on_disk():
         client = world.client()
         values = {b"key %d" % n: b"%d" % n * 500 for n in range(300)}
         await client.ping()
-        world.engines["n1"].memory.limit_bytes = 50_000
+        world.engines["n1"].env.memory.limit_bytes = 50_000
         await client.mset(values)
         await world.until(lambda: len(world.database().space.data) < 50, "keys leave memory")
         assert await client.mget(values) == list(values.values())

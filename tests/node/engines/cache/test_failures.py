@@ -148,9 +148,9 @@ def test_an_unknown_subcommand_is_quoted_only_in_part():
 async def test_an_error_of_a_slow_command_waits_for_the_commit_of_the_write_that_it_reveals():
     instant_thread = AsyncMock(side_effect=lambda function: function())  # It finishes before the commit can.
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
-        database.engine.serve(Context(db=2), [b"RPUSH", b"list", *[b"element"] * (SLICE_ELEMENTS + 1)])
+        database.engine.router.serve(Context(db=2), [b"RPUSH", b"list", *[b"element"] * (SLICE_ELEMENTS + 1)])
         with patch.object(asyncio, "to_thread", instant_thread):
-            reply = await wait_for_reply(database.engine.serve(Context(db=2), [b"SINTER", b"list", b"other"]))
+            reply = await wait_for_reply(database.engine.router.serve(Context(db=2), [b"SINTER", b"list", b"other"]))
         instant_thread.assert_awaited_once()
         assert reply.startswith(b"-WRONGTYPE")
         assert database.space.read_stored(b"list") is not None

@@ -41,7 +41,9 @@ async def test_a_delete_at_the_new_leader_is_not_undone_by_the_handover(monkeypa
         await kv.put("users/deleted", "stored")
         await asyncio.gather(*(world.client(node).ping() for node in world.nodes))
         engines = world.engines
-        await world.until(lambda: all(engine.settings[2].write == "back" for engine in engines.values()), "it is set")
+        await world.until(
+            lambda: all(engine.env.settings[2].write == "back" for engine in engines.values()), "it is set"
+        )
         with monkeypatch.context() as patched:
             patched.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 3600)
             await world.client(name, db=2).mset({"deleted": "in memory", "kept": "in memory"})
@@ -49,9 +51,9 @@ async def test_a_delete_at_the_new_leader_is_not_undone_by_the_handover(monkeypa
 
         async def hand_over_later(*args):
             await may_hand_over.wait()
-            return await engines[name].on_hand_over(*args)
+            return await engines[name].handover.on_hand_over(*args)
 
-        engines[name].internal_commands[b"_GIVE"] = hand_over_later
+        engines[name].links.internal_commands[b"_GIVE"] = hand_over_later
         start_transfer(old_leader.shards.replicas[1], {*world.nodes})
         await world.until(lambda: world.leader(1) not in (None, old_leader), "another node leads")
         await kv.delete("users/deleted")
@@ -100,8 +102,8 @@ async def test_a_stopping_leader_waits_to_hand_over_a_deletion(monkeypatch):
         await database.kv.put("users/key", "stored")
         monkeypatch.setattr("tenfold.node.engines.cache.persistence.keyspace.WRITE_BACK_DELAY_S", 3600)
         await database.query("DEL", "key")
-        monkeypatch.setattr(database.engine, "leader", lambda shard: "n2")
-        assert database.engine.has_pending_handover()
+        monkeypatch.setattr(database.engine.leaders, "leader", lambda shard: "n2")
+        assert database.engine.handover.has_pending_handover()
 
 
 @pytest.mark.parametrize("db", [0, 2], ids=["cache", "write-back"])
@@ -115,8 +117,8 @@ async def test_a_handover_that_breaks_off_leaves_no_truncated_container(monkeypa
         return pages.pop()
 
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "back") as database:
-        monkeypatch.setattr(database.engine, "call_node", send_one_page)
-        await database.engine._fetch_keys("n1", database.state, shard=1, term=database.state.term - 1)
+        monkeypatch.setattr(database.engine.links, "call_node", send_one_page)
+        await database.engine.handover._fetch_keys("n1", database.state, shard=1, term=database.state.term - 1)
         await finish_takeover(database)
         assert await database.query("GET", "whole", db=db) == b"value"
         assert await database.query("LLEN", "list", db=db) == 0

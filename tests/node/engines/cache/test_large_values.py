@@ -306,7 +306,7 @@ async def test_flushing_a_cache_visits_no_key_and_breaks_only_watches_on_its_key
     async with asyncio.timeout(60), World(nodes=1, shards=1) as world:
         client = world.client()
         await client.mset(dict.fromkeys(MEMBERS, "v"))
-        state = await world.engines["n1"].wait_for_lease(1)
+        state = await world.engines["n1"].leases.wait_for_lease(1)
         tokens = {key: state.watch(0, key) for key in (MEMBERS[0], b"missing")}
         state.space(0).drop = Mock(side_effect=AssertionError)
         await client.flushdb()
@@ -322,7 +322,7 @@ async def test_an_entry_in_a_cache_wakes_one_reader_of_each_group(monkeypatch):
         for group in groups:
             await client.xgroup_create("k", group, mkstream=True)
         reads = [asyncio.create_task(client.xreadgroup(name, "c", {"k": ">"}, count=1, block=0)) for name in groups * 8]
-        state = await world.engines["n1"].wait_for_lease(1)
+        state = await world.engines["n1"].leases.wait_for_lease(1)
         await world.until(lambda: len(state.blocked_clients.get((0, b"k"), ())) == 16, "all are blocked")
         monkeypatch.setattr(blocking, "_read_groups", tries := Mock(wraps=blocking._read_groups))
         await client.xadd("k", {"f": "v"})

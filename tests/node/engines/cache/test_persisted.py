@@ -29,7 +29,7 @@ from tests.node.replication.hooks import OnProposal
 async def test_each_write_mode_persists_and_sees_external_writes(mode):
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, mode) as database:
         now = asyncio.get_running_loop().time()
-        reply = database.engine.serve(Context(db=2), [b"SET", b"1", b"Ada"])
+        reply = database.engine.router.serve(Context(db=2), [b"SET", b"1", b"Ada"])
         if mode == "back":
             assert reply == b"+OK\r\n" and database.space.write_back_timer.when() < now + 2 * WRITE_BACK_DELAY_S
             while not await database.stored(1):
@@ -258,7 +258,7 @@ async def test_set_replaces_any_earlier_value_and_ttl():
 
 async def test_an_uncommitted_key_is_not_evicted():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
-        database.engine.memory.limit_bytes = 1
+        database.engine.env.memory.limit_bytes = 1
         for number in range(3):
             await database.query("SET", "key", number)
             assert await database.stored("key") == b"%d" % number
@@ -288,7 +288,7 @@ async def test_external_writes_are_neither_overwritten_nor_missed():
         for before, after in others, others[::-1]:  # The external write is just before, or just after.
             increment = KvOp(kind=KvOp.INCREMENT, key=b"users/n", delta=10)
             before()
-            reply = database.engine.serve(Context(db=2), [b"INCR", b"n"])
+            reply = database.engine.router.serve(Context(db=2), [b"INCR", b"n"])
             after()
             await wait_for_reply(reply)
         assert await database.query("GET", "n") == await database.stored("n") == b"22"
@@ -311,8 +311,8 @@ async def test_external_writes_are_neither_overwritten_nor_missed():
 async def test_an_external_write_is_seen_beside_a_deletion_that_changes_nothing():
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
         await database.query("SET", "cached", "old")
-        database.engine.serve(Context(db=2), [b"RPUSH", b"brief", b"1"])
-        reply = database.engine.serve(Context(db=2), [b"LPOP", b"brief"])
+        database.engine.router.serve(Context(db=2), [b"RPUSH", b"brief", b"1"])
+        reply = database.engine.router.serve(Context(db=2), [b"LPOP", b"brief"])
         database.state.replica.propose(build_proposal(Latch(), {b"users/cached": b"new"}))
         await wait_for_reply(reply)
         assert await database.stored("cached") == await database.query("GET", "cached") == b"new"
@@ -321,8 +321,8 @@ async def test_an_external_write_is_seen_beside_a_deletion_that_changes_nothing(
 @pytest.mark.parametrize("command", [b"GET list", b"SINTER list other"])
 async def test_an_error_that_reveals_a_write_waits_for_its_commit(command):
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world, PersistedDatabase(world, "through") as database:
-        database.engine.serve(Context(db=2), [b"RPUSH", b"list", b"1"])
-        reply = await wait_for_reply(database.engine.serve(Context(db=2), command.split()))
+        database.engine.router.serve(Context(db=2), [b"RPUSH", b"list", b"1"])
+        reply = await wait_for_reply(database.engine.router.serve(Context(db=2), command.split()))
         assert reply.startswith(b"-WRONGTYPE") and database.space.read_stored(b"list") is not None
 
 
@@ -390,8 +390,8 @@ async def test_nothing_is_served_without_the_lease(db, monkeypatch):
         with monkeypatch.context() as patch:
             patch.setattr(RaftCore, "lease_read_index", lambda core: None)
             database.state.lease_until_s = 0
-            database.engine.turn = database.engine.turn + 1
-            reply = database.engine.serve(Context(db=db), [b"GET", b"key"])
+            database.engine.executor.turn = database.engine.executor.turn + 1
+            reply = database.engine.router.serve(Context(db=db), [b"GET", b"key"])
             assert isinstance(reply, PendingReply) and reply.reply is None
         assert await wait_for_reply(reply) == b"$5\r\nvalue\r\n"
 

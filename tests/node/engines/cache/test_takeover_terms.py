@@ -9,9 +9,11 @@ import pytest
 from msgspec import msgpack
 
 from tenfold.client.core.tasks import LoopClock
+from tenfold.node.engines.cache.engine import CacheEngine
+from tenfold.node.engines.cache.environment import DEADLINE_S
 from tenfold.node.engines.cache.errors import unknown_command
 from tenfold.node.engines.cache.sharding import shard_state
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S, TERM_BEFORE, LeaderTable
+from tenfold.node.engines.cache.sharding.handover import TERM_BEFORE
 from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
@@ -19,13 +21,13 @@ DB = 15
 
 
 class Leaders:
-    """The leader tables of three nodes, which call each other directly. Raft's part is played by `elect`."""
+    """The engines of three nodes, which call each other directly. Raft's part is played by `elect`."""
 
     def __init__(self):
         self.term = 0
         self.cut_off = set()
         self.after_call = lambda: None
-        self.tables = {}
+        self.engines = {}
         for name in ("n1", "n2", "n3"):
             self.start(name)
 
@@ -35,13 +37,16 @@ class Leaders:
         host.node.config.node = name
         host.node.ports.clock = LoopClock()
         host.node.shards = SimpleNamespace(data_shards=1, replicas={1: MagicMock(shard=1, previous_terms={})})
-        table = self.tables[name] = LeaderTable(host)
-        table.internal_commands = {b"_GIVE": table.on_hand_over, TERM_BEFORE: table.on_term_before}
-        table.live_nodes = lambda: sorted(self.tables.keys() - self.cut_off)
-        table.call_node = self._call
+        engine = self.engines[name] = CacheEngine(host)
+        engine.links.internal_commands = {
+            b"_GIVE": engine.handover.on_hand_over,
+            TERM_BEFORE: engine.handover.on_term_before,
+        }
+        engine.links.live_nodes = lambda: sorted(self.engines.keys() - self.cut_off)
+        engine.links.call_node = self._call
 
     async def _call(self, node, context, args):
-        handler = self.tables[node].internal_commands.get(args[0])
+        handler = self.engines[node].links.internal_commands.get(args[0])
         if handler is None:
             raise unknown_command(args)
         reply = await handler(context, *args[1:])
@@ -49,23 +54,23 @@ class Leaders:
         return reply
 
     def elect(self, name):
-        replica = self.tables[name].shards.replicas[1]
+        replica = self.engines[name].env.shards.replicas[1]
         self.term += 1
         replica.core.term = self.term
         replica.previous_terms[self.term] = self.term - 1
 
     async def take_over(self, name):
-        table = self.tables[name]
-        table._takeovers[1] = table.spawn(table._take_over(1, table.shards.replicas[1]))
-        await table._takeovers[1]
-        return table.shard_states[1].space(DB)
+        engine = self.engines[name]
+        engine.handover.start_takeover(1, engine.env.shards.replicas[1])
+        await engine.handover.takeover_of(1)
+        return engine.handover.shard_states[1].space(DB)
 
     async def serve(self, name):
         self.elect(name)
         return await self.take_over(name)
 
     def retire(self, name):
-        self.tables[name]._retire(1, self.tables[name].shard_states[1])
+        self.engines[name].handover.retire(1, self.engines[name].handover.shard_states[1])
 
 
 async def leave_outdated_key_on_n1():
@@ -102,7 +107,7 @@ async def test_nor_on_the_word_of_release_0_8():
         return msgpack.encode([1 - int(term), []])
 
     leaders = await leave_outdated_key_on_n1()
-    leaders.tables["n2"].internal_commands = {b"_GIVE": name_earlier_term}
+    leaders.engines["n2"].links.internal_commands = {b"_GIVE": name_earlier_term}
     assert (await leaders.serve("n3")).data == {}
 
 
@@ -119,7 +124,7 @@ async def test_a_change_of_persistence_discards_the_keys_between_two_leaders(nod
     leaders = Leaders()
     (await leaders.serve("n1")).put(b"key", b"outdated")
     leaders.retire("n1")
-    leaders.after_call = lambda: leaders.tables[node].reset_database(DB)
+    leaders.after_call = lambda: leaders.engines[node].handover.reset_database(DB)
     leaders.after_call()
     assert (await leaders.serve("n2")).data == {}
 
@@ -130,7 +135,7 @@ async def test_a_container_that_loses_parts_on_its_way_is_dropped(monkeypatch, m
     leaders = Leaders()
     (await leaders.serve("n1")).put(b"list", deque([b"element"] * (shard_state.PART_ELEMENTS + 1)))
     if mishap == "discarded at the source":
-        leaders.after_call = leaders.tables["n1"]._retired_states.clear
+        leaders.after_call = leaders.engines["n1"].handover._retired_states.clear
     else:
-        leaders.tables["n2"].memory.limit_bytes = 10_000
+        leaders.engines["n2"].env.memory.limit_bytes = 10_000
     assert (await leaders.serve("n2")).data == {}

@@ -62,5 +62,5 @@ class MemcachedWorld(DurableWorld):
     def skip_time(self, seconds):
         """Move the wall clock of every node's cache forward."""
         for engine in self.engines.values():
-            offset_ms = engine.node_clock.wall_offset_ms() + seconds * 1000
-            engine.node_clock.wall_offset_ms = lambda offset_ms=offset_ms: offset_ms
+            offset_ms = engine.env.node_clock.wall_offset_ms() + seconds * 1000
+            engine.env.node_clock.wall_offset_ms = lambda offset_ms=offset_ms: offset_ms

@@ -108,7 +108,7 @@ async def test_long_pipelines_keep_their_order_and_memory_stays_within_its_limit
 
         await world.until(lambda: len(world.engines) == 3, "every node has started its cache")
         for engine in world.engines.values():
-            engine.memory.limit_bytes = MIB
+            engine.env.memory.limit_bytes = MIB
         await wire.send(*(b"set big%d 0 0 100000\r\n%b" % (number, b"x" * 100_000) for number in range(80)))
         figures = await wire.statistics()
         assert figures["evictions"] >= 50 and MIB // 2 < figures["bytes"] <= figures["limit_maxbytes"] == 3 * MIB
@@ -188,7 +188,7 @@ async def test_a_lone_get_is_not_answered_by_a_leader_without_its_lease():
     async with MemcachedWorld(nodes=1, shards=1) as world:
         wire = await world.connect()
         await wire.fill([b"a"])
-        with patch.object(world.engines["n1"], "leased_state", return_value=None) as leased_state:
+        with patch.object(world.engines["n1"].leases, "leased_state", return_value=None) as leased_state:
             wire.writer.write(b"get a\r\n")
             reply = asyncio.ensure_future(wire.reader.readuntil(b"END\r\n"))
             await world.until(lambda: reply.done() or leased_state.call_count > 3, "the request waits for the lease")

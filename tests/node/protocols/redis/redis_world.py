@@ -72,7 +72,9 @@ class World(LoopbackWorld):
             if db in engine.durable.databases:
                 count += len(engine.durable.databases[db].waiters.waiting_for(key))
             count += sum(
-                len(state.blocked_clients.get((db, key), ())) for state in engine.shard_states if state is not None
+                len(state.blocked_clients.get((db, key), ()))
+                for state in engine.handover.shard_states
+                if state is not None
             )
         return count
 
@@ -105,13 +107,13 @@ class DurableWorld(World):
         """End a node without a handover. Its connections break, and its disk keeps what was synced."""
         engine = self.engines.pop(name, None)  # An endpoint starts with its first connection, which may not have come.
         endpoints = self.endpoints.pop(name)
-        for task in engine.tasks if engine else ():
+        for task in engine.env.tasks if engine else ():
             task.cancel()
         for other in self.engines.values():
-            for link in list(other.links.values()):
+            for link in list(other.links.by_node.values()):
                 if link.node == name and link.transport is not None:
                     link.transport.abort()
-        for link in list(engine.links.values()) if engine else ():
+        for link in list(engine.links.by_node.values()) if engine else ():
             if link.transport is not None:
                 link.transport.abort()
         await self._kill_node(name)

@@ -186,7 +186,7 @@ async def test_a_rename_across_nodes_writes_the_destination_before_it_deletes_th
         client = world.client()
         await client.mset({"source": "short", "destination": "a longer value"})
         engine = world.engines["n1"]
-        execute = engine.execute
+        execute = engine.router.execute
         written_keys = []
 
         async def record_writes(context, args, **options):
@@ -194,7 +194,7 @@ async def test_a_rename_across_nodes_writes_the_destination_before_it_deletes_th
                 written_keys.append(args[1])
             return await execute(context, args, **options)
 
-        monkeypatch.setattr(engine, "execute", record_writes)
+        monkeypatch.setattr(engine.router, "execute", record_writes)
         await run_across_nodes(engine, Context(), b"RENAME", b"source", b"destination")
         assert written_keys == [b"destination", b"source"]
         assert await client.mget("source", "destination") == [None, b"short"]

@@ -346,7 +346,7 @@ async def test_client_list_info_and_monitor_report_the_same_as_redis(redis_port)
                 expected = await observe(client, observer)
             async with world.client("n1", db=db) as client:
                 assert await observe(client, world.client("n2")) == expected
-            world.engines["n1"].internal_commands[b"_MONITOR"].__self__.unread.clear()  # Restores the fast path.
+            world.engines["n1"].links.internal_commands[b"_MONITOR"].__self__.unread.clear()  # Restores the fast path.
 
 
 async def test_monitor_hides_secrets():

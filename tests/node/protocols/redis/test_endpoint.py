@@ -55,10 +55,10 @@ async def test_a_link_that_reaches_another_node_executes_nothing():
         client = world.client()
         assert await client.get("key") is None
         engine = world.engines["n1"]
-        await world.until(lambda: len(engine.peers.protocol_ports) == 2, "both peers have said hello")
-        misled = link.PeerLink(engine, "n2")
+        await world.until(lambda: len(engine.env.peers.protocol_ports) == 2, "both peers have said hello")
+        misled = link.PeerLink(engine.links, "n2")
         pending = misled.send(Context(), [b"SET", b"key", b"value"], PendingReply())
-        await engine.connect(misled, "127.0.0.1", world.port("n3"))
+        await engine.links.connect(misled, "127.0.0.1", world.port("n3"))
         assert await wait_for_reply(pending) == NOT_LEADER
         assert await world.client("n3").get("key") is None
 
@@ -134,13 +134,13 @@ async def test_a_rejected_write_also_fails_the_commands_that_saw_it():
         leader = world.leader(1)
         replica = leader.shards.replicas[1]
         engine = CacheEngine(world.endpoints[leader.config.node])
-        await engine.wait_for_lease(1)
+        await engine.leases.wait_for_lease(1)
         limits = replica.limits
         replica.proposals._limits = replace(replica.limits, proposals_pending_max=0)
-        first = engine.serve(Context(db=1), [b"SET", b"key", b"lost"])
+        first = engine.router.serve(Context(db=1), [b"SET", b"key", b"lost"])
         await asyncio.sleep(0)  # The log has rejected it, and the keyspace does not know yet.
         replica.proposals._limits = limits
-        second = engine.serve(Context(db=1), [b"APPEND", b"key", b"!"])
+        second = engine.router.serve(Context(db=1), [b"APPEND", b"key", b"!"])
         for reply in first, second:
             with pytest.raises(ConnectionError):
                 await wait_for_reply(reply)
@@ -179,9 +179,9 @@ async def test_a_blocked_client_ignores_a_value_of_another_type():
 async def test_a_command_on_a_locked_key_runs_as_soon_as_it_is_unlocked():
     async with asyncio.timeout(30), World(shards=1) as world:
         engine = CacheEngine(world.endpoints[world.leader(1).config.node])
-        state = await engine.wait_for_lease(1)
+        state = await engine.leases.wait_for_lease(1)
         state.locks[0, b"key"] = b"somebody"
-        reply = engine.serve(Context(), [b"SET", b"key", b"1"])
+        reply = engine.router.serve(Context(), [b"SET", b"key", b"1"])
         state.unlock([(0, b"key")], b"somebody")
         async with asyncio.timeout(2):
             assert await wait_for_reply(reply) == b"+OK\r\n"
@@ -190,12 +190,12 @@ async def test_a_command_on_a_locked_key_runs_as_soon_as_it_is_unlocked():
 async def test_the_fast_path_respects_watches_waiters_and_ttls():
     async with asyncio.timeout(30), World(shards=1) as world:
         engine = CacheEngine(world.endpoints[world.leader(1).config.node])
-        state = await engine.wait_for_lease(1)
+        state = await engine.leases.wait_for_lease(1)
         waiting = BlockedClient(b"")
         space = state.space(0)
 
         async def ask(*words):
-            return decode(await engine.execute(Context(), list(words)))
+            return decode(await engine.router.execute(Context(), list(words)))
 
         assert await ask(b"SET", b"key", b"1") == b"OK"
         watched = state.watch(0, b"key")
@@ -203,7 +203,7 @@ async def test_the_fast_path_respects_watches_waiters_and_ttls():
         assert await ask(b"SET", b"key", b"2") == b"OK"
         assert await wait_for_reply(waiting) and state.watch(0, b"key") != watched
         state.watched.clear()
-        engine.memory.pool(0, Settings(ttl_ms=60_000))
+        engine.env.memory.pool(0, Settings(ttl_ms=60_000))
         assert await ask(b"SET", b"key", b"3") == b"OK" and space.expiry_ms(b"key") is not None
         assert await ask(b"GET", b"key") == b"3"
         watched = state.watch(0, b"key")
@@ -228,10 +228,12 @@ async def test_the_locks_of_a_dead_node_are_released_at_once():
     async with asyncio.timeout(30), World(shards=1) as world:
         leader = world.leader(1).config.node
         other = CacheEngine(world.endpoints[next(name for name in world.endpoints if name != leader)])
-        await other.call_node(leader, Context().with_lock_token(b"first"), [b"_LOCK", b"key"])
-        late = asyncio.ensure_future(other.call_node(leader, Context().with_lock_token(b"late"), [b"_LOCK", b"key"]))
-        assert await other.query(Context(), [b"GET", b"another"]) is None  # So the request before has arrived.
-        other.links[leader].transport.abort()
+        await other.links.call_node(leader, Context().with_lock_token(b"first"), [b"_LOCK", b"key"])
+        late = asyncio.ensure_future(
+            other.links.call_node(leader, Context().with_lock_token(b"late"), [b"_LOCK", b"key"])
+        )
+        assert await other.router.query(Context(), [b"GET", b"another"]) is None  # So the request before has arrived.
+        other.links.by_node[leader].transport.abort()
         async with asyncio.timeout(2):
             assert await world.client(leader).set("key", 1)
         with pytest.raises(ConnectionError):
@@ -277,7 +279,7 @@ async def test_a_protocol_error_ends_the_connection(sent, message, monkeypatch):
 )
 def test_commands_are_parsed_however_the_input_is_split(pieces, commands):
     parsed = []
-    stream = RespStream(Mock(turn=0), Mock(), Mock(wants_sample=False))
+    stream = RespStream(Mock(executor=Mock(turn=0)), Mock(), Mock(wants_sample=False))
     stream.handle_command = parsed.append
     stream.connection_made(Mock(is_closing=lambda: False))
     for piece in pieces:
@@ -370,8 +372,8 @@ async def test_nested_locks_keep_the_outer_keys_locked():
         async with KeyLocks(engine, Context(), [b"a", b"b"]) as locked_context:
             async with KeyLocks(engine, locked_context, [b"b", b"c"]):
                 pass
-            late = asyncio.ensure_future(engine.execute(Context(), [b"SET", b"b", b"1"]))
-            await engine.execute(Context(), [b"SET", b"c", b"1"])
+            late = asyncio.ensure_future(engine.router.execute(Context(), [b"SET", b"b", b"1"]))
+            await engine.router.execute(Context(), [b"SET", b"c", b"1"])
             assert not late.done()
         await late
 
@@ -381,7 +383,7 @@ async def test_the_expiry_of_a_released_lock_spares_a_newer_lock_of_the_same_tok
     async with asyncio.timeout(30), World(nodes=1, shards=1) as world:
         await world.client().get("key")
         engine = world.engines["n1"]
-        state = engine.shard_states[engine.shard_of_key(0, b"key")]
+        state = engine.handover.shard_states[engine.env.shard_of_key(0, b"key")]
         lock = KeyLocks(engine, Context(), [b"key"])
         loop = asyncio.get_running_loop()
         with patch.object(loop, "call_later", wraps=loop.call_later) as call_later:
@@ -402,19 +404,19 @@ async def test_a_command_does_not_overtake_one_sent_to_the_former_leader():
         sender, third = world.endpoints.keys() - {old.config.node}
         engine = CacheEngine(world.endpoints[sender])
         replies = list[PendingReply]()
-        assert await engine.query(Context(), [b"GET", b"key"]) is None
-        engine.links[old.config.node].transport.pause_reading()
-        engine.serve_pipeline(Context(), iter(([b"SET", b"key", b"1"], False)).__next__, replies)
+        assert await engine.router.query(Context(), [b"GET", b"key"]) is None
+        engine.links.by_node[old.config.node].transport.pause_reading()
+        engine.router.serve_pipeline(Context(), iter(([b"SET", b"key", b"1"], False)).__next__, replies)
         other = world.client(old.config.node)
-        await world.until(lambda: not engine.links[old.config.node].unsent, "it has left")
+        await world.until(lambda: not engine.links.by_node[old.config.node].unsent, "it has left")
         while await other.get("key") != b"1":
             pass
         start_transfer(old.shards.replicas[1], {third})
-        await world.until(lambda: engine.leader(1) == third, "another leads, and the engine knows")
-        engine.turn += 1
-        engine.serve_pipeline(Context(), iter(([b"SET", b"key", b"2"], False)).__next__, replies)
+        await world.until(lambda: engine.leaders.leader(1) == third, "another leads, and the engine knows")
+        engine.executor.turn += 1
+        engine.router.serve_pipeline(Context(), iter(([b"SET", b"key", b"2"], False)).__next__, replies)
         assert await world.client(third).get("key") == b"1" and not any(pending.reply for pending in replies)
-        engine.links[old.config.node].transport.resume_reading()
+        engine.links.by_node[old.config.node].transport.resume_reading()
         assert [await wait_for_reply(pending) for pending in replies] == [b"+OK\r\n"] * 2
         assert await other.get("key") == b"2"
 

@@ -98,7 +98,7 @@ async def test_an_event_is_published_only_once_its_write_is_committed(monkeypatc
 async def test_what_an_older_node_would_lose_is_refused_until_it_is_upgraded():
     async with asyncio.timeout(60), DurableWorld(nodes=1) as world:
         await world.client().ping()
-        world.engines["n1"].peers.outdated_peer_by_feature[FEATURE_REDIS_7] = "n9"
+        world.engines["n1"].env.peers.outdated_peer_by_feature[FEATURE_REDIS_7] = "n9"
         for db in (0, 1, CACHE_DATABASE):
             client = world.client(db=db)
             for command in (

@@ -70,31 +70,31 @@ async def test_a_slow_command_yields_to_other_clients():
     thread_turns_min = 3  # Even a thread that finishes at once needs these to hand its result back.
     async with asyncio.timeout(30), World(nodes=1) as world:
         engine = CacheEngine(world.endpoints["n1"])
-        await engine.wait_for_lease(1)
+        await engine.leases.wait_for_lease(1)
         members = [b"%d" % n for n in range(size)]
         for words in ([b"SADD", b"k", *members], [b"RPUSH", b"l", *members], [b"HSET", b"h", *members]):
-            await engine.execute(Context(), words)
+            await engine.router.execute(Context(), words)
 
-        assert await count_turns(engine.execute(Context(), [b"SCARD", b"k"])) == (1, size)
-        count, value = await count_turns(engine.execute(Context(), b"SORT l DESC LIMIT 0 1".split()))
+        assert await count_turns(engine.router.execute(Context(), [b"SCARD", b"k"])) == (1, size)
+        count, value = await count_turns(engine.router.execute(Context(), b"SORT l DESC LIMIT 0 1".split()))
         assert count >= thread_turns_min and value == [members[-1]]
         for command in "SUNIONSTORE copy k l2", "COPY k copy REPLACE":
-            count, value = await count_turns(engine.execute(Context(), command.encode().split()))
+            count, value = await count_turns(engine.router.execute(Context(), command.encode().split()))
             assert count >= thread_turns_min and value in (1, size), command
-            assert len(engine.shard_states[1].space(0).find(b"copy")) == size, command
+            assert len(engine.handover.shard_states[1].space(0).find(b"copy")) == size, command
         for command in "SMEMBERS k", "HGETALL h", "LRANGE l 0 -1", "SORT l", "SINTER k k", "ZUNION 2 k k WITHSCORES":
-            count, value = await count_turns(engine.execute(Context(proto=3), command.encode().split()))
+            count, value = await count_turns(engine.router.execute(Context(proto=3), command.encode().split()))
             assert count > 4 and len(value) == size // (2 if command[0] == "H" else 1), command
 
 
 async def test_a_write_waits_for_a_slow_command_that_has_not_reached_its_thread():
     async with asyncio.timeout(30), World(nodes=1) as world:
         engine = CacheEngine(world.endpoints["n1"])
-        await engine.wait_for_lease(1)
-        await engine.execute(Context(), [b"SADD", b"k", *(b"%d" % n for n in range(SLICE_ELEMENTS + 1))])
-        replies = [engine.serve(Context(), command.split()) for command in (b"SUNIONSTORE k k other", b"DEL k")]
+        await engine.leases.wait_for_lease(1)
+        await engine.router.execute(Context(), [b"SADD", b"k", *(b"%d" % n for n in range(SLICE_ELEMENTS + 1))])
+        replies = [engine.router.serve(Context(), command.split()) for command in (b"SUNIONSTORE k k other", b"DEL k")]
         await asyncio.gather(*map(wait_for_reply, replies))
-        assert await engine.query(Context(), [b"SCARD", b"k"]) == 0
+        assert await engine.router.query(Context(), [b"SCARD", b"k"]) == 0
 
 
 def test_a_huge_value_is_forwarded_without_a_copy():
@@ -105,7 +105,7 @@ def test_a_huge_value_is_forwarded_without_a_copy():
 
 
 def new_stream(served, transport):
-    stream = RespStream(Mock(turn=0), Mock(is_active=False), Mock(wants_sample=False))
+    stream = RespStream(Mock(executor=Mock(turn=0)), Mock(is_active=False), Mock(wants_sample=False))
     stream.handle_command = lambda args: served.append(args) or b"x" * (UNSENT_BYTES_MAX // 2)
     stream.connection_made(transport)
     return stream

@@ -61,6 +61,6 @@ async def test_expiry_times_are_stored_and_dumped_and_act_without_a_reader():
             await world.unload_keys()
             while await client.dbsize():
                 await asyncio.sleep(0.02)
-        world.engines["n1"].peers.outdated_peer_by_feature[FEATURE_FIELD_EXPIRY] = "n9"
+        world.engines["n1"].env.peers.outdated_peer_by_feature[FEATURE_FIELD_EXPIRY] = "n9"
         with pytest.raises(ResponseError, match="older release"):
             await client.hexpire("k", 1, "a")

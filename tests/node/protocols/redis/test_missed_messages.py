@@ -31,8 +31,8 @@ async def test_a_node_without_heartbeats_still_gets_events(monkeypatch):
     async with asyncio.timeout(30), World() as world:
         engine = await linked_engine(world)
         subscriber = await subscribe(world, "news")
-        monkeypatch.setattr(engine, "is_responsive", lambda node: False)
-        publish_notifications(engine, [(b"news", b"event")])
+        monkeypatch.setattr(engine.links, "is_responsive", lambda node: False)
+        publish_notifications(engine.links, [(b"news", b"event")])
         assert (await subscriber.get_message(timeout=None))["data"] == b"event"
 
 
@@ -44,17 +44,17 @@ async def test_only_the_subscribers_that_may_have_missed_a_message_are_disconnec
         concerned, bystander = await subscribe(world, "news"), await subscribe(world, "other")
         with pytest.MonkeyPatch.context() as patch:
             if fault == "the link breaks":
-                link = engine.links["n2"]
+                link = engine.links.by_node["n2"]
                 patch.setattr(link, "flush", link.transport.abort)
             else:
-                patch.setattr(engine, "live_peers", list)
+                patch.setattr(engine.links, "live_peers", list)
             if is_event:
-                publish_notifications(engine, [(b"news", b"lost")])
+                publish_notifications(engine.links, [(b"news", b"lost")])
             else:
-                await publish(engine, b"news", b"lost")
+                await publish(engine.links, b"news", b"lost")
         with pytest.raises(redis.ConnectionError):
             await concerned.get_message(timeout=None)
-        await publish(engine, b"other", b"later")
+        await publish(engine.links, b"other", b"later")
         assert (await bystander.get_message(timeout=None))["data"] == b"later"
 
 
@@ -62,7 +62,7 @@ async def test_a_later_subscriber_has_missed_nothing():
     async with asyncio.timeout(30), World() as world:
         engine = await linked_engine(world)
         subscriber = await subscribe(world, "news")
-        engine.missed_messages.note("n2", [b"news"], published_at=0.0)
-        engine.missed_messages.report(engine.links["n2"])
-        await publish(engine, b"news", b"later")
+        engine.links.missed_messages.note("n2", [b"news"], published_at=0.0)
+        engine.links.missed_messages.report(engine.links.by_node["n2"])
+        await publish(engine.links, b"news", b"later")
         assert (await subscriber.get_message(timeout=None))["data"] == b"later"

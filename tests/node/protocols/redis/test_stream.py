@@ -26,7 +26,7 @@ class Acknowledging(RespStream):
     ],
 )
 async def test_a_string_over_the_limit_is_refused_by_its_header(packets, is_refused):
-    stream = Acknowledging(Mock(turn=0), MagicMock(is_active=False), Mock(wants_sample=False))
+    stream = Acknowledging(Mock(executor=Mock(turn=0)), MagicMock(is_active=False), Mock(wants_sample=False))
     stream.connection_made(Mock(is_closing=lambda: False))
     for packet in packets:
         stream.data_received(packet)

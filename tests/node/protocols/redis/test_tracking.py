@@ -186,7 +186,7 @@ async def test_changes_that_no_redis_command_names_are_invalidated():
         )
         await native.cache.set(CACHE_DATABASE, max_memory=MIB, policy="fifo")
         writer = await connect("n1", CACHE_DATABASE)
-        await world.until(lambda: world.engines["n1"].settings[CACHE_DATABASE].bytes_max == MIB, "the limit is set")
+        await world.until(lambda: world.engines["n1"].env.settings[CACHE_DATABASE].bytes_max == MIB, "the limit is set")
         await writer.exchange(*(f"SET filler{number} {'x' * 100_000}" for number in range(20)))
         assert await reader.read() == invalidation("k")
 
@@ -225,9 +225,9 @@ async def test_a_redirect_to_a_closed_client_is_reported_and_the_feed_stops_with
         assert await target.reader.read() == b""
         broken = (">", [("$", b"tracking-redir-broken"), (":", target_id.encode())])
         assert await reader.exchange("SET k 1") == [OK, broken]
-        assert world.engines["n1"].changes.followers
+        assert world.engines["n1"].env.changes.followers
         reader.close()
-        await world.until(lambda: not world.engines["n1"].changes.followers, "nothing is recorded any more")
+        await world.until(lambda: not world.engines["n1"].env.changes.followers, "nothing is recorded any more")
 
 
 async def test_what_cannot_be_honoured_is_refused_by_name():
@@ -235,7 +235,7 @@ async def test_what_cannot_be_honoured_is_refused_by_name():
         client = await connect("n1", CACHE_DATABASE)
         [(_, message)] = await client.exchange("CLIENT TRACKING ON NOLOOP")
         assert message == b"ERR NOLOOP of CLIENT TRACKING is supported only in a durable database"
-        world.engines["n1"].peers.outdated_peer_by_feature[FEATURE_TRACKING] = "n9"
+        world.engines["n1"].env.peers.outdated_peer_by_feature[FEATURE_TRACKING] = "n9"
         [(_, message)] = await client.exchange("CLIENT TRACKING ON")
         assert b"n9 runs an older release" in message
 
@@ -255,7 +255,7 @@ async def test_a_cache_is_emptied_when_its_node_may_have_missed_changes_and_trac
             assert {*map(repr, await reader.exchange())} & {repr(invalidation("k")), repr(EVERYTHING)}
 
         await reader.exchange("CLIENT TRACKING ON", "GET k")
-        link = world.engines[other].links[leader].transport
+        link = world.engines[other].links.by_node[leader].transport
         link.pause_reading()
         assert await writer.exchange("SET k 1") == [OK], "a silent node does not stop writes"
         assert await reader.read() == EVERYTHING

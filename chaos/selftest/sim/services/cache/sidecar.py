@@ -18,10 +18,10 @@ from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
 from tenfold.cluster.eager import start_task
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.types import DEFAULTS_NEWEST
-from tenfold.node.engines.cache import set_order
+from tenfold.node.engines.cache import environment, set_order
+from tenfold.node.engines.cache.environment import DEADLINE_S
 from tenfold.node.engines.cache.scripting import runner
-from tenfold.node.engines.cache.sharding import leader_table, shard_state
-from tenfold.node.engines.cache.sharding.leader_table import DEADLINE_S
+from tenfold.node.engines.cache.sharding import shard_state
 from tenfold.node.engines.host import EngineHost, Parts
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.protocols.redis.endpoint import RedisServer
@@ -42,7 +42,7 @@ def _start_task_in_process(work: Coroutine[Any, Any, T], loop: asyncio.AbstractE
 
 
 CACHE_PATCHES = (
-    Patch(leader_table, "start_task", _start_task_in_process),
+    Patch(environment, "start_task", _start_task_in_process),
     Patch(set_order, "IS_REPEATABLE", True),
     Patch(runner, "INLINE_S", 3600.0),  # The loop blocks while a script's thread runs, so their order is fixed.
 )
@@ -95,5 +95,5 @@ class ForgetfulCacheSidecar(CacheSidecar):
 
     async def _serve(self, server: RedisServer) -> None:
         while True:
-            server.engine.keeps_retired_s = server.engine.random.choice(KEEPS_RETIRED_S)
+            server.engine.handover.keeps_retired_s = server.engine.env.random.choice(KEEPS_RETIRED_S)
             await asyncio.sleep(REDRAW_EVERY_S)
