@@ -69,11 +69,6 @@ WRITE_MODES = ("w", "wt", "wb", "w+", "w+t", "wt+", "w+b", "wb+")
 EVENTS = {"created": ("s3:ObjectCreated:*",), "removed": ("s3:ObjectRemoved:*", "s3:LifecycleExpiration:*")}
 """The S3 event types for each name that `notify` accepts."""
 
-# Descriptive names for the operation kinds of the protobuf schema.
-CREATE_BUCKET = BlobOp.MAKE
-DELETE_BUCKET = BlobOp.EMPTY
-SET_DESCRIPTION = BlobOp.DESCRIBE
-
 Rule = TypeVar("Rule", BlobRule, BlobNotice)
 
 
@@ -102,7 +97,7 @@ class Blob(FileTransfers):
             raise invalid("bucket", f"{bucket!r}, must have 3 to 63 characters: a-z, 0-9, hyphens and dots")
         self.bodies.check_coding(coding)
         settings = {"versioning": "Enabled" if versions else "", "encrypted": encrypted, "coding": coding}
-        await self.execute(CREATE_BUCKET, bucket, settings=settings)
+        await self.execute(BlobOp.CREATE_BUCKET, bucket, settings=settings)
 
     async def settings(self, bucket: str) -> Settings:
         """Return the settings of a bucket."""
@@ -156,7 +151,9 @@ class Blob(FileTransfers):
         while True:
             stored: BlobSettings = await self._read_settings(bucket)
             rules = [*(rule for rule in getattr(stored, field) if not is_replaced(rule)), *new_rules]
-            result = await self.execute(BlobOp.SET, bucket, settings={field: rules}, fields=[field], if_settings=stored)
+            result = await self.execute(
+                BlobOp.CONFIGURE_BUCKET, bucket, settings={field: rules}, fields=[field], if_settings=stored
+            )
             settings_had_changed = result.left  # `left` means that the operation must be repeated.
             if not settings_had_changed:
                 return
@@ -211,7 +208,7 @@ class Blob(FileTransfers):
 
     async def drop(self, bucket: str) -> None:
         """Delete an empty bucket."""
-        await self.execute(DELETE_BUCKET, bucket)
+        await self.execute(BlobOp.DELETE_BUCKET, bucket)
 
     # -- objects -------------------------------------------------------------------------------------------------------
 
@@ -284,7 +281,7 @@ class Blob(FileTransfers):
             await self.find(bucket, key, version=version, brief=True)
             return
         await self.execute(
-            SET_DESCRIPTION, bucket, key=validate_key(key), version=version, about=changes, fields=list(changes)
+            BlobOp.SET_DESCRIPTION, bucket, key=validate_key(key), version=version, about=changes, fields=list(changes)
         )
 
     async def delete(

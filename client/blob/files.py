@@ -200,7 +200,7 @@ class FileTransfers(BlobOperations):
 
         parts = await map_concurrently(upload_part, range(0, size, part_bytes), CONCURRENT_PARTS)
         source.check_unchanged()
-        result = await self.execute(BlobOp.COMPLETE, bucket, key=key, upload=upload_id, parts=parts)
+        result = await self.execute(BlobOp.COMPLETE_UPLOAD, bucket, key=key, upload=upload_id, parts=parts)
         return object_from_result(key, size, result)
 
     async def _resume_or_begin_upload(
@@ -215,7 +215,7 @@ class FileTransfers(BlobOperations):
             if upload.key == key and upload.about == description:
                 answer = await self.run_query(BlobQuery.PARTS, bucket, key=key, upload=upload.id, count=PARTS_MAX)
                 return upload.id, {part.number: part for part in answer.parts}
-        result = await self.execute(BlobOp.BEGIN, bucket, key=key, about=description)
+        result = await self.execute(BlobOp.BEGIN_UPLOAD, bucket, key=key, about=description)
         return result.upload, {}
 
     async def download_file(

@@ -54,7 +54,7 @@ NOT_MD5_SUFFIX = "-1"
 """Makes an ETag look like that of a multipart upload, so that no S3 client takes it for an MD5 digest.
 
 This client computes XXH3 instead, because MD5 would be slower than the network."""
-SETTINGS_CHANGES = (BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY)
+SETTINGS_CHANGES = (BlobOp.CREATE_BUCKET, BlobOp.CONFIGURE_BUCKET, BlobOp.DELETE_BUCKET)
 """The operations that create a bucket, replace its settings, and delete it."""
 MISSING_OBJECT_ERRORS = ("NoSuchKey", "MethodNotAllowed")
 """The S3 errors for an object that does not exist, and for a version that is a delete marker."""
@@ -90,10 +90,10 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         the cached settings. After SlowDown, the shard's floor is read, so that a new upload can succeed.
         """
         (result,) = await self.execute_all(bucket, [fields | {"kind": kind}], token=token)
-        if kind == BlobOp.EMPTY:
+        if kind == BlobOp.DELETE_BUCKET:
             with suppress(TenfoldError):  # The bucket is gone. If this fails, the shard's leader deletes what it left.
                 while result.left:
-                    result = await self.execute(BlobOp.CLEAN, bucket)
+                    result = await self.execute(BlobOp.CLEAN_BUCKET, bucket)
         return result
 
     async def execute_all(self, bucket: str, steps: Sequence[Fields], *, token: bytes = b"") -> Sequence[BlobResult]:
@@ -188,7 +188,7 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         """
         size = body.size if body else 0
         if part:
-            kind = BlobOp.PART
+            kind = BlobOp.PUT_PART
             fields["parts"] = [{**part, "etag": etag, "size": size, "body": body, "made_ms": self.now_ms()}]
         else:
             kind = BlobOp.PUT

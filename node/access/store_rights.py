@@ -42,14 +42,24 @@ ITEM_RIGHTS: Mapping[int, Right] = {
     **dict.fromkeys((ItemOp.PUT, ItemOp.PUT_ALL, ItemOp.UPDATE, ItemOp.DELETE), Right.WRITE),
     **dict.fromkeys((ItemOp.DROP, ItemOp.SET, ItemOp.FILL), Right.ADMIN),
 }
-BUCKET_OPERATIONS = frozenset((BlobOp.MAKE, BlobOp.SET, BlobOp.EMPTY, BlobOp.CLEAN))
+BUCKET_OPERATIONS = frozenset(
+    (BlobOp.CREATE_BUCKET, BlobOp.CONFIGURE_BUCKET, BlobOp.DELETE_BUCKET, BlobOp.CLEAN_BUCKET)
+)
 """The operations that create, configure and delete a bucket."""
 OBJECT_OPERATIONS = frozenset(
-    (BlobOp.PUT, BlobOp.COPY, BlobOp.DESCRIBE, BlobOp.BEGIN, BlobOp.PART, BlobOp.COMPLETE, BlobOp.ABORT)
+    (
+        BlobOp.PUT,
+        BlobOp.COPY,
+        BlobOp.SET_DESCRIPTION,
+        BlobOp.BEGIN_UPLOAD,
+        BlobOp.PUT_PART,
+        BlobOp.COMPLETE_UPLOAD,
+        BlobOp.ABORT_UPLOAD,
+    )
 )
 S3_ONLY_FIELDS = frozenset(("acl", "lock", "customer_key", "policy", "public_access_block", "object_lock", "cors"))
 """The fields of descriptions and bucket settings that only the S3 endpoint validates and authorizes."""
-TIMED_OPERATIONS = frozenset((BlobOp.PUT, BlobOp.COPY, BlobOp.COMPLETE, BlobOp.DELETE))
+TIMED_OPERATIONS = frozenset((BlobOp.PUT, BlobOp.COPY, BlobOp.COMPLETE_UPLOAD, BlobOp.DELETE))
 """The operations that depend on the client's clock.
 
 Their timestamp starts an object's default retention period, or decides whether such a period has ended.

@@ -45,9 +45,9 @@ ITEM_NAMES = {
 }
 BLOB_NAMES = {
     BlobOp.PUT: "blob.put",
-    BlobOp.BEGIN: "blob.put",
-    BlobOp.PART: "blob.put",
-    BlobOp.COMPLETE: "blob.put",
+    BlobOp.BEGIN_UPLOAD: "blob.put",
+    BlobOp.PUT_PART: "blob.put",
+    BlobOp.COMPLETE_UPLOAD: "blob.put",
     BlobOp.COPY: "blob.copy",
     BlobOp.DELETE: "blob.delete",
 }

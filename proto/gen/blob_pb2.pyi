@@ -794,6 +794,8 @@ Global___BlobRequest: _TypeAlias = BlobRequest  # noqa: Y015
 
 @_typing.final
 class BlobOp(_message.Message):
+    """node/engines/blob/requests.py shows which fields each kind uses."""
+
     DESCRIPTOR: _descriptor.Descriptor
 
     class _Kind:
@@ -802,66 +804,90 @@ class BlobOp(_message.Message):
 
     class _KindEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[BlobOp._Kind.ValueType], _builtins.type):
         DESCRIPTOR: _descriptor.EnumDescriptor
-        MAKE: BlobOp._Kind.ValueType  # 0
+        CREATE_BUCKET: BlobOp._Kind.ValueType  # 0
         """create the bucket; an existing one is an error only with `if_absent`"""
-        SET: BlobOp._Kind.ValueType  # 1
+        CONFIGURE_BUCKET: BlobOp._Kind.ValueType  # 1
         """replace the settings that `fields` names"""
-        EMPTY: BlobOp._Kind.ValueType  # 2
+        DELETE_BUCKET: BlobOp._Kind.ValueType  # 2
         """delete the bucket, which must have no objects"""
         PUT: BlobOp._Kind.ValueType  # 3
         COPY: BlobOp._Kind.ValueType  # 4
         """copy `source` within the shard, sharing its data; `about` replaces its description"""
         DELETE: BlobOp._Kind.ValueType  # 5
         """delete `targets`"""
-        DESCRIBE: BlobOp._Kind.ValueType  # 6
+        SET_DESCRIPTION: BlobOp._Kind.ValueType  # 6
         """replace the description with `about`, or only the parts that `fields` names"""
-        BEGIN: BlobOp._Kind.ValueType  # 7
+        BEGIN_UPLOAD: BlobOp._Kind.ValueType  # 7
         """start a multipart upload"""
-        PART: BlobOp._Kind.ValueType  # 8
-        COMPLETE: BlobOp._Kind.ValueType  # 9
+        PUT_PART: BlobOp._Kind.ValueType  # 8
+        COMPLETE_UPLOAD: BlobOp._Kind.ValueType  # 9
         """idempotent"""
-        ABORT: BlobOp._Kind.ValueType  # 10
-        FLOOR: BlobOp._Kind.ValueType  # 11
+        ABORT_UPLOAD: BlobOp._Kind.ValueType  # 10
+        ADVANCE_FLOOR: BlobOp._Kind.ValueType  # 11
         """from now on, refuse to commit a body that was started before `ms`"""
         EXPIRE: BlobOp._Kind.ValueType  # 12
         """apply the lifecycle rules to a batch of the keys after `key`, and to uploads"""
-        SEAL: BlobOp._Kind.ValueType  # 13
+        RESEAL_KEYS: BlobOp._Kind.ValueType  # 13
         """store the resealed keys of `bodies`, and retire the master keys that `fields` names"""
         CHECK: BlobOp._Kind.ValueType  # 14
         """return the object, and fail the transaction unless `conditions` and `if_etag` hold"""
+        CLEAN_BUCKET: BlobOp._Kind.ValueType  # 15
+        """delete a batch of a deleted bucket's uploads and markers, if its deletion has set `left`"""
+        MAKE: BlobOp._Kind.ValueType  # 0
+        """The names of releases up to 0.9.0."""
+        SET: BlobOp._Kind.ValueType  # 1
+        EMPTY: BlobOp._Kind.ValueType  # 2
+        DESCRIBE: BlobOp._Kind.ValueType  # 6
+        BEGIN: BlobOp._Kind.ValueType  # 7
+        PART: BlobOp._Kind.ValueType  # 8
+        COMPLETE: BlobOp._Kind.ValueType  # 9
+        ABORT: BlobOp._Kind.ValueType  # 10
+        FLOOR: BlobOp._Kind.ValueType  # 11
+        SEAL: BlobOp._Kind.ValueType  # 13
         CLEAN: BlobOp._Kind.ValueType  # 15
-        """delete a batch of a deleted bucket's uploads and markers, after EMPTY has set `left`"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
-    MAKE: BlobOp.Kind.ValueType  # 0
+    CREATE_BUCKET: BlobOp.Kind.ValueType  # 0
     """create the bucket; an existing one is an error only with `if_absent`"""
-    SET: BlobOp.Kind.ValueType  # 1
+    CONFIGURE_BUCKET: BlobOp.Kind.ValueType  # 1
     """replace the settings that `fields` names"""
-    EMPTY: BlobOp.Kind.ValueType  # 2
+    DELETE_BUCKET: BlobOp.Kind.ValueType  # 2
     """delete the bucket, which must have no objects"""
     PUT: BlobOp.Kind.ValueType  # 3
     COPY: BlobOp.Kind.ValueType  # 4
     """copy `source` within the shard, sharing its data; `about` replaces its description"""
     DELETE: BlobOp.Kind.ValueType  # 5
     """delete `targets`"""
-    DESCRIBE: BlobOp.Kind.ValueType  # 6
+    SET_DESCRIPTION: BlobOp.Kind.ValueType  # 6
     """replace the description with `about`, or only the parts that `fields` names"""
-    BEGIN: BlobOp.Kind.ValueType  # 7
+    BEGIN_UPLOAD: BlobOp.Kind.ValueType  # 7
     """start a multipart upload"""
-    PART: BlobOp.Kind.ValueType  # 8
-    COMPLETE: BlobOp.Kind.ValueType  # 9
+    PUT_PART: BlobOp.Kind.ValueType  # 8
+    COMPLETE_UPLOAD: BlobOp.Kind.ValueType  # 9
     """idempotent"""
-    ABORT: BlobOp.Kind.ValueType  # 10
-    FLOOR: BlobOp.Kind.ValueType  # 11
+    ABORT_UPLOAD: BlobOp.Kind.ValueType  # 10
+    ADVANCE_FLOOR: BlobOp.Kind.ValueType  # 11
     """from now on, refuse to commit a body that was started before `ms`"""
     EXPIRE: BlobOp.Kind.ValueType  # 12
     """apply the lifecycle rules to a batch of the keys after `key`, and to uploads"""
-    SEAL: BlobOp.Kind.ValueType  # 13
+    RESEAL_KEYS: BlobOp.Kind.ValueType  # 13
     """store the resealed keys of `bodies`, and retire the master keys that `fields` names"""
     CHECK: BlobOp.Kind.ValueType  # 14
     """return the object, and fail the transaction unless `conditions` and `if_etag` hold"""
+    CLEAN_BUCKET: BlobOp.Kind.ValueType  # 15
+    """delete a batch of a deleted bucket's uploads and markers, if its deletion has set `left`"""
+    MAKE: BlobOp.Kind.ValueType  # 0
+    """The names of releases up to 0.9.0."""
+    SET: BlobOp.Kind.ValueType  # 1
+    EMPTY: BlobOp.Kind.ValueType  # 2
+    DESCRIBE: BlobOp.Kind.ValueType  # 6
+    BEGIN: BlobOp.Kind.ValueType  # 7
+    PART: BlobOp.Kind.ValueType  # 8
+    COMPLETE: BlobOp.Kind.ValueType  # 9
+    ABORT: BlobOp.Kind.ValueType  # 10
+    FLOOR: BlobOp.Kind.ValueType  # 11
+    SEAL: BlobOp.Kind.ValueType  # 13
     CLEAN: BlobOp.Kind.ValueType  # 15
-    """delete a batch of a deleted bucket's uploads and markers, after EMPTY has set `left`"""
 
     class _Origin:
         ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -919,13 +945,13 @@ class BlobOp(_message.Message):
     upload: _builtins.str
     origin: Global___BlobOp.Origin.ValueType
     test_event: _builtins.bool
-    """SET: send s3:TestEvent to each destination of `settings.notices`"""
+    """CONFIGURE_BUCKET: send s3:TestEvent to each destination of `settings.notices`"""
     bypass_governance: _builtins.bool
-    """DELETE, DESCRIBE: ignore a retention period of the mode GOVERNANCE"""
+    """DELETE, SET_DESCRIPTION: ignore a retention period of the mode GOVERNANCE"""
     resumable: _builtins.bool
-    """COMPLETE: parts may have any size; `about` and any `etag` replace the upload's"""
+    """COMPLETE_UPLOAD: parts have any size; `about` and any `etag` replace the upload's"""
     drop_markers: _builtins.bool
-    """EMPTY: delete markers do not count as objects"""
+    """DELETE_BUCKET: delete markers do not count as objects"""
     @_builtins.property
     def about(self) -> Global___BlobAbout: ...
     @_builtins.property
@@ -936,7 +962,7 @@ class BlobOp(_message.Message):
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobTarget]: ...
     @_builtins.property
     def parts(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPart]:
-        """PART: one; COMPLETE: those that make the object"""
+        """the one to put, or those that make the object"""
 
     @_builtins.property
     def settings(self) -> Global___BlobSettings: ...
@@ -946,7 +972,7 @@ class BlobOp(_message.Message):
     def request(self) -> Global___BlobRequest: ...
     @_builtins.property
     def if_settings(self) -> Global___BlobSettings:
-        """SET: change nothing, and set `left`, unless the bucket has exactly these settings"""
+        """CONFIGURE_BUCKET: change nothing unless the bucket has exactly these settings"""
 
     @_builtins.property
     def conditions(self) -> Global___BlobConditions: ...
@@ -1011,20 +1037,20 @@ class BlobResult(_message.Message):
     """an event notification was added to the outbox"""
     upload: _builtins.str
     left: _builtins.bool
-    """FLOOR, EXPIRE, SET, CLEAN: work remains, so repeat the operation"""
+    """CONFIGURE_BUCKET: `if_settings` did not hold; otherwise: work remains"""
     after: _builtins.str
     """EXPIRE: the `key` for the next step"""
     size: _builtins.int
-    """COMPLETE, COPY: of the new object"""
+    """COMPLETE_UPLOAD, COPY: of the new object"""
     @_builtins.property
     def targets(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobResult]: ...
     @_builtins.property
     def checksums(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobPair]:
-        """COMPLETE: of the new object"""
+        """COMPLETE_UPLOAD: of the new object"""
 
     @_builtins.property
     def object(self) -> Global___BlobObject:
-        """CHECK, and COMPLETE with `resumable`: the object without its bodies"""
+        """CHECK, and COMPLETE_UPLOAD with `resumable`: the object without its bodies"""
 
     def __init__(
         self,

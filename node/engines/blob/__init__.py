@@ -1,5 +1,5 @@
 """The node's side of object storage. docs/internals/blobs.md explains the design.
 
-`store` holds the metadata in a shard's database, with `references`, `lifecycle`, `events` and `listing`.
+`store` holds the metadata in a shard's database, and names the modules that handle its requests.
 `chunk_service` serves the node's chunk files, which `repair`, `handover`, `audit` and `garbage` maintain.
 """

@@ -189,7 +189,7 @@ async def clean_deleted_buckets(host: EngineHost) -> None:
     for replica in host.node.shards.led_replicas():
         with log_and_skip_errors("a deleted bucket was not cleaned", shard=replica.shard):
             while replica.leading and (sql := local_sql(replica)) and (bucket := next_deleted_bucket(sql)):
-                await (await host.client()).blob.execute(BlobOp.CLEAN, bucket)
+                await (await host.client()).blob.execute(BlobOp.CLEAN_BUCKET, bucket)
                 await asyncio.sleep(LIFECYCLE_STEP_PAUSE_S)
 
 

@@ -1,16 +1,15 @@
 """Deletes the *remains* of a deleted bucket: its uploads with their parts, and its delete markers.
 
-A bucket disappears in one commit. If its remains exceed a batch, the table `deleted_bucket` has its name until CLEAN
-operations have deleted them. No request sees them meanwhile. The client that has deleted the bucket sends those
-operations, and the shard's leader does so if that client is gone.
+A bucket disappears in one commit. If its remains exceed a batch, the table `deleted_bucket` has its name until
+CLEAN_BUCKET operations have deleted them. No request sees them meanwhile. The client that has deleted the bucket sends
+those operations, and the shard's leader does so if that client is gone.
 """
 
 from __future__ import annotations
 
 from tenfold.node.engines.blob.multipart import MultipartUploads
-from tenfold.node.engines.database.base import CallContext
 from tenfold.node.engines.database.batched_migrations import BatchedMigration, Sql
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobResult
+from tenfold.node.engines.database.database import Execute
 
 MARKERS_PER_STEP = 200
 
@@ -32,29 +31,33 @@ def next_deleted_bucket(sql: Sql, first: str = "") -> str | None:
     return name
 
 
-class DeletedBuckets(MultipartUploads):
-    """The part of the blob store that deletes remains."""
+class DeletedBuckets:
+    """Deletes remains in batches. `now_ms` is always shard time."""
 
-    def clean(self, op: BlobOp, call: CallContext) -> BlobResult:
-        """Delete a batch of remains, and set `left` if there may be more. A bucket that exists has none."""
-        if next_deleted_bucket(self._sql, op.bucket) != op.bucket:
-            return BlobResult()
-        has_more = self._delete_remains(op.bucket, call)
+    def __init__(self, sql: Execute, uploads: MultipartUploads) -> None:
+        self._sql = sql
+        self._uploads = uploads
+
+    def clean(self, bucket: str, now_ms: int) -> bool:
+        """Delete a batch of remains, and return whether there may be more. A bucket that exists has none."""
+        if next_deleted_bucket(self._sql, bucket) != bucket:
+            return False
+        has_more = self._delete_remains(bucket, now_ms)
         if not has_more:
-            self._sql("DELETE FROM deleted_bucket WHERE name=?", (op.bucket,))
-        return BlobResult(left=has_more)
+            self._sql("DELETE FROM deleted_bucket WHERE name=?", (bucket,))
+        return has_more
 
-    def _start_cleaning(self, bucket: str, call: CallContext) -> bool:
-        """Delete the first batch of remains, or all of them during an upgrade. Return whether CLEAN must follow."""
-        while self._delete_remains(bucket, call):
+    def start_cleaning(self, bucket: str, now_ms: int) -> bool:
+        """Delete the first batch of remains, or all of them during an upgrade. Return whether `clean` must follow."""
+        while self._delete_remains(bucket, now_ms):
             if DELETED_BUCKETS.has_begun(self._sql):
                 self._sql("INSERT INTO deleted_bucket VALUES(?)", (bucket,))
                 return True
         return False
 
-    def _delete_remains(self, bucket: str, call: CallContext) -> bool:
+    def _delete_remains(self, bucket: str, now_ms: int) -> bool:
         """Delete a batch of remains, and return whether there may be more."""
-        if self._delete_upload_batch(bucket, call):
+        if self._uploads.delete_batch(bucket, now_ms):
             return True
         markers = self._sql("SELECT key, age FROM object WHERE bucket=? LIMIT ?", (bucket, MARKERS_PER_STEP)).fetchall()
         for key, age in markers:

@@ -8,7 +8,7 @@ A BlobNotice is a notification rule. It names the events to report and their des
 
 https://docs.aws.amazon.com/AmazonS3/latest/userguide/notification-content-structure.html
 
-In this module, `op.ms` is the time of the operation, and `settings.notices` are the bucket's notification rules.
+`settings.notices` are the bucket's notification rules.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from typing import Any
 from urllib.parse import quote_plus
 
 from tenfold.cluster.formats.record_batches import murmur2, partition_name
-from tenfold.node.engines.database.database import Database
-from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobObject, BlobOp, BlobSettings
+from tenfold.node.engines.blob.requests import OpContext
+from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobObject, BlobSettings
 from tenfold.proto.gen.fanout_pb2 import FanoutEvent, FanoutOp
 from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupRow
@@ -51,38 +51,40 @@ def event_type_includes(pattern: str, event: str) -> bool:
     return event.startswith(pattern.removesuffix("*")) if pattern.endswith("*") else event == pattern
 
 
-def notify(database: Database, op: BlobOp, settings: BlobSettings, event: str, changed_object: BlobObject) -> bool:
+def notify(context: OpContext, settings: BlobSettings, event: str, changed_object: BlobObject) -> bool:
     """Enqueue an event, such as `ObjectCreated:Put`, for each rule that subscribes to it. Return whether any does.
 
-    If the injected fault `op.request.duplicate_events` is set, every notification is enqueued twice.
+    If the injected fault `context.s3_request.duplicate_events` is set, every notification is enqueued twice.
     """
     rules = [rule for rule in settings.notices if _subscribes(rule, event, changed_object.key)]
     for rule in rules:
         # The sequencer, by which consumers order events, is the outbox's AUTOINCREMENT counter. That grows with each
         # entry, and has no row before the first one.
-        counter_row = database.sql("SELECT seq FROM sqlite_sequence WHERE name='outbox'").fetchone()
+        counter_row = context.database.sql("SELECT seq FROM sqlite_sequence WHERE name='outbox'").fetchone()
         sequencer = counter_row[0] if counter_row is not None else 0
-        record = _event_record(op, region_of(settings.location), rule, event, changed_object, sequencer)
-        delivery = _delivery_op(rule, changed_object.key, {"Records": [record]}, op.ms, op.request.event_delay_ms)
-        database.enqueue_outbox(delivery)
-        if op.request.duplicate_events:
-            database.enqueue_outbox(delivery)
+        record = _event_record(context, region_of(settings.location), rule, event, changed_object, sequencer)
+        delivery = _delivery_op(
+            rule, changed_object.key, {"Records": [record]}, context.sender_ms, context.s3_request.event_delay_ms
+        )
+        context.database.enqueue_outbox(delivery)
+        if context.s3_request.duplicate_events:
+            context.database.enqueue_outbox(delivery)
     return bool(rules)
 
 
-def send_test_events(database: Database, op: BlobOp) -> bool:
-    """Enqueue one s3:TestEvent for each destination in the operation's settings. Return whether there was one."""
+def send_test_events(context: OpContext, settings: BlobSettings) -> bool:
+    """Enqueue one s3:TestEvent for each destination in `settings`. Return whether there was one."""
     message = {
         "Service": "Amazon S3",
         "Event": "s3:TestEvent",
-        "Time": _format_time(op.ms),
-        "Bucket": op.bucket,
-        "RequestId": op.request.id,
+        "Time": _format_time(context.sender_ms),
+        "Bucket": context.bucket,
+        "RequestId": context.s3_request.id,
         "HostId": OWNER_ID,
     }
-    destinations = {(rule.queue, rule.topic, rule.sns_topic): rule for rule in op.settings.notices}
+    destinations = {(rule.queue, rule.topic, rule.sns_topic): rule for rule in settings.notices}
     for rule in destinations.values():
-        database.enqueue_outbox(_delivery_op(rule, op.bucket, message, op.ms))
+        context.database.enqueue_outbox(_delivery_op(rule, context.bucket, message, context.sender_ms))
     return bool(destinations)
 
 
@@ -117,7 +119,7 @@ def _delivery_op(rule: BlobNotice, key: str, message: JsonObject, now_ms: int, d
 
 
 def _event_record(
-    op: BlobOp, region: str, rule: BlobNotice, event: str, changed_object: BlobObject, sequencer: int
+    context: OpContext, region: str, rule: BlobNotice, event: str, changed_object: BlobObject, sequencer: int
 ) -> JsonObject:
     """Return one entry of a notification's `Records`. `sequencer` lets a consumer order the events of a key."""
     details: JsonObject = {"key": quote_plus(changed_object.key, safe="/"), "sequencer": f"{sequencer:016X}"}
@@ -126,23 +128,23 @@ def _event_record(
     if changed_object.version != "null":  # S3's version id for an object that was written without versioning.
         details["versionId"] = changed_object.version
     expired = event.startswith("LifecycleExpiration")
-    source_address = op.request.address or UNKNOWN_ADDRESS
+    source_address = context.s3_request.address or UNKNOWN_ADDRESS
     return {
         "eventVersion": "2.1",
         "eventSource": "aws:s3",
         "awsRegion": region,
-        "eventTime": _format_time(op.ms),
+        "eventTime": _format_time(context.sender_ms),
         "eventName": event,
         "userIdentity": {"principalId": LIFECYCLE_PRINCIPAL if expired else OWNER_ID},
         "requestParameters": {"sourceIPAddress": LIFECYCLE_PRINCIPAL if expired else source_address},
-        "responseElements": {"x-amz-request-id": op.request.id or f"{sequencer:016X}", "x-amz-id-2": OWNER_ID},
+        "responseElements": {"x-amz-request-id": context.s3_request.id or f"{sequencer:016X}", "x-amz-id-2": OWNER_ID},
         "s3": {
             "s3SchemaVersion": "1.0",
             "configurationId": rule.id,
             "bucket": {
-                "name": op.bucket,
+                "name": context.bucket,
                 "ownerIdentity": {"principalId": OWNER_ID},
-                "arn": f"arn:aws:s3:::{op.bucket}",
+                "arn": f"arn:aws:s3:::{context.bucket}",
             },
             "object": details,
         },

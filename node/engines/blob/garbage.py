@@ -171,7 +171,7 @@ class GarbageCollector:
         repeated until none is left.
         """
         # The first argument is the routing key. It is empty, because the shard is given explicitly.
-        op = self._blob.op(b"", kind=BlobOp.FLOOR, ms=self._clock.wall_ms() - references.UPLOAD_GRACE_MS)
+        op = self._blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=self._clock.wall_ms() - references.UPLOAD_GRACE_MS)
         while True:
             (result,) = await self._blob.run(op, shard=shard)
             has_more = result.left

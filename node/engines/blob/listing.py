@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
-from tenfold.proto.gen.blob_pb2 import BlobQuery
+from tenfold.node.engines.blob.requests import PageRequest
 
 Row = tuple[Any, ...]
 """A row of an SQL result."""
@@ -22,7 +22,7 @@ PAGE_BYTES_MAX = 16 << 20
 
 
 def read_page(
-    query: BlobQuery,
+    page: PageRequest,
     select: Callable[[bytes, int | str, bytes], Iterator[Row]],
     *,
     before_first: int | str,
@@ -30,20 +30,20 @@ def read_page(
     row_entry: Callable[[Row], Entry],
     prefix_entry: Callable[[str], Entry],
 ) -> tuple[list[Entry], bool]:
-    """Return a page of up to `query.count` entries that start with `query.prefix`, and whether more follow.
+    """Return a page of up to `page.count` entries that start with `page.prefix`, and whether more follow.
 
     The first column of a row is its key. Rows are sorted by key and then by a *position*, such as an upload id.
     `select(key, position, end_key)` returns the rows after that key and position, and before `end_key`. The page starts
-    after the key `query.after` at the position `resume_after`. `before_first` is lower than every position.
+    after the key `page.after` at the position `resume_after`. `before_first` is lower than every position.
 
     `row_entry` converts a row to an entry. All keys with a common prefix become one entry, which `prefix_entry` builds.
     A new `select` then skips the rest of those keys without reading them.
     """
-    prefix = query.prefix.encode()
-    delimiter = query.delimiter.encode()
-    after = query.after.encode()
+    prefix = page.prefix.encode()
+    delimiter = page.delimiter.encode()
+    after = page.after.encode()
     end_key = prefix + AFTER_ALL_KEYS
-    if query.inclusive:
+    if page.inclusive:
         resume_after = before_first
     elif _is_common_prefix(after, prefix, delimiter):
         after += AFTER_ALL_KEYS  # The previous page ended with a common prefix, so skip all of its keys.
@@ -51,7 +51,7 @@ def read_page(
     rows = select(prefix, before_first, end_key) if is_first_page else select(after, resume_after, end_key)
     entries: list[Entry] = []
     page_bytes = 0
-    while len(entries) < query.count and page_bytes < PAGE_BYTES_MAX:
+    while len(entries) < page.count and page_bytes < PAGE_BYTES_MAX:
         row = next(rows, None)
         if row is None:
             return entries, False

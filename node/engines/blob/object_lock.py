@@ -14,7 +14,8 @@ from __future__ import annotations
 from time import gmtime, strftime
 
 from tenfold.node.engines.blob.references import s3_error
-from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobLock, BlobObject, BlobOp, BlobSettings
+from tenfold.node.engines.blob.requests import OpContext
+from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobLock, BlobObject, BlobSettings
 
 GOVERNANCE = "GOVERNANCE"
 """The retention mode that an operation may override with `bypass_governance`."""
@@ -47,37 +48,38 @@ def apply_default_retention(settings: BlobSettings, new: BlobObject, now_ms: int
         new.about.lock.until_ms = now_ms + default.days * DAY_MS + default.years * YEAR_MS
 
 
-def is_locked(stored: BlobObject, op: BlobOp, now_ms: int) -> bool:
+def is_locked(stored: BlobObject, context: OpContext, now_ms: int) -> bool:
     """Return whether a legal hold or a retention period forbids this operation to delete a version."""
-    return stored.about.lock.legal_hold == "ON" or _is_retained(stored.about.lock, op, now_ms)
+    return stored.about.lock.legal_hold == "ON" or _is_retained(stored.about.lock, context, now_ms)
 
 
-def check_deletion(stored: BlobObject, op: BlobOp, now_ms: int) -> None:
+def check_deletion(stored: BlobObject, context: OpContext, now_ms: int) -> None:
     """Raise AccessDenied if the version is locked."""
-    if is_locked(stored, op, now_ms):
+    if is_locked(stored, context, now_ms):
         lock = stored.about.lock
         reason = "has a legal hold" if lock.legal_hold == "ON" else f"is {_describe_retention(lock)}"
         raise s3_error("AccessDenied", f"Object Lock: version {stored.version!r} of {stored.key!r} {reason}")
 
 
-def merge(old: BlobLock, change: BlobLock, op: BlobOp, now_ms: int) -> BlobLock:
-    """Return the lock that results from applying `change` to `old`.
+def merge(stored: BlobObject, change: BlobLock, context: OpContext, now_ms: int) -> BlobLock:
+    """Return the lock that results from applying `change` to a version's lock.
 
     If `change` sets the legal hold, only that is replaced. Otherwise only the retention period is replaced.
 
-    Raises AccessDenied if a period that is in force would be shortened or get another mode, unless `op` may
+    Raises AccessDenied if a period that is in force would be shortened or get another mode, unless the operation may
     bypass it.
     """
+    old = stored.about.lock
     if change.legal_hold:
         return BlobLock(mode=old.mode, until_ms=old.until_ms, legal_hold=change.legal_hold)
-    if _is_retained(old, op, now_ms) and (change.mode != old.mode or change.until_ms < old.until_ms):
-        raise s3_error("AccessDenied", f"Object Lock: {op.key!r} is {_describe_retention(old)}")
+    if _is_retained(old, context, now_ms) and (change.mode != old.mode or change.until_ms < old.until_ms):
+        raise s3_error("AccessDenied", f"Object Lock: {stored.key!r} is {_describe_retention(old)}")
     return BlobLock(mode=change.mode, until_ms=change.until_ms, legal_hold=old.legal_hold)
 
 
-def _is_retained(lock: BlobLock, op: BlobOp, now_ms: int) -> bool:
+def _is_retained(lock: BlobLock, context: OpContext, now_ms: int) -> bool:
     """Return whether a retention period is in force, and the operation does not bypass it."""
-    return lock.until_ms > now_ms and not (lock.mode == GOVERNANCE and op.bypass_governance)
+    return lock.until_ms > now_ms and not (lock.mode == GOVERNANCE and context.bypass_governance)
 
 
 def _describe_retention(lock: BlobLock) -> str:

@@ -21,29 +21,24 @@ Tables:
 - `secret`: the key of each encrypted body. It is *sealed*, that is, encrypted with a master key.
 - `retired`: the master keys that must not be used any more.
 - `floor`: one row with the floor.
-
-This module also prunes `upload`, the table of multipart uploads (multipart.py). There, `done` is the result of a
-completed upload, and `made` is the time of its completion, or until then that of its start.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import islice
-from typing import Any
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import start_ms_of_body
-from tenfold.node.engines.blob.indexes import UPLOAD_STATES
-from tenfold.node.engines.database.base import CallContext
 from tenfold.node.engines.database.cluster_time import confirmed_now_ms
-from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult
+from tenfold.node.engines.database.database import Execute
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobSettings
 
 UPLOAD_GRACE_MS = 86_400_000
 """How far the floor stays behind cluster time. This is how long the upload of one body may take."""
 PRUNED_ROWS_MAX = 1000
-"""How many rows of a table one FLOOR operation deletes."""
+"""How many rows of a table one ADVANCE_FLOOR operation deletes."""
 FAR_FUTURE_MS = 86_400_000
 """A body that was started this long after the floor has a wrong time, and pruning must not wait for it."""
 JSON_LIST = "(SELECT value FROM json_each(?))"
@@ -56,10 +51,7 @@ def s3_error(name: str, message: str) -> TenfoldError:
 
 
 class BodyReferences:
-    """The part of the blob store that manages bodies. It is a mixin of `Store` (store.py).
-
-    `floor`, `garbage`, `dropped`, `sealed` and `seal` each handle the kind of request that has their name.
-    """
+    """The reference counts, inline data and keys of a shard's bodies, and its floor."""
 
     schema = """
         CREATE TABLE need(body TEXT PRIMARY KEY, uses INTEGER, dropped INTEGER) WITHOUT ROWID;
@@ -70,8 +62,18 @@ class BodyReferences:
         CREATE TABLE retired(master TEXT PRIMARY KEY) WITHOUT ROWID;
         CREATE TABLE floor(ms INTEGER);
         INSERT INTO floor VALUES(0)"""
-    _sql: Callable[..., Any]
-    """Executes an SQL statement with its parameters, and returns a cursor. `Store` inherits it from `BaseStore`."""
+
+    def __init__(self, sql: Execute) -> None:
+        self._sql = sql
+
+    def accept_bodies(self, bodies: Iterable[BlobBody], settings: BlobSettings) -> list[BlobBody]:
+        """Count the first reference to each uploaded body, and return the bodies in the form that an object stores.
+
+        Raises SlowDown, which makes the client upload again, if the bucket requires encryption and a body has none.
+        """
+        if settings.encrypted and any(not body.key for body in bodies):
+            raise s3_error("SlowDown", "the bucket requires encryption; upload the data again")
+        return [self.register_body(body) for body in bodies]
 
     def register_body(self, body: BlobBody) -> BlobBody:
         """Count the first reference to an uploaded body.
@@ -142,30 +144,14 @@ class BodyReferences:
         floor_ms: int = self._sql("SELECT ms FROM floor").fetchone()[0]
         return floor_ms
 
-    def floor(self, request: BlobOp | BlobQuery, call: CallContext) -> BlobResult | BlobAnswer:
-        """Handle both the query and the operation of the kind FLOOR, which are dispatched to the same method name.
+    def advance_floor(self, time_ms: int) -> int:
+        """Raise the floor to `time_ms`, as far as cluster time allows and unless it is higher. Return the floor."""
+        now_ms = confirmed_now_ms(self._sql, time_ms + UPLOAD_GRACE_MS)
+        self._sql("UPDATE floor SET ms=max(ms, ?)", (min(time_ms, now_ms - UPLOAD_GRACE_MS),))
+        return self.floor_ms
 
-        The query returns the floor, and the operation advances it to `request.ms`, as far as cluster time allows.
-        """
-        if isinstance(request, BlobQuery):
-            return BlobAnswer(floor_ms=self.floor_ms)
-        now_ms = confirmed_now_ms(self._sql, request.ms + UPLOAD_GRACE_MS)
-        return self._advance_floor(min(request.ms, now_ms - UPLOAD_GRACE_MS))
-
-    def _advance_floor(self, time_ms: int) -> BlobResult:
-        """Raise the floor to `time_ms`, unless it is already higher, and prune a batch of the rows that are older.
-
-        The result's `left` says that more such rows may remain.
-        """
-        self._sql("UPDATE floor SET ms=max(ms, ?)", (time_ms,))
-        floor_ms = self.floor_ms
-        pruned_bodies = self._prune_zero_counts(floor_ms)
-        pruned_uploads = self._prune_completed_uploads(floor_ms)
-        has_more = pruned_bodies == PRUNED_ROWS_MAX or pruned_uploads == PRUNED_ROWS_MAX
-        return BlobResult(left=has_more)
-
-    def _prune_zero_counts(self, floor_ms: int) -> int:
-        """Delete a batch of the zero counts of bodies that were started before the floor, and return how many.
+    def prune_zero_counts(self, floor_ms: int) -> bool:
+        """Delete a batch of the zero counts of bodies started before the floor. Return whether more may remain.
 
         Such a body is still garbage without its count. Only the counts that reached zero first are examined. If those
         are too young, the later ones wait until the floor has passed them.
@@ -179,24 +165,11 @@ class BodyReferences:
         unreferenced.close()
         for body in batch:
             self._sql("DELETE FROM need WHERE body=?", (body,))
-        return len(batch)
+        return len(batch) == PRUNED_ROWS_MAX
 
-    def _prune_completed_uploads(self, floor_ms: int) -> int:
-        """Delete a batch of the multipart uploads that were completed before the floor, and return how many.
-
-        The row of a completed upload is kept only to answer a client that retries the completion.
-        """
-        if UPLOAD_STATES.is_complete(self._sql):
-            completed = "SELECT id FROM completed_upload WHERE made<? LIMIT ?"
-        else:
-            completed = "SELECT id FROM upload WHERE done IS NOT NULL AND made<? LIMIT ?"
-        deleted = self._sql(f"DELETE FROM upload WHERE id IN ({completed}) RETURNING 1", (floor_ms, PRUNED_ROWS_MAX))
-        return len(deleted.fetchall())
-
-    def garbage(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
-        """Return the names in `query.bodies` that are garbage. Callers must use a linearizable query."""
+    def select_garbage(self, bodies: list[str]) -> list[str]:
+        """Return those of the bodies that are garbage. Callers must use a linearizable query."""
         floor_ms = self.floor_ms
-        bodies = list(query.bodies)
         counts = dict(self._sql(f"SELECT body, uses FROM need WHERE body IN {JSON_LIST}", (json.dumps(bodies),)))
 
         def is_garbage(body: str) -> bool:
@@ -204,17 +177,17 @@ class BodyReferences:
                 return bool(counts[body] == 0)
             return start_ms_of_body(body) < floor_ms
 
-        return BlobAnswer(garbage=filter(is_garbage, bodies))
+        return list(filter(is_garbage, bodies))
 
-    def dropped(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
-        """Return the floor, and up to `query.count` bodies in the order in which they lost their last reference.
+    def list_dropped(self, after_ms: int, after_body: str, count: int) -> BlobAnswer:
+        """Return the floor, and up to `count` bodies in the order in which they lost their last reference.
 
         With a count of 0, this skips to the latest such time.
         """
         statement = """SELECT body, dropped FROM need WHERE uses=0 AND (dropped, body)>(?, ?)
                        ORDER BY dropped, body LIMIT ?"""
-        count = min(query.count, PRUNED_ROWS_MAX)
-        times_ms = dict(self._sql(statement, (query.dropped_ms, query.after, count)))
+        count = min(count, PRUNED_ROWS_MAX)
+        times_ms = dict(self._sql(statement, (after_ms, after_body, count)))
         more = 0 < count == len(times_ms)
         (latest_ms,) = self._sql("SELECT coalesce(max(dropped), 0) FROM need WHERE uses=0").fetchone()
         dropped_ms = max(times_ms.values()) if more else latest_ms
@@ -222,19 +195,18 @@ class BodyReferences:
 
     # -- rotation of the master key ------------------------------------------------------------------------------------
 
-    def sealed(self, query: BlobQuery, call: CallContext) -> BlobAnswer:
-        """Return up to `query.count` keys that are sealed with a master key other than `query.master`."""
+    def list_keys_to_reseal(self, new_master: str, count: int) -> list[BlobBody]:
+        """Return up to `count` keys that are sealed with a master key other than `new_master`."""
         select = "SELECT body, key, master FROM secret WHERE master"  # SQLite uses no index for `<>`.
-        rows = self._sql(f"{select}<?1 UNION ALL {select}>?1 LIMIT ?2", (query.master, query.count))
-        return BlobAnswer(sealed=[BlobBody(name=body, key=key, master=master) for body, key, master in rows])
+        rows = self._sql(f"{select}<?1 UNION ALL {select}>?1 LIMIT ?2", (new_master, count))
+        return [BlobBody(name=body, key=key, master=master) for body, key, master in rows]
 
-    def seal(self, op: BlobOp, call: CallContext) -> BlobResult:
-        """Retire the master keys in `op.fields`, and store the resealed keys of `op.bodies`."""
-        for master in op.fields:
+    def reseal_keys(self, bodies: Iterable[BlobBody], retired_masters: Iterable[str]) -> None:
+        """Retire the master keys in `retired_masters`, and store the resealed keys of `bodies`."""
+        for master in retired_masters:
             self._sql("INSERT OR IGNORE INTO retired VALUES(?)", (master,))
-        for body in op.bodies:
+        for body in bodies:
             self._sql("UPDATE secret SET key=?, master=? WHERE body=?", (body.key, body.master, body.name))
-        return BlobResult()
 
 
 def _names_as_json(bodies: Iterable[BlobBody]) -> str:

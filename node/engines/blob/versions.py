@@ -4,25 +4,26 @@ The versions of a key are ordered by their *age*, which counts down from -1, so 
 `rest` holds a serialised BlobObject with the fields that no query searches by: the description (`about`) and the
 *bodies*, which refer to the object's data. `made` is the creation time, and a `marker` is a delete marker.
 
-A result's field `told` means that an event notification was enqueued. `op.ms` is the time of the operation's sender,
-and `call.now_ms` is the timestamp of its Raft log entry. As in S3, a bucket's `versioning` is "Enabled", "Suspended",
-or empty if it was never enabled.
+A result's field `told` means that an event notification was enqueued. As in S3, a bucket's `versioning` is "Enabled",
+"Suspended", or empty if it was never enabled.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 
 from tenfold.node.engines.blob import object_lock
+from tenfold.node.engines.blob.bucket_settings import require_bucket
 from tenfold.node.engines.blob.events import notify
 from tenfold.node.engines.blob.generations import FIRST_GENERATION, generation_of
 from tenfold.node.engines.blob.indexes import NULL_VERSIONS
 from tenfold.node.engines.blob.listing import Row
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
-from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.blob.requests import OpContext, WriteConditions
 from tenfold.node.engines.database.cluster_time import confirmed_now_ms, start_of_age_ms
-from tenfold.proto.gen.blob_pb2 import BlobBody, BlobObject, BlobOp, BlobResult, BlobSettings, BlobTarget
+from tenfold.node.engines.database.database import Execute
+from tenfold.proto.gen.blob_pb2 import BlobObject, BlobResult, BlobSettings, BlobTarget
 
 AGE_MIN = -(1 << 62)
 """Lower than the age of any version."""
@@ -34,28 +35,16 @@ ANY_ETAG = "*"
 SELECT_VERSIONS = "SELECT key, age, version, size, etag, made, marker, rest FROM object WHERE bucket=?"
 
 
-class ObjectVersions(BodyReferences):
-    """The steps that the blob store's operations on objects and uploads share.
+class ObjectVersions:
+    """The steps that the operations on objects, the completion of uploads and the lifecycle rules share."""
 
-    These methods are for the subclasses `MultipartUploads` (multipart.py) and `Store` (store.py). Their names start
-    with an underscore to set them apart from the request handlers, which are found by name.
-    """
+    def __init__(self, sql: Execute, references: BodyReferences) -> None:
+        self._sql = sql
+        self._references = references
+        self._last_generation = 0
+        """Keeps generations distinct if a key is written, deleted and written again within one millisecond."""
 
-    _last_generation = 0
-    """Keeps generations distinct if a key is written, deleted and written again within one millisecond."""
-
-    def _bucket_settings(self, bucket: str) -> BlobSettings:
-        """Return the settings of a bucket. Raises NoSuchBucket."""
-        row = self._sql("SELECT settings FROM bucket WHERE name=?", (bucket,)).fetchone()
-        if row is None:
-            raise s3_error("NoSuchBucket", f"there is no bucket {bucket!r}")
-        return BlobSettings.FromString(row[0])
-
-    def _require_bucket(self, bucket: str) -> None:
-        """Raise NoSuchBucket unless the bucket exists."""
-        self._bucket_settings(bucket)
-
-    def _find_version(self, bucket: str, key: str, version: str = "") -> BlobObject | None:
+    def find(self, bucket: str, key: str, version: str = "") -> BlobObject | None:
         """Return a version of a key, by default the newest, or None if there is none. It may be a delete marker."""
         if version:
             age = self._age_of_null_version(bucket, key) if version == NULL_VERSION else age_of(version)
@@ -73,7 +62,7 @@ class ObjectVersions(BodyReferences):
             statement = f"SELECT age FROM object WHERE bucket=? AND key=? AND version='{NULL_VERSION}' LIMIT 1"
         return self._sql(statement, (bucket, key.encode())).get or FIRST_AGE
 
-    def _version_of_generation(self, bucket: str, key: str, generation: int) -> str:
+    def id_of_generation(self, bucket: str, key: str, generation: int) -> str:
         """Return the id of the version that has a generation. Raises NoSuchVersion."""
         for stored in self._search_generation(bucket, key, generation):
             if generation_of(stored) == generation and not stored.marker:
@@ -86,7 +75,7 @@ class ObjectVersions(BodyReferences):
         Versions from before generations were stored have no such order. If the search meets one, it visits all.
         """
         statement = f"{SELECT_VERSIONS} AND key=? AND age BETWEEN ? AND ? ORDER BY age"
-        newest = self._find_version(bucket, key)
+        newest = self.find(bucket, key)
         low = 0 if newest is None else newest.age
         high = FIRST_AGE
         while low <= high:
@@ -111,14 +100,14 @@ class ObjectVersions(BodyReferences):
         new.generation = self._last_generation = max(FIRST_GENERATION + now_ms * 1000, highest_generation + 1)
         new.updates = new.updated_ms = 0  # A copy arrives with those of its source.
 
-    def _require_object(self, bucket: str, key: str, version: str = "", etag: str = "") -> BlobObject:
+    def require(self, bucket: str, key: str, version: str = "", etag: str = "") -> BlobObject:
         """Return a version of an object, by default the newest.
 
         Raises S3's error if it is missing or a delete marker, or if `etag` is given and does not match.
         """
-        stored = self._find_version(bucket, key, version)
+        stored = self.find(bucket, key, version)
         if stored is None or stored.marker:
-            self._require_bucket(bucket)  # a missing bucket has its own error
+            require_bucket(self._sql, bucket)  # a missing bucket has its own error
         if stored is None or (stored.marker and not version):
             if version:
                 raise s3_error("NoSuchVersion", f"bucket {bucket!r} has no version {version!r} of {key!r}")
@@ -129,27 +118,16 @@ class ObjectVersions(BodyReferences):
             raise s3_error("PreconditionFailed", f"{key!r} has the ETag {stored.etag}")
         return stored
 
-    def _check_write_conditions(self, op: BlobOp) -> None:
-        """Raise S3's error unless `op.if_absent` and `op.if_etag` hold."""
-        if op.if_absent:
-            current = self._find_version(op.bucket, op.key)
+    def check_write_conditions(self, bucket: str, key: str, conditions: WriteConditions) -> None:
+        """Raise S3's error unless the conditions hold for the key's current object."""
+        if conditions.if_absent:
+            current = self.find(bucket, key)
             if current is not None and not current.marker:
-                raise s3_error("PreconditionFailed", f"{op.key!r} already exists")
-        if op.if_etag:
-            self._require_object(op.bucket, op.key, etag=op.if_etag)
+                raise s3_error("PreconditionFailed", f"{key!r} already exists")
+        if conditions.if_etag:
+            self.require(bucket, key, etag=conditions.if_etag)
 
-    def _accept_bodies(self, bodies: Iterable[BlobBody], settings: BlobSettings) -> list[BlobBody]:
-        """Count the first reference to each uploaded body, and return the bodies in the form that an object stores.
-
-        Raises SlowDown, which makes the client upload again, if the bucket requires encryption and a body has none.
-        """
-        if settings.encrypted and any(not body.key for body in bodies):
-            raise s3_error("SlowDown", "the bucket requires encryption; upload the data again")
-        return [self.register_body(body) for body in bodies]
-
-    def _insert_version(
-        self, op: BlobOp, settings: BlobSettings, new: BlobObject, event: str, call: CallContext
-    ) -> BlobResult:
+    def insert(self, context: OpContext, settings: BlobSettings, new: BlobObject, event: str) -> BlobResult:
         """Make `new` the current version of its key, and enqueue the notifications for `event`.
 
         This sets the version id, the creation time and the bucket's default retention period in `new`. Unless
@@ -157,48 +135,52 @@ class ObjectVersions(BodyReferences):
         enabled.
         """
         object_lock.check_supported(settings, new.about)
-        start_ms = start_of_age_ms(self._sql, op.ms)
-        new.aged_from_ms = start_ms if start_ms != op.ms else 0
+        start_ms = start_of_age_ms(self._sql, context.sender_ms)
+        new.aged_from_ms = start_ms if start_ms != context.sender_ms else 0
         object_lock.apply_default_retention(settings, new, start_ms)
         key = new.key.encode()
-        self._assign_generation(new, self._find_version(op.bucket, new.key), call.now_ms)
+        self._assign_generation(new, self.find(context.bucket, new.key), context.shard_ms)
         is_versioned = settings.versioning == "Enabled"
         if not is_versioned:
-            self._delete_version(op, new.key, NULL_VERSION, call)
+            self._delete_version(context, new.key, NULL_VERSION)
         select_newest_age = "SELECT coalesce(min(age), 0) FROM object WHERE bucket=? AND key=?"
-        (newest_age,) = self._sql(select_newest_age, (op.bucket, key)).fetchone()
+        (newest_age,) = self._sql(select_newest_age, (context.bucket, key)).fetchone()
         age = newest_age - 1  # Ages count down, so the first version of a key gets -1.
-        new.version = _version_id(call.now_ms, age) if is_versioned else NULL_VERSION
-        new.made_ms = op.ms
+        new.version = _version_id(context.shard_ms, age) if is_versioned else NULL_VERSION
+        new.made_ms = context.sender_ms
         # The columns are the bucket and then those of SELECT_VERSIONS.
-        row = op.bucket, key, age, new.version, new.size, new.etag, op.ms, new.marker, serialize_rest(new)
+        row = context.bucket, key, age, new.version, new.size, new.etag, new.made_ms, new.marker, serialize_rest(new)
         self._sql("INSERT INTO object VALUES(?,?,?,?,?,?,?,?,?)", row)
-        notified = notify(call.database, op, settings, event, new)
+        notified = notify(context, settings, event, new)
         version = new.version if settings.versioning else ""
         return BlobResult(version=version, etag=new.etag, marker=new.marker, told=notified)
 
-    def _retention_time_ms(self, op: BlobOp, call: CallContext) -> int:
+    def retention_time_ms(self, context: OpContext) -> int:
         """Return the time by which a retention period ends: both the sender and the cluster must have reached it.
 
         A prepared transaction has passed this check already, and must not fail if cluster time has gone back since.
         """
-        return op.ms if call.database.must_apply else min(op.ms, confirmed_now_ms(self._sql, op.ms))
+        if context.database.must_apply:
+            return context.sender_ms
+        return min(context.sender_ms, confirmed_now_ms(self._sql, context.sender_ms))
 
-    def _delete_version(self, op: BlobOp, key: str, version: str, call: CallContext) -> BlobObject | None:
+    def _delete_version(self, context: OpContext, key: str, version: str) -> BlobObject | None:
         """Delete a version permanently and drop its references to its bodies. Return it, or None if it did not exist.
 
         Raises AccessDenied if Object Lock protects it.
         """
-        stored = self._find_version(op.bucket, key, version)
+        stored = self.find(context.bucket, key, version)
         if stored is not None:
             if stored.about.HasField("lock"):
-                object_lock.check_deletion(stored, op, self._retention_time_ms(op, call))
-            self._sql("DELETE FROM object WHERE bucket=? AND key=? AND age=?", (op.bucket, key.encode(), stored.age))
-            self.drop_references(stored.bodies, call.now_ms)
+                object_lock.check_deletion(stored, context, self.retention_time_ms(context))
+            self._sql(
+                "DELETE FROM object WHERE bucket=? AND key=? AND age=?", (context.bucket, key.encode(), stored.age)
+            )
+            self._references.drop_references(stored.bodies, context.shard_ms)
         return stored
 
-    def _delete_target(
-        self, op: BlobOp, target: BlobTarget, settings: BlobSettings, event_type: str, call: CallContext
+    def delete_target(
+        self, context: OpContext, target: BlobTarget, settings: BlobSettings, event_type: str
     ) -> BlobResult:
         """Delete one object or version, provided that it has the target's ETag, if the target gives one.
 
@@ -207,19 +189,19 @@ class ObjectVersions(BodyReferences):
         notification's event name before the colon, such as `ObjectRemoved`.
         """
         if target.etag:
-            self._require_object(op.bucket, target.key, target.version, target.etag)
+            self.require(context.bucket, target.key, target.version, target.etag)
         if settings.versioning and not target.version:
             marker = BlobObject(key=target.key, marker=True)
-            return self._insert_version(op, settings, marker, f"{event_type}:DeleteMarkerCreated", call)
-        deleted = self._delete_version(op, target.key, target.version or NULL_VERSION, call)
+            return self.insert(context, settings, marker, f"{event_type}:DeleteMarkerCreated")
+        deleted = self._delete_version(context, target.key, target.version or NULL_VERSION)
         if deleted is None:
             return BlobResult(version=target.version)
-        notified = notify(call.database, op, settings, f"{event_type}:Delete", deleted)
-        newest = self._find_version(op.bucket, target.key) if target.hide_older else None
+        notified = notify(context, settings, f"{event_type}:Delete", deleted)
+        newest = self.find(context.bucket, target.key) if target.hide_older else None
         if newest is not None and not newest.marker and newest.age > deleted.age:
             marker = BlobObject(key=target.key, marker=True)
             # With versioning suspended, the marker would replace the null version.
-            self._insert_version(op, BlobSettings(versioning="Enabled"), marker, "", call)
+            self.insert(context, BlobSettings(versioning="Enabled"), marker, "")
         return BlobResult(version=target.version, marker=deleted.marker, told=notified)
 
 

@@ -42,7 +42,7 @@ async def insert(call: Call) -> Json:
         raise GcsError("location must be a name such as US or EUROPE-WEST1.")
     settings = _patched_settings(BlobSettings(), resource)
     settings.gcs_location = location.upper()
-    await call.blob.execute(BlobOp.MAKE, call.bucket, settings=settings, if_absent=True)
+    await call.blob.execute(BlobOp.CREATE_BUCKET, call.bucket, settings=settings, if_absent=True)
     return await get(call)
 
 
@@ -76,14 +76,18 @@ async def patch(call: Call) -> Json:
         previous = (await call.blob.run_query(BlobQuery.SETTINGS, call.bucket)).settings
         settings = _patched_settings(previous, call.document)
         result = await call.blob.execute(
-            BlobOp.SET, call.bucket, settings=settings, fields=["tags", "versioning", "ownership"], if_settings=previous
+            BlobOp.CONFIGURE_BUCKET,
+            call.bucket,
+            settings=settings,
+            fields=["tags", "versioning", "ownership"],
+            if_settings=previous,
         )
         has_conflict = result.left
     return await get(call)
 
 
 async def delete(call: Call) -> Response:
-    await call.blob.execute(BlobOp.EMPTY, call.bucket, drop_markers=True)
+    await call.blob.execute(BlobOp.DELETE_BUCKET, call.bucket, drop_markers=True)
     return Response(204)
 
 

@@ -91,7 +91,7 @@ async def update(call: Call) -> Json:
         guard = require_unchanged(stored)
         if not call.number("generation"):
             guard["version"] = ""  # It must also still be the live one.
-        change = target | {"kind": BlobOp.DESCRIBE, "about": description, "fields": ["headers", "meta"]}
+        change = target | {"kind": BlobOp.SET_DESCRIPTION, "about": description, "fields": ["headers", "meta"]}
         if updated := await _commit_unless_changed(call, guard, change, target | {"kind": BlobOp.CHECK}):
             return resources.object_resource(call, updated)
 

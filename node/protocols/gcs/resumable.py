@@ -45,7 +45,7 @@ async def start(call: Call) -> Response:
     description.headers.append(SESSION_MARK)
     size = parse_number("X-Upload-Content-Length", call.headers.get("x-upload-content-length"))
     # The preconditions are evaluated by the last chunk. Here, CHECK only makes a leader of an older release refuse.
-    steps: list[Json] = [{"kind": BlobOp.CHECK}, {"kind": BlobOp.BEGIN, "key": call.key, "about": description}]
+    steps: list[Json] = [{"kind": BlobOp.CHECK}, {"kind": BlobOp.BEGIN_UPLOAD, "key": call.key, "about": description}]
     _, begun = await call.blob.execute_all(call.bucket, steps)
     session = call.arguments | {"name": call.key, "upload_id": begun.upload}
     if hashes := expected_hashes(call):
@@ -56,7 +56,7 @@ async def start(call: Call) -> Response:
 
 
 async def cancel(call: Call) -> Response:
-    await call.blob.execute(BlobOp.ABORT, call.bucket, key=call.key, upload=call.arguments["upload_id"])
+    await call.blob.execute(BlobOp.ABORT_UPLOAD, call.bucket, key=call.key, upload=call.arguments["upload_id"])
     return Response(499)
 
 
@@ -152,7 +152,7 @@ async def _store_part(
 
 def _append_step(call: Call, part: BlobPart) -> Json:
     upload = call.arguments["upload_id"]
-    return {"kind": BlobOp.PART, "key": call.key, "upload": upload, "parts": [part], "if_absent": True}
+    return {"kind": BlobOp.PUT_PART, "key": call.key, "upload": upload, "parts": [part], "if_absent": True}
 
 
 async def _finish(call: Call, session: BlobAnswer, chunk: Chunk, stored_bytes: int) -> Json:
@@ -172,7 +172,7 @@ async def _finish(call: Call, session: BlobAnswer, chunk: Chunk, stored_bytes: i
     upload.about.headers.remove(SESSION_MARK)
     upload.about.checksums.add(name="crc32c", value=crc32c)
     completion = {
-        "kind": BlobOp.COMPLETE,
+        "kind": BlobOp.COMPLETE_UPLOAD,
         "resumable": True,
         "key": call.key,
         "upload": upload.id,

@@ -202,5 +202,7 @@ async def replace_object_acl(call: Call, acl: BlobAcl | None) -> Response:
     """Replace the ACL of the requested object or version, and return the response to PutObjectAcl."""
     version = call.arguments.get("versionId", "")
     # DESCRIBE is a write: it replaces the parts of the object's metadata that `fields` names.
-    result = await call.run_op(BlobOp.DESCRIBE, key=call.key, version=version, about={"acl": acl}, fields=["acl"])
+    result = await call.run_op(
+        BlobOp.SET_DESCRIPTION, key=call.key, version=version, about={"acl": acl}, fields=["acl"]
+    )
     return Response(headers={"x-amz-version-id": result.version} if result.version else {})

@@ -40,7 +40,7 @@ async def create_bucket(call: Call) -> Response:
     if_absent = settings != BlobSettings()  # Only a request with settings fails if the bucket exists.
     # The idempotency token keeps a retry from failing on the bucket that its first attempt has created.
     token = call.retry_token if if_absent else b""
-    await call.run_op(BlobOp.MAKE, settings=settings, if_absent=if_absent, token=token)
+    await call.run_op(BlobOp.CREATE_BUCKET, settings=settings, if_absent=if_absent, token=token)
     return Response(headers={"Location": f"/{call.bucket}", "x-amz-bucket-arn": bucket_arn(call.bucket)})
 
 
@@ -66,7 +66,7 @@ async def _requested_settings(call: Call) -> BlobSettings:
 
 async def delete_bucket(call: Call) -> Response:
     """Handle DeleteBucket."""
-    await call.run_op(BlobOp.EMPTY)  # This operation deletes the bucket, provided that it is empty.
+    await call.run_op(BlobOp.DELETE_BUCKET)
     return Response(204)
 
 

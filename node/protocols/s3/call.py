@@ -123,7 +123,7 @@ class Call:
         if not self._all_nodes_upgraded(FEATURE_OBJECT_PROTECTION):
             in_use = {field.name for field, _ in (await self.read_settings()).ListFields()}
             fields = [name for name in fields if name in SETTINGS_OF_OLDER_NODES | in_use]
-        await self.run_op(BlobOp.SET, settings=new, fields=fields, test_event=test_event)
+        await self.run_op(BlobOp.CONFIGURE_BUCKET, settings=new, fields=fields, test_event=test_event)
 
     def check_nodes_support(self, settings: BlobSettings) -> None:
         """Raise SlowDown if `settings` has a field that an older node would not enforce, unless all are upgraded."""

@@ -140,7 +140,7 @@ async def _change_lock(call: Call, change: BlobLock) -> Response:
     """
     await _require_object_lock(call)
     result = await call.run_op(
-        BlobOp.DESCRIBE,  # This write changes the parts of the object's metadata that `fields` names.
+        BlobOp.SET_DESCRIPTION,
         key=call.key,
         version=call.arguments.get("versionId", ""),
         about={"lock": change},

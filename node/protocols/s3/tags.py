@@ -81,5 +81,7 @@ async def _replace_tags(call: Call, tags: list[BlobPair]) -> dict[str, str]:
     """Replace the tags of the requested object, and return the response's headers."""
     version = call.arguments.get("versionId", "")
     # DESCRIBE is a write. It replaces the named `fields` of the object's description (`about`).
-    result = await call.run_op(BlobOp.DESCRIBE, key=call.key, version=version, about={"tags": tags}, fields=["tags"])
+    result = await call.run_op(
+        BlobOp.SET_DESCRIPTION, key=call.key, version=version, about={"tags": tags}, fields=["tags"]
+    )
     return {"x-amz-version-id": result.version} if result.version else {}

@@ -55,7 +55,7 @@ async def create_upload(call: Call) -> Response:
     attributes = await description.describe_new_object(call)
     attributes.headers.extend(to_pairs({ALGORITHM_HEADER: algorithm, TYPE_HEADER: checksum_type}))
     await call.payload().document()  # The body is unused, but reading it verifies its checksums.
-    upload_id = (await call.run_op(BlobOp.BEGIN, key=call.key, about=attributes)).upload
+    upload_id = (await call.run_op(BlobOp.BEGIN_UPLOAD, key=call.key, about=attributes)).upload
     headers = _encryption_headers(call, attributes)
     headers |= await _abort_headers(call, BlobUpload(key=call.key, made_ms=call.blob.now_ms(), about=attributes))
     if algorithm:
@@ -227,7 +227,7 @@ async def list_parts(call: Call) -> Response:
 
 async def abort_upload(call: Call) -> Response:
     """Handle AbortMultipartUpload."""
-    await call.run_op(BlobOp.ABORT, key=call.key, upload=call.arguments["uploadId"])
+    await call.run_op(BlobOp.ABORT_UPLOAD, key=call.key, upload=call.arguments["uploadId"])
     return Response(204)
 
 
@@ -254,7 +254,7 @@ async def complete_upload(call: Call) -> Response:
     attributes = BlobAbout(checksums=to_pairs(computed_sums))
     conditions = description.write_conditions(call)
     created = await call.run_op(
-        BlobOp.COMPLETE, key=call.key, upload=upload.id, parts=selected, about=attributes, **conditions
+        BlobOp.COMPLETE_UPLOAD, key=call.key, upload=upload.id, parts=selected, about=attributes, **conditions
     )
     sums = from_pairs(created.checksums) or computed_sums
     # A repeated request is checked against the recorded result. Earlier releases recorded neither size nor checksums.

@@ -52,19 +52,19 @@ async def test_blobs_age_by_the_clocks_of_a_majority(at_start_ms, at_end_ms):
         blob = client.blob
         blob.now_ms = world.processes[leader].clock.wall_ms  # The leader is also the sender.
         rules = [{"gone_ms": DAY_MS, "older_gone_ms": DAY_MS, "upload_gone_ms": DAY_MS}]
-        await blob.execute(BlobOp.MAKE, "logs", settings={"versioning": "Enabled", "rules": rules})
+        await blob.execute(BlobOp.CREATE_BUCKET, "logs", settings={"versioning": "Enabled", "rules": rules})
         lock = {"mode": "COMPLIANCE", "days": 1}
-        await blob.execute(BlobOp.MAKE, "vault", settings={"versioning": "Enabled", "object_lock": lock})
+        await blob.execute(BlobOp.CREATE_BUCKET, "vault", settings={"versioning": "Enabled", "object_lock": lock})
         started_ms = blob.now_ms()
         await set_skew(world, [leader], at_start_ms)
         for data in "old", "new":
             await blob.put("logs", "k", data)
-        await blob.execute(BlobOp.BEGIN, "logs", key="unfinished")
+        await blob.execute(BlobOp.BEGIN_UPLOAD, "logs", key="unfinished")
         locked = [{"key": "k", "version": (await blob.put("vault", "k", "kept")).version}]
 
         async def survivors():
             await blob.execute(BlobOp.EXPIRE, "logs")
-            await blob.run(blob.op(b"", kind=BlobOp.FLOOR, ms=blob.now_ms() - DAY_MS), shard=1)
+            await blob.run(blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=blob.now_ms() - DAY_MS), shard=1)
             versions = (await blob.run_query(BlobQuery.LIST, "logs", versions=True, count=9)).objects
             return {
                 "object": not versions[0].marker,

@@ -17,18 +17,19 @@ from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
 from tenfold.node.engines.blob.chunk_service import ChunkService
+from tenfold.node.engines.blob.objects import Objects
 from tenfold.node.engines.blob.references import BodyReferences
 from tenfold.node.engines.blob.repair import Repairer
-from tenfold.node.engines.blob.store import Store
+from tenfold.node.engines.blob.requests import ListObjects, OpContext, PutObject, WriteConditions
 from tenfold.node.engines.blob.survey import Survey
-from tenfold.node.engines.database.base import CallContext
+from tenfold.node.engines.blob.versions import ObjectVersions
 from tenfold.node.storage import chunks
-from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobOp, BlobQuery, BlobResult, Chunks, ListChunks
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobBody, BlobResult, Chunks, ListChunks
 
-ORIGINAL_PUT = Store.put
+ORIGINAL_PUT = Objects.put
 ORIGINAL_CONFIRM = handover.Handover._confirm
 ORIGINAL_LIST_CHUNKS = ChunkService.list
-ORIGINAL_LIST = Store.list
+ORIGINAL_LIST = Objects.list
 ORIGINAL_REGISTER_BODY = BodyReferences.register_body
 
 
@@ -51,10 +52,10 @@ def late_uploads_are_taken(references: BodyReferences, body: BlobBody) -> BlobBo
         references._sql("UPDATE floor SET ms=?", (floor_ms,))
 
 
-@plant(BodyReferences, "garbage", workload="blob")
-def uploads_are_garbage(references: BodyReferences, query: BlobQuery, call: CallContext) -> BlobAnswer:
+@plant(BodyReferences, "select_garbage", workload="blob")
+def uploads_are_garbage(references: BodyReferences, bodies: list[str]) -> list[str]:
     """Uncommitted uploads are garbage-collected without waiting."""
-    return BlobAnswer(garbage=[body for body in query.bodies if not references.is_registered(body)])
+    return [body for body in bodies if not references.is_registered(body)]
 
 
 @plant(chunk_upload.ChunkUpload, "wait_durable", workload="blob", profile="in the dark")
@@ -103,24 +104,24 @@ async def empty_disks_sleep(service: ChunkService, request: ListChunks, context:
     return await ORIGINAL_LIST_CHUNKS(service, request) if service.in_use.is_set() else Chunks()
 
 
-@plant(Store, "_check_write_conditions", workload="blob")
-def blobs_ignore_conditions(store: Store, op: BlobOp) -> None:
+@plant(ObjectVersions, "check_write_conditions", workload="blob")
+def blobs_ignore_conditions(versions: ObjectVersions, bucket: str, key: str, conditions: WriteConditions) -> None:
     """A conditional write always succeeds."""
 
 
-@plant(Store, "put", workload="blob", simulated=False)
-def objects_lose_their_end(store: Store, op: BlobOp, call: CallContext) -> BlobResult:
+@plant(Objects, "put", workload="blob", simulated=False)
+def objects_lose_their_end(objects: Objects, op: PutObject, context: OpContext) -> BlobResult:
     """An object of several blocks lacks its last byte."""
     if op.size > BLOCK_BYTES:
         op.size -= 1
-    return ORIGINAL_PUT(store, op, call)
+    return ORIGINAL_PUT(objects, op, context)
 
 
-@plant(Store, "list", workload="blob", simulated=False)
-def listings_are_cached(store: Store, query: BlobQuery, call: CallContext) -> BlobAnswer:
+@plant(Objects, "list", workload="blob", simulated=False)
+def listings_are_cached(objects: Objects, query: ListObjects) -> BlobAnswer:
     """A repeated listing returns its first answer."""
-    answers: dict[bytes, BlobAnswer] = store.__dict__.setdefault("_listings", {})
-    return answers.setdefault(query.SerializeToString(), ORIGINAL_LIST(store, query, call))
+    answers: dict[str, BlobAnswer] = objects.__dict__.setdefault("_listings", {})
+    return answers.setdefault(repr(query), ORIGINAL_LIST(objects, query))
 
 
 BUGS = collect_bugs(vars())

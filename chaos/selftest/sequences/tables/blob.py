@@ -168,7 +168,9 @@ class Buckets(Table):
         settings=({"versioning": "Enabled"}, {"versioning": "Suspended"}, {"coding": "2+1"}, {"coding": ""}),
     )
     async def set_up(self, bucket: str, settings: dict[str, str]) -> None:
-        await self.client.blob.execute(BlobOp.SET, self.prefix + bucket, settings=settings, fields=list(settings))
+        await self.client.blob.execute(
+            BlobOp.CONFIGURE_BUCKET, self.prefix + bucket, settings=settings, fields=list(settings)
+        )
 
     @operation(
         Role.CHANGES, 1, with_true_clocks, bucket=BUCKETS, prefix=PREFIXES, after=AGES, older=AGES, unfinished=AGES
@@ -303,7 +305,7 @@ class Buckets(Table):
 
     @operation(Role.FILLS, 2, bucket=BUCKETS, key=KEYS, data=DATA)
     async def begin_upload(self, bucket: str, key: str, data: str) -> object:
-        result = await self.client.blob.execute(BlobOp.BEGIN, self.prefix + bucket, key=key)
+        result = await self.client.blob.execute(BlobOp.BEGIN_UPLOAD, self.prefix + bucket, key=key)
         self._uploads.append((self.prefix + bucket, key, result.upload))
         return await self.upload_part(0, 1, data)
 
@@ -326,11 +328,11 @@ class Buckets(Table):
         # Only a resumable upload may have parts of less than 5 MiB before its last.
         fields: dict[str, Any] = {"key": key, "upload": upload, "parts": parts[skipped_parts:] or parts}
         fields["resumable"] = len(fields["parts"]) > 1
-        result = await self.client.blob.execute(BlobOp.COMPLETE, name, **fields)
+        result = await self.client.blob.execute(BlobOp.COMPLETE_UPLOAD, name, **fields)
 
         async def complete_again() -> None:
             """It may be refused once the object is gone, but it must change nothing."""
-            await reply_of(self.client.blob.execute(BlobOp.COMPLETE, name, **fields))
+            await reply_of(self.client.blob.execute(BlobOp.COMPLETE_UPLOAD, name, **fields))
 
         self.retries.append((complete_again, None))
         return result.etag, result.size
@@ -339,7 +341,7 @@ class Buckets(Table):
     async def abort_upload(self, position: int) -> None:
         if self._uploads:
             bucket, key, upload = count_back(self._uploads, position)
-            await self.client.blob.execute(BlobOp.ABORT, bucket, key=key, upload=upload)
+            await self.client.blob.execute(BlobOp.ABORT_UPLOAD, bucket, key=key, upload=upload)
 
 
 def _summarise_events(messages: Sequence[bytes]) -> list[tuple[str, str]]:

@@ -213,7 +213,9 @@ def _layout_in(listings: list[dict[str, set[str]]], name: str) -> Layout:
 async def _give_work(blob: Blob, watch: FileWatch) -> None:
     """Leave garbage, and give each node of a coded object a second fragment, as in the middle of a move."""
     stores = blob.bodies.stores
-    await blob.execute(BlobOp.MAKE, BUCKET, settings={"coding": coding_for(stores.placement_inputs().replicas)})
+    await blob.execute(
+        BlobOp.CREATE_BUCKET, BUCKET, settings={"coding": coding_for(stores.placement_inputs().replicas)}
+    )
     for seed in range(2):
         await blob.put(BUCKET, "overwritten", random.Random(seed).randbytes(BLOCK_BYTES))
         watch.observe(time.monotonic())

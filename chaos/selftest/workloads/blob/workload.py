@@ -74,7 +74,7 @@ class BlobRegisters:
             coding = coding_for(self._blob.bodies.stores.placement_inputs().replicas)
             settings = BlobSettings(coding=coding if is_coded else "")
             settings.MergeFrom(BUCKET_SETTINGS)
-            await self._blob.execute(BlobOp.MAKE, name, settings=settings)  # creates it unless it exists
+            await self._blob.execute(BlobOp.CREATE_BUCKET, name, settings=settings)  # creates it unless it exists
             self._buckets[shard, is_coded] = name
         return self._buckets[shard, is_coded]
 

@@ -58,7 +58,7 @@ class S3Line(_AwsLine):
     protocol = "S3"
 
     async def prepare(self) -> None:
-        await self._client.blob.execute(BlobOp.MAKE, NAME)
+        await self._client.blob.execute(BlobOp.CREATE_BUCKET, NAME)
         self.shard = self._client.blob.shard_of(NAME)
 
     async def ask(self) -> None:

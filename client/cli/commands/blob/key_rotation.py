@@ -68,12 +68,12 @@ async def _reseal_data_keys(blob: Blob, cipher: DataKeyCipher, shard_count: int)
     count = 0
     for shard in range(1, shard_count + 1):
         # Retire the old master keys first, so that no later write on this shard uses them.
-        await blob.run(blob.op(b"", kind=BlobOp.SEAL, fields=old_names), shard=shard)
+        await blob.run(blob.op(b"", kind=BlobOp.RESEAL_KEYS, fields=old_names), shard=shard)
         query = blob.query(b"", kind=BlobQuery.SEALED, master=new_name, count=REENCRYPT_BATCH_KEYS)
         while data_keys := (await blob.ask(query, shard=shard)).sealed:
             for data_key in data_keys:
                 plain_key = cipher.open(data_key.key, data_key.master)
                 data_key.key, data_key.master = cipher.seal(plain_key)
-            await blob.run(blob.op(b"", kind=BlobOp.SEAL, bodies=data_keys), shard=shard)
+            await blob.run(blob.op(b"", kind=BlobOp.RESEAL_KEYS, bodies=data_keys), shard=shard)
             count += len(data_keys)
     return new_name, count

@@ -56,10 +56,10 @@ async def test_the_client_or_else_the_leader_deletes_the_remains(tmp_path, clien
         blob, world = nodes.blobs["n1"], nodes.shard.world
         await blob.create("bucket")
         for key in "abcde":
-            await blob.execute(BlobOp.BEGIN, "bucket", key=key)
+            await blob.execute(BlobOp.BEGIN_UPLOAD, "bucket", key=key)
         if client_stays:
-            await blob.execute(BlobOp.EMPTY, "bucket")
+            await blob.execute(BlobOp.DELETE_BUCKET, "bucket")
         else:
-            assert (await blob.execute_all("bucket", [{"kind": BlobOp.EMPTY}]))[0].left
+            assert (await blob.execute_all("bucket", [{"kind": BlobOp.DELETE_BUCKET}]))[0].left
             await clean_deleted_buckets(nodes.engine_host("n1"))
         assert not count_remains(world.follower.reader(world.follower_view).sql)

@@ -162,7 +162,8 @@ async def test_a_sweep_asks_only_about_what_has_changed(nodes, monkeypatch):
     await blob.delete("b-1", list("01234"))
     assert (await collect(), len(examined)) == (5, 5)
     await blob.delete("b-1", "5")
-    await blob.run(blob.op(b"", kind=BlobOp.FLOOR, ms=1 << 44), shard=1)  # This also prunes the record of the deletion.
+    # This also prunes the record of the deletion.
+    await blob.run(blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=1 << 44), shard=1)
     assert await collect() == 2
 
 
@@ -297,7 +298,7 @@ async def test_a_body_is_readable_if_every_file_is_damaged_in_different_blocks(n
 async def test_the_leader_applies_lifecycle_rules(nodes):
     blob = nodes.blobs["n1"]
     for bucket, rules in {"b-1": [], "b-2": [{"prefix": "old/", "gone_at_ms": 1}]}.items():
-        await blob.execute(BlobOp.MAKE, bucket, settings={"rules": rules})
+        await blob.execute(BlobOp.CREATE_BUCKET, bucket, settings={"rules": rules})
         for key in ("old/1", "new"):
             await blob.put(bucket, key, b"few")
     await apply_lifecycle_rules(nodes.engine_host("n1"))
@@ -308,7 +309,7 @@ async def test_the_leader_applies_lifecycle_rules(nodes):
 async def test_uploads_recover_after_a_clock_was_years_ahead(nodes):
     blob = nodes.blobs["n1"]
     await blob.create("b-1")
-    await blob.run(blob.op(b"", kind=BlobOp.FLOOR, ms=1 << 44), shard=1)
+    await blob.run(blob.op(b"", kind=BlobOp.ADVANCE_FLOOR, ms=1 << 44), shard=1)
     with pytest.raises(TenfoldError, match="SlowDown"):
         await blob.put("b-1", "k", data_blocks())  # a stream cannot be retried
     await blob.put("b-1", "k", DATA)

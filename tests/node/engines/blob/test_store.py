@@ -34,7 +34,7 @@ class Bucket:
         self.world = StoreWorld("blob")
         self.ms = HOUR_MS
         self.count = 0
-        self.op(BlobOp.MAKE, settings=settings)
+        self.op(BlobOp.CREATE_BUCKET, settings=settings)
 
     def try_op(self, kind, **fields):
         """Run an operation and return its result, or None if it is refused."""
@@ -80,7 +80,7 @@ def test_objects_and_uploads_are_listed_in_pages_where_a_common_prefix_counts_as
     bucket = Bucket(versioning="Enabled")
     for key in ("a", "b/1", "b/2", "b/c/3", "c", "d/1", "e"):
         bucket.put(key)
-        bucket.op(BlobOp.BEGIN, key=key)
+        bucket.op(BlobOp.BEGIN_UPLOAD, key=key)
     bucket.delete("d/1")
     for kind, field, more in ((BlobQuery.LIST, "objects", []), (BlobQuery.UPLOADS, "uploads", ["d/"])):
         for prefix, expected in (("", ["a", "b/", "c", *more, "e"]), ("b/", ["b/1", "b/2", "b/c/"])):
@@ -95,12 +95,12 @@ def test_rules_expire_only_matching_objects_and_not_early():
     rules = [{"prefix": "tmp/", "gone_ms": HOUR_MS, "size_min": 1}, {"prefix": "tmp/", "off": True, "gone_ms": 1}]
     bucket = Bucket(rules=[*rules, {"prefix": "a", "upload_gone_ms": HOUR_MS}])
     tagged = {"tags": [{"name": "for", "value": "now"}], "gone_at_ms": 3 * HOUR_MS}
-    bucket.op(BlobOp.SET, fields=[], settings={"rules": [tagged]})
+    bucket.op(BlobOp.CONFIGURE_BUCKET, fields=[], settings={"rules": [tagged]})
     bucket.put("tmp/old")
     bucket.put("kept")
     bucket.put("b", about={"tags": [{"name": "for", "value": "now"}, {"name": "x", "value": "y"}]})
     for key in ("a", "b"):
-        bucket.op(BlobOp.BEGIN, key=key)
+        bucket.op(BlobOp.BEGIN_UPLOAD, key=key)
     bucket.ms += HOUR_MS - 1
     bucket.put("tmp/new")
     for ms, keys, uploads in (
@@ -117,8 +117,8 @@ def test_rules_expire_only_matching_objects_and_not_early():
 def test_a_rule_aborts_only_the_uploads_that_pass_its_filter():
     tags = [{"name": "for", "value": "now"}]
     bucket = Bucket(rules=[{"tags": tags, "upload_gone_ms": 1}, {"size_min": 1, "upload_gone_ms": 1}])
-    bucket.op(BlobOp.BEGIN, key="tagged", about={"tags": tags})
-    bucket.op(BlobOp.BEGIN, key="kept")
+    bucket.op(BlobOp.BEGIN_UPLOAD, key="tagged", about={"tags": tags})
+    bucket.op(BlobOp.BEGIN_UPLOAD, key="kept")
     bucket.ms += 1
     bucket.expire()
     assert [upload.key for upload in bucket.ask(BlobQuery.UPLOADS, count=9).uploads] == ["kept"]
@@ -126,21 +126,21 @@ def test_a_rule_aborts_only_the_uploads_that_pass_its_filter():
 
 def test_the_completion_of_an_upload_that_began_before_the_floor_can_be_retried():
     bucket = Bucket()
-    upload = {"key": "k", "upload": bucket.op(BlobOp.BEGIN, key="k").upload}
-    bucket.op(BlobOp.PART, **upload, parts=[{"number": 1, "etag": "00"}])
+    upload = {"key": "k", "upload": bucket.op(BlobOp.BEGIN_UPLOAD, key="k").upload}
+    bucket.op(BlobOp.PUT_PART, **upload, parts=[{"number": 1, "etag": "00"}])
     bucket.ms += HOUR_MS
     completion = upload | {"parts": [{"number": 1, "etag": "00"}]}
-    result = bucket.op(BlobOp.COMPLETE, **completion)
-    bucket.op(BlobOp.FLOOR)
-    assert bucket.try_op(BlobOp.COMPLETE, **completion) == result
-    bucket.op(BlobOp.FLOOR, ms=bucket.ms + 1)
-    assert bucket.try_op(BlobOp.COMPLETE, **completion) is None
+    result = bucket.op(BlobOp.COMPLETE_UPLOAD, **completion)
+    bucket.op(BlobOp.ADVANCE_FLOOR)
+    assert bucket.try_op(BlobOp.COMPLETE_UPLOAD, **completion) == result
+    bucket.op(BlobOp.ADVANCE_FLOOR, ms=bucket.ms + 1)
+    assert bucket.try_op(BlobOp.COMPLETE_UPLOAD, **completion) is None
 
 
 def test_a_copy_does_not_bring_unencrypted_bytes_into_an_encrypted_bucket():
     bucket = Bucket()
     bucket.put("plain")
-    bucket.op(BlobOp.SET, fields=["encrypted"], settings={"encrypted": True})
+    bucket.op(BlobOp.CONFIGURE_BUCKET, fields=["encrypted"], settings={"encrypted": True})
     assert bucket.try_op(BlobOp.COPY, key="copy", source={"bucket": "b-1", "key": "plain"}) is None
 
 
@@ -164,14 +164,14 @@ def test_expiring_a_null_version_spares_the_marker_that_takes_its_id():
     bucket = Bucket(rules=[{"gone_ms": HOUR_MS, "older_gone_ms": HOUR_MS}])
     for versioning in ("Enabled", "Suspended"):
         bucket.put("k")
-        bucket.op(BlobOp.SET, fields=["versioning"], settings={"versioning": versioning})
+        bucket.op(BlobOp.CONFIGURE_BUCKET, fields=["versioning"], settings={"versioning": versioning})
     bucket.ms += HOUR_MS
     bucket.expire()
     assert bucket.keys(versions=True) == ["-k", "k"]
 
 
 def test_expiration_in_a_versioned_bucket_adds_one_marker_per_key_across_steps(monkeypatch):
-    monkeypatch.setattr("tenfold.node.engines.blob.store.VERSIONS_PER_STEP", 3)
+    monkeypatch.setattr("tenfold.node.engines.blob.expiration.VERSIONS_PER_STEP", 3)
     bucket = Bucket(versioning="Enabled", rules=[{"gone_ms": 1}])
     for number in range(8):
         bucket.put(str(number // 2))
@@ -184,7 +184,7 @@ def test_expiration_in_a_versioned_bucket_adds_one_marker_per_key_across_steps(m
 
 
 def test_the_oldest_versions_expire_first_if_a_key_has_more_than_one_step_examines(monkeypatch):
-    monkeypatch.setattr("tenfold.node.engines.blob.store.VERSIONS_PER_STEP", 3)
+    monkeypatch.setattr("tenfold.node.engines.blob.expiration.VERSIONS_PER_STEP", 3)
     bucket = Bucket(versioning="Enabled", rules=[{"older_gone_ms": 1, "older_kept": 1}])
     for _ in range(9):
         bucket.put("k")
@@ -265,15 +265,15 @@ class Model(Bucket):
     def upload_in_parts(self):
         """Upload parts, possibly days apart and one of them twice. Then abort, or complete with one part left out."""
         upload = {"key": str(self.rng.randrange(4))}
-        upload["upload"] = self.try_op(BlobOp.BEGIN, **upload).upload
+        upload["upload"] = self.try_op(BlobOp.BEGIN_UPLOAD, **upload).upload
         for number in (1, 2, 1, 3):
             part = {"body": {"name": (yield from self.store_body()), "size": PART_BYTES_MIN}, "size": PART_BYTES_MIN}
-            self.try_op(BlobOp.PART, **upload, parts=[{"number": number, "etag": "00", **part}])
+            self.try_op(BlobOp.PUT_PART, **upload, parts=[{"number": number, "etag": "00", **part}])
             yield
         parts = [{"number": entry.number, "etag": "00"} for entry in self.ask(BlobQuery.PARTS, **upload, count=9).parts]
         if self.rng.random() < 0.2:
-            self.try_op(BlobOp.ABORT, **upload)
-        elif self.try_op(BlobOp.COMPLETE, **upload, parts=parts[:2]) is not None:
+            self.try_op(BlobOp.ABORT_UPLOAD, **upload)
+        elif self.try_op(BlobOp.COMPLETE_UPLOAD, **upload, parts=parts[:2]) is not None:
             self.committed_in_parts += 1
 
     def copy(self):
@@ -287,7 +287,7 @@ class Model(Bucket):
 
     def sweep(self):
         node = self.rng.randrange(3)
-        self.try_op(BlobOp.FLOOR, ms=max(0, self.world.now_ms + self.skew[node] - GRACE_MS))
+        self.try_op(BlobOp.ADVANCE_FLOOR, ms=max(0, self.world.now_ms + self.skew[node] - GRACE_MS))
         yield
         bodies = sorted(self.nodes[node])
         yield
@@ -353,7 +353,7 @@ def test_zero_counts_are_pruned_in_batches(monkeypatch):
         model.op(BlobOp.PUT, key="k", size=1, bodies=[{"name": body, "size": 1}])
     model.op(BlobOp.DELETE, targets=[{"key": "k"}])
     model.world.now_ms += HOUR_MS
-    assert [model.op(BlobOp.FLOOR, ms=GRACE_MS).left for _ in range(2)] == [True, False]
+    assert [model.op(BlobOp.ADVANCE_FLOOR, ms=GRACE_MS).left for _ in range(2)] == [True, False]
     assert not model.rows("SELECT * FROM need")
     assert model.ask(BlobQuery.GARBAGE, bodies=bodies).garbage == bodies
 
@@ -380,7 +380,7 @@ def test_uploads_expire_in_batches(monkeypatch):
     monkeypatch.setattr("tenfold.node.engines.blob.multipart.UPLOADS_PER_STEP", 2)
     bucket = Bucket(rules=[{"prefix": "b/", "upload_gone_ms": 1}])
     for key in ("a", "a", "a", "b/", "b/", "b/c", "c"):
-        bucket.op(BlobOp.BEGIN, key=key)
+        bucket.op(BlobOp.BEGIN_UPLOAD, key=key)
     bucket.ms += HOUR_MS
     cursor = ""
     for has_more in (True, True, True, False):
@@ -390,7 +390,7 @@ def test_uploads_expire_in_batches(monkeypatch):
 
 
 def test_expiration_skips_to_each_prefix_that_has_a_rule(monkeypatch):
-    monkeypatch.setattr("tenfold.node.engines.blob.store.VERSIONS_PER_STEP", 2)
+    monkeypatch.setattr("tenfold.node.engines.blob.expiration.VERSIONS_PER_STEP", 2)
     bucket = Bucket(rules=[{"prefix": prefix, "gone_ms": 1} for prefix in "db"])
     for key in ("a", "b", "b1", "b2", "c", "c1", "c2", "d", "e"):
         bucket.put(key)

@@ -26,6 +26,7 @@ LOWERED_LIMITS = {
     "queue.messages.READ_BATCH_BYTES": 400_000,
     "queue.conversion.SCANNED_MESSAGES_MAX": 100,
     "blob.multipart.PARTS_PER_STEP": 100,
+    "blob.multipart.PRUNED_UPLOADS_MAX": 100,
     "blob.references.PRUNED_ROWS_MAX": 100,
 }
 """Batches must be smaller than SIZE, or they would grow with it."""

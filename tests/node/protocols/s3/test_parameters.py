@@ -170,19 +170,23 @@ def variants(parameters, path):
 
 async def prepare(blob, bucket, *, lockable):
     """Create a bucket with two versions of "k", a multipart object and an upload. Return the placeholders."""
-    await blob.execute(BlobOp.MAKE, bucket, settings={"versioning": "Enabled", "object_lock": {} if lockable else None})
+    await blob.execute(
+        BlobOp.CREATE_BUCKET, bucket, settings={"versioning": "Enabled", "object_lock": {} if lockable else None}
+    )
     description = {"checksums": [{"name": "md5", "value": "jXd/OF09/siBXSD3SWAm3A=="}]}
     old, _ = [
         await blob.upload_and_commit(bucket, "k", lambda: single_block(b"data"), ETAG, about=description)
         for _ in range(2)
     ]
     for key in ("parts", "k"):
-        upload = (await blob.execute(BlobOp.BEGIN, bucket, key=key)).upload
+        upload = (await blob.execute(BlobOp.BEGIN_UPLOAD, bucket, key=key)).upload
         await blob.upload_and_commit(
             bucket, key, lambda: single_block(b"data"), ETAG, part={"number": 1}, upload=upload
         )
         if key == "parts":
-            await blob.execute(BlobOp.COMPLETE, bucket, key=key, upload=upload, parts=[{"number": 1, "etag": ETAG}])
+            await blob.execute(
+                BlobOp.COMPLETE_UPLOAD, bucket, key=key, upload=upload, parts=[{"number": 1, "etag": ETAG}]
+            )
     return {"BUCKET": bucket, OLD_VERSION: old.version, UPLOAD: upload}
 
 

@@ -98,8 +98,8 @@ def test_the_python_client_and_lifecycle_rules_wait_for_the_default_retention(wo
     with pytest.raises(TenfoldError, match="retained in GOVERNANCE mode"):
         world.run(blob.delete(vault, world.run(scan_versions(blob, vault))[::-1]))
     with pytest.raises(TenfoldError, match="cannot be disabled"):
-        world.run(blob.execute(BlobOp.SET, vault, fields=["object_lock"]))
-    world.run(blob.execute(BlobOp.DESCRIBE, vault, key="k"))
+        world.run(blob.execute(BlobOp.CONFIGURE_BUCKET, vault, fields=["object_lock"]))
+    world.run(blob.execute(BlobOp.SET_DESCRIPTION, vault, key="k"))
     assert version_ids(s3, vault) == [locked, unlocked]
     world.run(blob.expire(vault, after=1, older=1))
     start_ms = blob.now_ms()

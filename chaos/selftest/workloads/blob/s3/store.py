@@ -108,7 +108,9 @@ class S3Registers:
             coding = CODING if variant == "erasure-coded" else ""
             await self._blob.create(bucket, versions=True, encrypted=variant == "encrypted", coding=coding)
             # Not through S3, which refuses this setting while a node has not been reached yet.
-            await self._blob.execute(BlobOp.SET, bucket, settings={"object_lock": {}}, fields=["object_lock"])
+            await self._blob.execute(
+                BlobOp.CONFIGURE_BUCKET, bucket, settings={"object_lock": {}}, fields=["object_lock"]
+            )
 
     def close(self) -> None:
         self._aws.close()
