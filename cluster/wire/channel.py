@@ -439,7 +439,6 @@ class GrpcChannel:
         connect_ms: int = CONNECT_MS,
     ) -> None:
         asyncio.get_running_loop()  # raises RuntimeError outside a running loop
-        engine.require_same_process()
         self.address = address
         self._channel: Any = None  # gRPC's channel, once a call has needed it
         self._presented_key_pair: KeyPair | None = None  # the certificate with which that channel was created
@@ -450,6 +449,8 @@ class GrpcChannel:
         self._login = credentials.metadata() or ()
         self._redial: asyncio.TimerHandle | None = None
         self._may_use_unix_socket = credentials.may_use_unix_socket(address)
+        if not self._may_use_unix_socket:
+            engine.require_same_process()
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
         self._multiplexers: dict[tuple[str, str], CallMultiplexer] = {}
@@ -564,6 +565,8 @@ class GrpcChannel:
             return None
         rpc = method(service, name)
         if (connection := connect_local(self.address, rpc)) is None:
+            if engine.is_lost_in_fork():  # The node is probably down, so the caller must go on to the others.
+                raise ChannelBroken(f"no Unix socket answers, and TCP {engine.LOST_IN_FORK}", sent=False)
             return None
         stream: LocalStream | ClientFrameStream
         if (service, name) in LARGE_MESSAGE_METHODS:

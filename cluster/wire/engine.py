@@ -8,7 +8,8 @@ The thread wakes a loop by writing one byte per operation to a socket. The loop 
 only one byte, so on a busy loop the socket fills up. The thread then blocks until about 210 further turns of the loop
 have read enough, and meanwhile no call of the process completes or even times out. We let the loop catch up.
 
-A fork does not copy the thread and gRPC does not start another, so calls in a forked child would never complete.
+A fork does not copy the thread and gRPC does not start another, so calls in a forked child would never complete. This
+concerns only a parent that has started the thread, and only calls that cannot use a node's Unix socket.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ DRAIN_EVERY = 8
 """Only one wake-up in this many pays for the extra system calls."""
 DRAIN_BYTES_MAX = 4096
 FORK_EARLIER = 'fork before the first client starts, or use multiprocessing.get_context("spawn")'
-"""The advice that ends every error about using a client after a fork."""
+LOST_IN_FORK = f"cannot be used in a process forked after its parent has used gRPC; {FORK_EARLIER}"
 
 
 def ensure_started() -> None:
@@ -36,9 +37,10 @@ def ensure_started() -> None:
     Call this inside the event loop before creating a channel or a server. Raises InvalidArgument in a process that was
     forked after the thread started.
     """
+    require_same_process()
     import grpc.aio
 
-    require_same_process()
+    _starting_pid()
     with _draining_new_readers(asyncio.get_running_loop()):
         grpc.aio.init_grpc_aio()
 
@@ -78,10 +80,16 @@ def _draining(wake_ups: socket.socket, handle: Callable[[], object]) -> Callable
     return read
 
 
+def is_lost_in_fork() -> bool:
+    """Return whether this process was forked after its parent had started the thread."""
+    has_started = _starting_pid.cache_info().currsize > 0
+    return has_started and _starting_pid() != os.getpid()
+
+
 def require_same_process() -> None:
-    """Raise InvalidArgument in a process that was forked after its parent had created a channel or a server."""
-    if _starting_pid() != os.getpid():
-        raise invalid("client", f"cannot be used in a process forked after another client started; {FORK_EARLIER}")
+    """Raise InvalidArgument in a process that was forked after its parent had started the thread."""
+    if is_lost_in_fork():
+        raise invalid("client", LOST_IN_FORK)
 
 
 @cache

@@ -1,5 +1,6 @@
 """grpc.aio's engine outlives every channel, since its end may hang the process."""
 
+import asyncio
 import gc
 import threading
 
@@ -7,6 +8,8 @@ from tenfold.client.client import Client
 from tenfold.client.sync import SyncClient
 from tenfold.cluster.errors import Code
 from tenfold.cluster.wire.channel import dial
+from tenfold.cluster.wire.engine import FORK_EARLIER, LOST_IN_FORK, ensure_started
+from tenfold.proto.gen.node_pb2 import StatusRequest
 from tests.cluster.wire.forked_child import error_in_forked_child
 from tests.refused import refused
 
@@ -22,11 +25,13 @@ async def test_the_engine_outlives_its_last_channel():
     assert [thread for thread in threading.enumerate() if POLLER in thread.name]
 
 
-async def test_client_in_a_forked_process_fails_at_once():
-    await dial("127.0.0.1:1").close()
-    assert error_in_forked_child(SyncClient("127.0.0.1:1").__enter__).startswith(
-        "client: cannot be used in a process forked"
-    )
+async def test_a_forked_child_that_needs_grpc_is_told_what_to_do():
+    async def call_with_grpc():
+        await dial("127.0.0.1:1").call("Node", "Status", StatusRequest(), timeout_s=1)
+
+    ensure_started()
+    assert error_in_forked_child(lambda: asyncio.run(call_with_grpc())) == f"client: {LOST_IN_FORK}"
+    assert FORK_EARLIER in error_in_forked_child(SyncClient("127.0.0.1:1", deadline_s=0.3).start)
 
 
 async def test_unreachable_node_gives_a_clear_error():
