@@ -48,6 +48,8 @@ ZSTD = 4
 
 PIECE_RECORDS = 2000
 """How many records a node decodes without a break."""
+RECORDS_MAX = 500_000
+"""Limits the time that unpacking a batch takes. Only extreme compression fits this many records into one."""
 DECOMPRESSED_BYTES_MAX = 64 * 1024 * 1024
 XERIAL = b"\x82SNAPPY\0"
 """The start of Snappy data from Java clients. Two 4-byte versions follow, and then length-prefixed blocks."""
@@ -67,6 +69,7 @@ _MURMUR_SEED = 0x9747B28C
 _MURMUR_FACTOR = 0x5BD1E995
 _UINT32_MASK = 0xFFFFFFFF
 _INT64_MAX = 2**63 - 1
+_SHORT_VARINT_MAX = 2**14 - 1
 
 Headers = Sequence[tuple[str, bytes | None]]
 RecordFields = tuple[int, bytes | None, bytes | None, Headers]
@@ -381,6 +384,59 @@ def is_valid_batch(data: bytes | None, *, control: bool = False) -> bool:
         and bool(header.attributes & CONTROL) == control
         and has_valid_checksum(data)
     )
+
+
+def check_records(batch: bytes) -> None:
+    """Raise ValueError unless the records of a produced batch can be decoded and have consecutive offsets."""
+    header = read_header(batch)
+    if header.record_count > RECORDS_MAX:
+        raise ValueError(f"the batch has {header.record_count} records, at most {RECORDS_MAX}")
+    if header.codec == UNCOMPRESSED and _has_only_plain_records(batch, header):
+        return
+    with _reading(batch, "", 0) as records:
+        for offset, record in enumerate(records, header.base_offset):
+            if record.offset != offset:
+                raise ValueError(f"record {offset} has the offset {record.offset}")
+
+
+def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
+    """Return whether all records are well formed, have no headers, and have only varints of one or two bytes.
+
+    This is the usual case of `check_records`. It runs for every produced record, so it decodes varints inline, and
+    keeps them in zigzag form: 1 stands for None, and any other odd number is negative.
+    """
+    position = HEADER.size
+    try:
+        for expected_delta in range(0, 2 * header.record_count, 2):
+            size = batch[position]
+            if size > 0x7F:
+                position += 1
+                size += (batch[position] - 1) << 7
+            end = position + 1 + (size >> 1)
+            position += 3  # past the size, the attributes and the first byte of the time
+            if batch[position - 1] > 0x7F:
+                if batch[position] > 0x7F:
+                    return False
+                position += 1
+            delta = batch[position]
+            if delta > 0x7F:
+                position += 1
+                delta += (batch[position] - 1) << 7
+            key_size = batch[position + 1]
+            position += 2 + (key_size >> 1)
+            value_size = batch[position]
+            if value_size > 0x7F:
+                position += 1
+                value_size += (batch[position] - 1) << 7
+            position += 2 + (value_size >> 1)
+            if position != end or delta != expected_delta or batch[end - 1] or key_size > 0x7F:
+                return False
+            if size > _SHORT_VARINT_MAX or size & 1 or value_size & 1 or (key_size != 1 and key_size & 1):
+                return False
+    except IndexError:
+        return False
+    has_short_deltas = 2 * header.record_count <= _SHORT_VARINT_MAX
+    return position == len(batch) and has_short_deltas and abs(header.base_time_ms) < _INT64_MAX - _SHORT_VARINT_MAX
 
 
 def has_valid_checksum(batch: bytes) -> bool:

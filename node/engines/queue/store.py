@@ -43,7 +43,7 @@ from tenfold.node.engines.queue.retention import (
 )
 from tenfold.node.engines.queue.tables import CHANGES, DEAD_LETTER_SOURCES, GROUP_HEADS, NO_ZERO_LENGTHS, SCHEMA
 from tenfold.node.engines.queue.timing import PRIORITY_STEP_MS, backoff_ms, lowest_id_at, priority_of
-from tenfold.node.engines.queue.validation import check_new_settings, check_send
+from tenfold.node.engines.queue.validation import check_destination, check_new_settings, check_send
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
 from tenfold.proto.gen.txn_pb2 import TxnOp
 
@@ -408,6 +408,8 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         If `op.other` names a destination, all messages move there, including those without a known source. Messages in
         flight stay. The client repeats this with the returned id, which spares newer messages.
         """
+        if not call.database.must_apply:
+            check_destination("to", op.other)
         settings = self._resolve_settings(op, call)
         last_id = op.id or self._last_id
         limit = min(op.count or REDRIVE_BATCH_MAX, REDRIVE_BATCH_MAX)

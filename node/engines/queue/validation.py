@@ -5,12 +5,21 @@ from __future__ import annotations
 import zstandard
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.validation import require_in_range
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 
 MESSAGE_BYTES_MAX = 2 << 20
 """A message of this size can always be received."""
 RECEIVE_BYTES_MAX = (4 << 20) - 8192
 """What a receive may put into its log entry. The margin lets a dead letter fit in a request."""
+DURATION_MS_MAX = 1 << 60
+"""The sum of a few such durations still fits the 64 bits in which a receive stores a message's due time."""
+
+
+def check_destination(field: str, queue: str) -> None:
+    """Reject a name under which no queue can exist. A message for it would be lost, and block its shard's outbox."""
+    require_in_range(field, len(queue.encode()), 0, DEFAULT.key_bytes_max, " bytes")
 
 
 def check_receivable(body: bytes) -> None:
@@ -38,6 +47,8 @@ def check_send(op: QueueOp, settings: QueueSettings, size: int) -> None:
     if size > MESSAGE_BYTES_MAX:
         for body in (op.body, *op.bodies):
             check_receivable(body)
+    if (op.about or op.group) and (total := op.ByteSize()) > RECEIVE_BYTES_MAX:
+        raise invalid("message", f"{total} bytes with its group and metadata, at most {RECEIVE_BYTES_MAX}")
     if op.priority and settings.fifo:
         raise invalid("priority", "not allowed for a FIFO queue, which preserves the order within each group")
 
@@ -58,6 +69,9 @@ def check_new_settings(op: QueueOp, current: QueueSettings | None, new: QueueSet
     dead_letter_queue = new.dead
     if dead_letter_queue == op.queue:
         raise invalid("dead_letters", f"{op.queue!r} cannot be its own dead-letter queue")
+    check_destination("dead_letters", dead_letter_queue)
+    for field in ("delay_ms", "visibility_ms", "kept_ms", "backoff_ms", "backoff_ms_max"):
+        require_in_range(field, getattr(new, field), 0, DURATION_MS_MAX)
     if current is None:
         return
     if current.fifo != new.fifo:

@@ -12,6 +12,7 @@ from tenfold.cluster.formats.record_batches import (
     HEADER,
     LENGTH_END,
     LOG_APPEND_TIME,
+    RECORDS_MAX,
     TRANSACTIONAL,
     ZSTD,
     BatchHeader,
@@ -29,8 +30,6 @@ from tenfold.proto.gen.stream_pb2 import StreamSettings
 
 NO_TIMESTAMP = -1
 FIRST_VERSION_WITH_ZSTD = 7
-RECORDS_MAX = 500_000
-"""Limits the time that unpacking a batch takes. Only extreme compression fits this many records into one."""
 
 
 def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> Pieces[bytes]:

@@ -1,5 +1,8 @@
 """Record batches: encoding and decoding round-trip with every codec, and damaged batches are rejected."""
 
+from contextlib import nullcontext
+from itertools import product
+
 import cramjam
 import pytest
 from hypothesis import given, settings
@@ -10,6 +13,7 @@ from tenfold.cluster.formats.record_batches import (
     HEADER,
     LZ4,
     XERIAL,
+    check_records,
     compact_batch,
     is_valid_batch,
     offset_at,
@@ -98,3 +102,16 @@ def test_a_damaged_batch_raises_value_error():
 def test_a_truncated_header_raises_value_error():
     with pytest.raises(ValueError, match="header"):
         unpack(pack([(5, b"key", b"value", ())])[: HEADER.size - 1])
+
+
+def test_the_quick_check_of_records_agrees_with_the_decoder():
+    batch = pack([(1, None, b"a", ()), (200, b"k", bytes(70), ()), (1, b"", b"", ())])
+    check_records(batch)
+    for position, byte in product(range(HEADER.size, len(batch)), [0, 1, 2, 3, 0x7F, 0x80, 0x81, 0xFF]):
+        changed = batch[:position] + bytes([byte]) + batch[position + 1 :]
+        try:
+            is_readable = [record.offset for record in unpack(changed)] == [0, 1, 2]
+        except ValueError:
+            is_readable = False
+        with nullcontext() if is_readable else pytest.raises(ValueError, match="cannot be decoded"):
+            check_records(changed)
