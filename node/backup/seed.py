@@ -34,8 +34,8 @@ from tenfold.node.storage.snapshot import STALL_RETRY_S, read_pairs
 from tenfold.node.storage.view import ShardState, StateBatch
 from tenfold.proto.gen import meta_pb2
 
-INDEX_JUMP_MIN = 1 << 30
-"""The least amount by which a restored shard's index exceeds the one in the backup."""
+INDEX_JUMP_WITHOUT_CLOCK = 1 << 30
+"""How far the index jumps if the host's clock is behind the data. Two such restores of one backup start alike."""
 INDEXES_PER_SECOND = 100_000
 """More log entries than a shard can commit in a second."""
 INDEX_EPOCH_S = 1_767_225_600
@@ -61,7 +61,8 @@ def restored_index(applied_index: int, now_s: float) -> int:
     The result is far above `applied_index`, the index in the backup. It also grows with the Unix time `now_s`, so that
     a second restore of the same backup starts above all indexes that the first restored cluster has used.
     """
-    return max(applied_index + INDEX_JUMP_MIN, int((now_s - INDEX_EPOCH_S) * INDEXES_PER_SECOND))
+    clock_index = int((now_s - INDEX_EPOCH_S) * INDEXES_PER_SECOND)
+    return clock_index if clock_index > applied_index else applied_index + INDEX_JUMP_WITHOUT_CLOCK
 
 
 class ShardSeeds:
@@ -100,8 +101,9 @@ class ShardSeeds:
         point = self.starting_point(heading)
         batch = StateBatch()
         state = ShardState(engine, heading.shard, batch, replica=NOBODY)  # No replica owns the data yet.
+        clock_ms = int((self._now_s - INDEX_EPOCH_S) * 1000)
         # "txn" is the service that owns the shard's SQLite database.
-        advance_counters(state.view("txn"), Participant, point.index)
+        advance_counters(state.view("txn"), Participant, point.index, shard_ms=heading.time_ms, clock_ms=clock_ms)
         advance_producers(state.view("stream"), point.index // INDEXES_PER_PRODUCER)
         data_shard_count = len(self.shard_map.shards) - 1  # Without the metadata shard.
         holds_postgres_election = heading.shard == shard_of(STATE_KEY.encode(), data_shard_count)

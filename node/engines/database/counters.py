@@ -2,7 +2,7 @@
 
 The restored database must never repeat a number that the original issued. There are three counters: the commit number,
 the sequence number of the *outbox* (operations that wait for delivery to other shards), and the sequence number of
-search documents.
+search documents. The ids that derive from time jump too; see id_time.py.
 """
 
 from __future__ import annotations
@@ -11,13 +11,16 @@ import math
 
 from tenfold.cluster.ports import View
 from tenfold.node.engines.database.connection import ApplicationFactory, Connection
+from tenfold.node.engines.database.id_time import begin_era
 from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages, PageStore
 
 COMMITS_PER_SEARCH_SEQ = 1024
 """The sequence number of search documents has only 40 bits, so its floor is the commit number divided by this."""
 
 
-def advance_counters(view: View, create_application: ApplicationFactory, floor: int) -> None:
+def advance_counters(
+    view: View, create_application: ApplicationFactory, floor: int, *, shard_ms: int, clock_ms: int
+) -> None:
     """Make all later commit numbers and outbox numbers greater than `floor`. This creates a database if there is none.
 
     `view` is the database's part of the shard's state. It is written directly, not through the Raft log.
@@ -27,7 +30,8 @@ def advance_counters(view: View, create_application: ApplicationFactory, floor: 
 
     The sequence number of search documents is raised too, because new search indexes take their ids from it. With a
     repeated id, a new index would inherit the documents that a lost index has left in other shards.
-    `floor` must be at least the number of the last commit, which it replaces without a check.
+    `floor` must be at least the number of the last commit, which it replaces without a check. `shard_ms` and
+    `clock_ms` are the arguments of `begin_era`.
     """
     # The header holds the page count, which stays, and the number of the last commit.
     view.put(HEADER_KEY, HEADER.pack(AppliedPages(view).page_count, floor))
@@ -37,6 +41,7 @@ def advance_counters(view: View, create_application: ApplicationFactory, floor: 
     try:
         _advance_autoincrement(connection, "outbox", floor)
         _advance_autoincrement(connection, "doc", floor // COMMITS_PER_SEARCH_SEQ)
+        begin_era(connection.sqlite.execute, shard_ms, clock_ms)
         delta = pages.take_delta(bytes_max=math.inf)
     finally:
         connection.close()

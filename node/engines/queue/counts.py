@@ -10,12 +10,11 @@ from __future__ import annotations
 from typing import Literal, NamedTuple
 
 from tenfold.node.engines.queue.retention import (
-    earliest_retained_send_ms,
     may_have_expired,
     retained_ranges,
 )
 from tenfold.node.engines.queue.tables import Sql
-from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, lowest_retained_id
+from tenfold.node.engines.queue.timing import PRIORITY_MAX, PRIORITY_STEP_MS, lowest_retained_id, sent_at_ms
 from tenfold.proto.gen.queue_pb2 import QueueState
 
 COUNTED_MESSAGES_MAX = 10_000
@@ -51,7 +50,7 @@ def fill_counts(sql: Sql, state: QueueState, now_ms: int) -> None:
     beside expired ones that are not deleted yet.
     """
     queue = state.queue
-    lowest_id = lowest_retained_id(state.settings, now_ms)
+    lowest_id = lowest_retained_id(sql, state.settings, now_ms)
     hidden = _count_by_due(sql, queue, ">", now_ms, lowest_id)
     uncounted = queue_length(sql, queue) - hidden.total  # The visible messages, and any hidden ones beyond the limit.
     state.received = hidden.received
@@ -100,7 +99,7 @@ def oldest_ready_age_ms(sql: Sql, queue: str, now_ms: int, lowest_id: int = 0) -
         offset_ms = priority * PRIORITY_STEP_MS
         (due_ms,) = sql(
             "SELECT min(due) FROM message WHERE queue=? AND due BETWEEN ? AND ? AND id>=?",
-            (queue, earliest_retained_send_ms(lowest_id) - offset_ms, now_ms - offset_ms, lowest_id),
+            (queue, sent_at_ms(sql, lowest_id) - offset_ms, now_ms - offset_ms, lowest_id),
         ).fetchone()
         if due_ms is not None:
             ready_since_ms = min(ready_since_ms, due_ms + offset_ms)

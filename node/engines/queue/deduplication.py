@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from tenfold.node.engines.queue.tables import Sql
-from tenfold.node.engines.queue.timing import lowest_id_at
+from tenfold.node.engines.queue.timing import lowest_id_within
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 
 DEDUPLICATION_WINDOW_MS = 300_000
@@ -47,7 +47,7 @@ class DeduplicationTable:
 
         Each call also deletes a few expired rows. A send adds at most one row, so no background cleanup is needed.
         """
-        lowest_id = lowest_id_at(now_ms - DEDUPLICATION_WINDOW_MS)
+        lowest_id = lowest_id_within(self._sql, DEDUPLICATION_WINDOW_MS, now_ms)
         self._sql(DELETE_EXPIRED_ROWS, (lowest_id,))
         row = self._sql(
             "SELECT id FROM sent_once WHERE queue=? AND name=? AND id>=?", (queue, key, lowest_id)

@@ -8,7 +8,7 @@ column `received_ms`, the time of the last receive, is in shard time.
 from __future__ import annotations
 
 from tenfold.node.engines.queue.tables import Sql
-from tenfold.node.engines.queue.timing import ID_COUNTER_BITS
+from tenfold.node.engines.queue.timing import sent_at_ms
 from tenfold.proto.gen.queue_pb2 import QueueHistory, QueueMessage
 
 _FIELDS = "first_received_ms", "original_id", "earlier_receives", "source", "sent_ms", "redriven"
@@ -29,7 +29,7 @@ class HistoryTable:
 
     def record_receive(self, message: QueueMessage, clock_ms: int, now_ms: int) -> None:
         """Record a receive at the Unix time `clock_ms` and the shard time `now_ms`, and fill in `message.history`."""
-        age_ms = max(0, now_ms + 1 - (message.id >> ID_COUNTER_BITS))  # An id holds the shard time of its send plus 1.
+        age_ms = max(0, now_ms - sent_at_ms(self._sql, message.id))
         sent_ms = max(1, clock_ms - age_ms)  # Never 0, which stands for an unknown time.
         # The times of the send and of the first receive are set only once.
         (row,) = self._sql(

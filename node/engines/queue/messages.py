@@ -73,7 +73,7 @@ class MessageTable:
         In a FIFO queue they all belong to one group, unless `several_groups` is set. `newest_first` reverses the
         order of a standard queue. The list ends with the first message that exceeds `READ_BATCH_BYTES`.
         """
-        lowest_id = lowest_retained_id(settings, now_ms)
+        lowest_id = lowest_retained_id(self._sql, settings, now_ms)
         if settings.fifo:
             rows = ready_in_groups(self._sql, queue, now_ms, lowest_id, several_groups=several_groups)
         else:
@@ -102,7 +102,7 @@ class MessageTable:
 
     def count_visible(self, queue: str, now_ms: int, limit: int, settings: QueueSettings) -> int:
         """Count the visible messages of a standard (not FIFO) queue, up to `limit`, without reading their bodies."""
-        return count_ready(self._sql, queue, now_ms, lowest_retained_id(settings, now_ms), limit)
+        return count_ready(self._sql, queue, now_ms, lowest_retained_id(self._sql, settings, now_ms), limit)
 
     def source_queues(self, queue: str) -> list[str]:
         """Return the queues from which the dead letters in `queue` came."""

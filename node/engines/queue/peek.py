@@ -9,7 +9,7 @@ from tenfold.node.engines.queue.retention import (
     retained_ranges,
 )
 from tenfold.node.engines.queue.tables import Sql
-from tenfold.node.engines.queue.timing import HIGHEST_DUE, ID_COUNTER_BITS, LOWEST_DUE, lowest_retained_id
+from tenfold.node.engines.queue.timing import HIGHEST_DUE, LOWEST_DUE, lowest_retained_id, sent_at_ms
 from tenfold.proto.gen.queue_pb2 import QueuePeek, QueuePeeked, QueueSettings
 
 BODY_BYTES_MAX = 4096
@@ -28,7 +28,7 @@ def peek_messages(sql: Sql, queue: str, peek: QueuePeek, settings: QueueSettings
     letter came from. The high bits of a message's id hold the time of its send.
     """
     message_ids = list(
-        islice(_ids_after_cursor(sql, queue, peek, lowest_retained_id(settings, now_ms)), peek.count + 1)
+        islice(_ids_after_cursor(sql, queue, peek, lowest_retained_id(sql, settings, now_ms)), peek.count + 1)
     )
     page = QueuePeeked()
     read_bytes = 0
@@ -49,7 +49,7 @@ def peek_messages(sql: Sql, queue: str, peek: QueuePeek, settings: QueueSettings
             body=body,
             body_bytes=body_bytes,
             group=group,
-            age_ms=max(0, now_ms - (message_id >> ID_COUNTER_BITS)),
+            age_ms=max(0, now_ms - sent_at_ms(sql, message_id) - 1),
             hidden_ms=max(0, due_ms - now_ms),
             source=source,
         )

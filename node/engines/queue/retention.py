@@ -11,11 +11,11 @@ from collections.abc import Iterator
 
 from tenfold.node.engines.queue.tables import Sql
 from tenfold.node.engines.queue.timing import (
-    ID_COUNTER_BITS,
     LOWEST_DUE,
     PRIORITY_STEP_MS,
     lowest_retained_id,
     priority_of,
+    sent_at_ms,
 )
 from tenfold.proto.gen.queue_pb2 import QueueSettings
 
@@ -45,14 +45,10 @@ def retained_ranges(sql: Sql, queue: str, lowest_id: int, last_due: int) -> list
     """Return ascending, inclusive ranges of `due` that contain all retained messages that are due by `last_due`."""
     if not may_have_expired(sql, lowest_id):
         return [(LOWEST_DUE, last_due)]
-    first_ms = earliest_retained_send_ms(lowest_id)
+    first_ms = sent_at_ms(sql, lowest_id)
     return [
         (start + first_ms, start + PRIORITY_STEP_MS - 1 if start else last_due) for start in _band_starts(sql, queue)
     ]
-
-
-def earliest_retained_send_ms(lowest_id: int) -> int:
-    return max(0, (lowest_id >> ID_COUNTER_BITS) - 1)  # An id holds the time of its send plus 1.
 
 
 def select_expired(sql: Sql, queue: str, settings: QueueSettings, now_ms: int, limit: int) -> list[int]:
@@ -61,7 +57,7 @@ def select_expired(sql: Sql, queue: str, settings: QueueSettings, now_ms: int, l
     In a standard queue, they are among the first `limit` of each band. One that lies behind more retained messages is
     in no receive's way, and is found once those are gone.
     """
-    lowest_id = lowest_retained_id(settings, now_ms)
+    lowest_id = lowest_retained_id(sql, settings, now_ms)
     if not may_have_expired(sql, lowest_id):
         return []
     if settings.fifo:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tenfold.node.engines.queue.timing import lowest_id_at
+from tenfold.node.engines.queue.timing import sent_at_ms
 from tenfold.node.engines.reset.hook import NotRestorable
 from tenfold.node.engines.reset.survey import ShardSurvey
 from tenfold.proto.gen.queue_pb2 import QueueSettings
@@ -17,5 +17,5 @@ def survey(shard: ShardSurvey) -> None:
     oldest_messages = "SELECT name, settings, min(id) FROM queue JOIN message ON message.queue=name GROUP BY 1"
     for queue, settings, oldest_id in shard.select(oldest_messages):
         if retention_ms := QueueSettings.FromString(settings).kept_ms:
-            age_ms = shard.time_ms - oldest_id // lowest_id_at(1)
+            age_ms = shard.time_ms - sent_at_ms(shard.select, oldest_id) - 1
             shard.lifetime.limit(retention_ms - age_ms, f"a message of the queue {queue!r} expires")

@@ -31,6 +31,7 @@ import apsw
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.ring.ring import shard_of
 from tenfold.node.engines.database.base import BaseStore, CallContext, RowCache, integer_array
+from tenfold.node.engines.database.id_time import current_offset_ms
 from tenfold.node.engines.queue.conversion import DEFAULT_GROUP, assign_default_group
 from tenfold.node.engines.queue.counts import COUNTED_MESSAGES_MAX, fill_counts, oldest_ready_age_ms, queue_length
 from tenfold.node.engines.queue.deduplication import DeduplicationTable, deduplication_key
@@ -79,6 +80,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
         self._settings_cache = RowCache(self._read_settings)
         [(highest_id,)] = self._sql("SELECT coalesce(max(id), 0) FROM message").fetchall()
         self._last_id: int = highest_id
+        self._id_offset_ms = current_offset_ms(self._sql)
         self._current_entry: object = None  # The `consumed_keys` of the log entry that is being built, as its identity.
         self._entry_payload_bytes = 0  # What the receives in that entry have delivered or moved so far.
 
@@ -201,7 +203,7 @@ class Store(BaseStore[QueueOp, QueueQuery]):
 
     def _allocate_ids(self, count: int, now_ms: int) -> int:
         """Reserve `count` consecutive message ids and return the first. An id encodes the time of its send."""
-        first_id = max(self._last_id + 1, lowest_id_at(now_ms + 1))
+        first_id = max(self._last_id + 1, lowest_id_at(now_ms + self._id_offset_ms + 1))
         self._last_id = first_id + count - 1
         return first_id
 

@@ -1,7 +1,7 @@
 """How message ids, priorities, retention and backoff map to shard time, the clock that a shard's log entries carry.
 
-A message id is the shard time of its send, shifted left to leave space for a counter. Retention therefore needs no
-timestamp column: a message has expired if its id is too low.
+A message id is the id time of its send (see database/id_time.py) plus 1, shifted left to leave space for a counter.
+Retention therefore needs no timestamp column: a message has expired if its id is too low.
 
 A message can be received once its `due` time has passed. Each priority level moves `due` back by `PRIORITY_STEP_MS`, so
 one index on `due` orders a queue by priority first and by age second.
@@ -9,6 +9,8 @@ one index on `due` orders a queue by priority first and by age second.
 
 from __future__ import annotations
 
+from tenfold.node.engines.database.id_time import to_id_time, to_shard_time
+from tenfold.node.engines.queue.tables import Sql
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueSettings
 
 ID_COUNTER_BITS = 16
@@ -23,14 +25,24 @@ BACKOFF_DOUBLINGS_MAX = 40
 
 
 def lowest_id_at(time_ms: int) -> int:
-    """Return the lowest message id with this shard time."""
+    """Return the lowest message id with this id time."""
     return max(0, time_ms) << ID_COUNTER_BITS
 
 
-def lowest_retained_id(settings: QueueSettings, now_ms: int) -> int:
+def lowest_id_within(sql: Sql, age_ms: int, now_ms: int) -> int:
+    """Return the lowest id of a message that is at most `age_ms` old."""
+    return lowest_id_at(to_id_time(sql, now_ms - age_ms - 1) + 1)
+
+
+def lowest_retained_id(sql: Sql, settings: QueueSettings, now_ms: int) -> int:
     """Return the lowest message id that is still within the queue's retention period."""
     retention_ms = settings.kept_ms
-    return lowest_id_at(now_ms - retention_ms) if retention_ms else 0
+    return lowest_id_within(sql, retention_ms, now_ms) if retention_ms else 0
+
+
+def sent_at_ms(sql: Sql, message_id: int) -> int:
+    """Return the shard time at which a message with this id was sent."""
+    return max(0, to_shard_time(sql, (message_id >> ID_COUNTER_BITS) - 1))
 
 
 def visibility_timeout_ms(receive: QueueOp, settings: QueueSettings) -> int:

@@ -15,7 +15,7 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 def test_commit_and_outbox_numbers_continue_above_the_floor(floors):
     view = ShardState(MemoryState(), 1, StateBatch(), replica=1).view("txn")
     for floor in floors:
-        advance_counters(view, Participant, floor)
+        advance_counters(view, Participant, floor, shard_ms=0, clock_ms=floor)
     applied = AppliedPages(view)
     database = Participant(connect(PageStore(applied)))
     database.enqueue_outbox(TxnOp())
