@@ -18,6 +18,7 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import PADDING, fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.membership.state import ELIGIBLE_STATES, MemberState
 from tenfold.cluster.ports import Channel, ChannelBroken, Stream
+from tenfold.cluster.progress import Progress
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.proto.gen.blob_pb2 import Block, Chunks, Key, KeyRequest, ListChunks, ReadChunk
 
@@ -56,8 +57,8 @@ class UploadProgress:
     def __init__(self, on_receipt: Callable[[], None] = lambda: None) -> None:
         self.heard_at = math.inf
         """The last sign of life. It stays infinite for a store in this process, which gives none."""
-        self.advanced_at = -math.inf
-        """Since when the next block has been awaited."""
+        self.blocks = Progress()
+        """It advances with each block that arrives, and with one that is sent while none is awaited."""
         self.block_s: float | None = None
         """How long the last block took to arrive, once that is known."""
         self.sent = 0
@@ -67,14 +68,14 @@ class UploadProgress:
     def note_sending(self) -> None:
         self.heard_at = asyncio.get_running_loop().time()
         if self.sent == self._received:
-            self.advanced_at = self.heard_at
+            self.blocks.advance()
         self.sent += 1
 
     def note_receipt(self, received: int) -> None:
         self.heard_at = asyncio.get_running_loop().time()
         if received > self._received:
-            self.block_s = (self.heard_at - self.advanced_at) / (received - self._received)
-            self.advanced_at = self.heard_at
+            self.block_s = (self.heard_at - self.blocks.advanced_at) / (received - self._received)
+            self.blocks.advance()
             self._received = received
         self._on_receipt()
 

@@ -102,7 +102,7 @@ def _give_up_at(file: FileUpload, faster: list[FileUpload], grace_ends_at: float
     if not blocks_s:
         return grace_ends_at
     if min(blocks_s) >= SLOW_BLOCK_S:
-        return max(grace_ends_at, file.receipts.advanced_at + PACE_FACTOR * max(blocks_s))
+        return max(grace_ends_at, file.receipts.blocks.stalls_at(PACE_FACTOR * max(blocks_s)))
     return min(grace_ends_at, file.receipts.heard_at + SILENCE_S)
 
 
@@ -186,8 +186,8 @@ class ChunkUpload:
             pending = [file for file in alive if not is_done(file)]
             has_quorum = len(alive) - len(pending) >= self._quorum
             if not has_quorum:
-                advanced_at = max([began_at, *(file.receipts.advanced_at for file in pending)])
-                await self._wait_for_quorum_progress(advanced_at + PROGRESS_TIMEOUT_S - clock())
+                stalls_at = max(file.receipts.blocks.stalls_at(PROGRESS_TIMEOUT_S, began_at) for file in pending)
+                await self._wait_for_quorum_progress(stalls_at - clock())
             elif pending and wait_for_all:
                 if quorum_reached_at is None:
                     quorum_reached_at = clock()

@@ -18,7 +18,6 @@ Importing gRPC is slow, so it waits for the first call that needs it. Most clien
 from __future__ import annotations
 
 import asyncio
-import math
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from dataclasses import replace
 from functools import cache, partial
@@ -29,11 +28,13 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
 from tenfold.cluster.node_address import RECIPIENT_KEY, recipient_of
 from tenfold.cluster.ports import ChannelBroken, Stream, WrongNode
+from tenfold.cluster.progress import Progress
 from tenfold.cluster.security.certificates import KeyPair
 from tenfold.cluster.wire import engine
 from tenfold.cluster.wire.credentials import LOCAL_USER, Credentials
 from tenfold.cluster.wire.frames import ClientFrameStream
 from tenfold.cluster.wire.local import LARGE_MESSAGE_METHODS, SMALL_MESSAGE_METHODS, LocalStream, Pipe, connect_local
+from tenfold.cluster.wire.piece_sizes import PieceSizes
 from tenfold.cluster.wire.pieces import PIECE_BYTES, PartialBody, split_frame
 from tenfold.cluster.wire.services import CARRIERS, METHODS, Method, method
 from tenfold.cluster.wire.status import error_of, from_rpc_error
@@ -67,7 +68,10 @@ CLIENT_KEEPALIVE_MS = 800
 Nodes also receive each other's heartbeats, so they ping less often.
 """
 UPLOAD_METHODS = frozenset((("Chunk", "Write"), ("Peer", "Snapshot")))
-"""These streams share a further connection. Their senders notice by themselves when the receiver makes no progress."""
+"""These streams share a further connection. Their senders notice by themselves when the receiver makes no progress.
+
+TCP delivers in order, so on the connection of the calls, their data would delay every call and its short keepalive.
+"""
 UPLOAD_KEEPALIVE_MS = 10_000
 """A ping waits behind an upload's data. gRPC's proposal A8 advises at least this interval, and twice it as timeout."""
 
@@ -238,7 +242,14 @@ class CallMultiplexer:
     write ends the stream for every call.
     """
 
-    def __init__(self, stream: Stream, method: Method, tasks: set[asyncio.Task[None]], body_bytes_max: int) -> None:
+    def __init__(
+        self,
+        stream: Stream,
+        method: Method,
+        tasks: set[asyncio.Task[None]],
+        body_bytes_max: int,
+        piece_sizes: PieceSizes | None = None,
+    ) -> None:
         self.ended = False
         self._stream = stream
         self._method = method
@@ -252,7 +263,8 @@ class CallMultiplexer:
         self._node_takes_pieces: bool | None = None  # Its first reply shows that.
         self._partial_reply = PartialBody(body_bytes_max)
         self._pieces_received = 0  # by the node
-        self._progress_at = -math.inf
+        self._piece_sizes = piece_sizes or PieceSizes()
+        self._progress = Progress()
         self._last_number = 0
         self._highest_sent = 0  # the highest call number that may have been sent, or 0 before the first write
         self._start_task(self._write_loop())
@@ -275,16 +287,20 @@ class CallMultiplexer:
         Raises TimeoutError, ChannelBroken or the handler's TenfoldError. This is the hot path of every request, so it
         stays in one function.
         """
-        is_large = self._wants_pieces and len(body) > PIECE_BYTES
+        is_large = self._wants_pieces and len(body) > self._piece_sizes.request_bytes
         if is_large and self._node_takes_pieces is None:
             await self._ask_for_pieces(timeout_s, transfer_s)
         self._last_number += 1
         number = self._last_number
         loop = asyncio.get_running_loop()
-        frame = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=body)
-        frame.takes_pieces = self._wants_pieces
-        if is_large and self._node_takes_pieces:
-            self._unsent_pieces[number] = split_frame(frame)
+        is_split = is_large and self._node_takes_pieces
+        frame = CallFrame(number=number, timeout_ms=max(1, int(timeout_s * 1000)), body=b"" if is_split else body)
+        if self._wants_pieces:
+            frame.takes_pieces = True
+            frame.reply_piece_bytes = self._piece_sizes.reply_bytes
+            began_at = loop.time()
+        if is_split:
+            self._unsent_pieces[number] = split_frame(frame, body, self._piece_sizes.request_bytes)
             self._has_unsent.set()
         # The first frame always goes through the writer task, which then starts the reader.
         elif self._highest_sent and not self._unsent and self._stream.write_now(frame):
@@ -309,13 +325,16 @@ class CallMultiplexer:
         finally:
             self._timers[number].cancel()
             del self._timers[number], self._reply_futures[number]
-        if not isinstance(outcome, CallFrame):  # the exception with which `_end` failed this call
+        if not isinstance(outcome, tuple):  # the exception with which `_end` failed this call
             raise outcome
-        if outcome.has_timed_out:
+        reply, reply_body = outcome
+        if reply.has_timed_out:
             raise TimeoutError("no response within the deadline")
-        if outcome.code:
-            raise error_of(outcome.code, outcome.message, outcome.details)
-        return self._method.reply.FromString(outcome.body)
+        if reply.code:
+            raise error_of(reply.code, reply.message, reply.details)
+        if self._wants_pieces and len(body) + len(reply_body) > PIECE_BYTES:
+            self._piece_sizes.note_call(len(body), len(reply_body), loop.time() - began_at)
+        return self._method.reply.FromString(reply_body)
 
     async def _ask_for_pieces(self, timeout_s: float, transfer_s: float) -> None:
         """Get a first reply from the node, because an older release would drop the pieces of a request."""
@@ -330,8 +349,9 @@ class CallMultiplexer:
     def _on_timeout(self, number: int, timeout_s: float, extension_left_s: float) -> None:
         """End a call, or extend it if there was progress within `timeout_s`."""
         loop = asyncio.get_running_loop()
-        extension_s = min(self._progress_at + timeout_s - loop.time(), extension_left_s)
+        extension_s = min(self._progress.stalls_at(timeout_s) - loop.time(), extension_left_s)
         if extension_s < EXTENSION_S_MIN:
+            self._piece_sizes.note_failure()
             self._reply_futures[number].cancel()
         else:
             left_s = extension_left_s - extension_s
@@ -377,28 +397,27 @@ class CallMultiplexer:
 
     def _deliver(self, frame: CallFrame) -> bool:
         """Give a reply to its call, unless that has ended. Returns True, by which an interceptor consumes a message."""
-        if self._wants_pieces and not self._assemble(frame):
+        body = self._assemble(frame) if self._wants_pieces else frame.body
+        if body is None:
             return True
         reply_future = self._reply_futures.get(frame.number)
         if reply_future is not None and not reply_future.done():
-            reply_future.set_result(frame)
+            reply_future.set_result((frame, body))
         return True
 
-    def _assemble(self, frame: CallFrame) -> bool:
-        """Record the progress that a frame shows, and return whether it now holds a whole reply."""
+    def _assemble(self, frame: CallFrame) -> bytes | None:
+        """Record the progress that a frame shows. Return the body of a reply if that is now complete."""
         is_last_piece = not frame.is_piece and frame.number == self._partial_reply.number
         if frame.is_piece or is_last_piece or frame.pieces_received > self._pieces_received:
-            self._progress_at = asyncio.get_running_loop().time()
+            self._progress.advance()
         if frame.pieces_received:
             self._pieces_received = frame.pieces_received
-            return False
+            return None
         if frame.is_piece:
-            self._partial_reply.add(frame)
-            return False
-        if is_last_piece:
-            self._partial_reply.complete(frame)
+            self._piece_sizes.note_reply_piece(self._partial_reply.add(frame))
+            return None
         self._node_takes_pieces = frame.takes_pieces
-        return True
+        return self._partial_reply.complete(frame) if is_last_piece else frame.body
 
     def _end(self, error: BaseException) -> None:
         """Close the stream and fail all pending calls.
@@ -420,6 +439,8 @@ class CallMultiplexer:
                 reply_future.set_result(error)
             else:  # A ChannelBroken has `sent` False if the stream never connected.
                 may_have_been_sent = number <= self._highest_sent and getattr(error, "sent", True)
+                if may_have_been_sent:
+                    self._piece_sizes.note_failure()
                 reply_future.set_result(ChannelBroken(str(error), sent=may_have_been_sent))
 
 
@@ -454,6 +475,7 @@ class GrpcChannel:
         self._body_bytes_max = limits.message_bytes_max - FRAME_BYTES
         self._multicallables: dict[tuple[str, str], Any] = {}
         self._multiplexers: dict[tuple[str, str], CallMultiplexer] = {}
+        self._piece_sizes = PieceSizes()
         self._local_streams = WeakSet[LocalStream | ClientFrameStream]()
         self._tasks: set[asyncio.Task[None]] = set()
         self._closed = False
@@ -527,7 +549,7 @@ class GrpcChannel:
             carrier = CARRIERS[service, method]
             stream = self.stream(carrier.service, carrier.name)
             multiplexer = self._multiplexers[service, method] = CallMultiplexer(
-                stream, METHODS[service, method], self._tasks, self._body_bytes_max
+                stream, METHODS[service, method], self._tasks, self._body_bytes_max, self._piece_sizes
             )
         return multiplexer.call(body, timeout_s, request.transfer_ms / 1000)
 

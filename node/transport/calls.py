@@ -113,8 +113,8 @@ class CallMultiplexer:
         while (frame := await self._stream.read()) is not None:
             number = frame.number
             running = self._tasks.get(number)
-            if frame.is_piece or number == self._partial_request.number:
-                self._receive_piece(frame)
+            is_in_pieces = frame.is_piece or number == self._partial_request.number
+            body = self._receive_piece(frame) if is_in_pieces else frame.body
             if frame.is_piece:
                 continue
             if not frame.timeout_ms:
@@ -125,27 +125,31 @@ class CallMultiplexer:
             elif running is not None:
                 raise TenfoldError(Code.INVALID_ARGUMENT, f"number: {number} is still being served")
             else:
-                self._add_task(number, asyncio.create_task(self._serve_call(frame)))
+                self._add_task(number, asyncio.create_task(self._serve_call(frame, body)))
             while len(self._tasks) >= self._calls_max:
                 await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
 
-    def _receive_piece(self, frame: CallFrame) -> None:
-        """Keep a piece of a request, or complete the frame that ends or cancels it."""
+    def _receive_piece(self, frame: CallFrame) -> bytes:
+        """Keep a piece of a request. Return the whole body if the frame ends or cancels it, and otherwise nothing."""
         self._pieces_received += 1
-        if frame.is_piece:
-            self._partial_request.add(frame)
-        else:
-            self._partial_request.complete(frame)
         if self._receipts is None or self._receipts.done():
             self._receipts = asyncio.create_task(self._send_receipts())
+        if not frame.is_piece:
+            return self._partial_request.complete(frame)
+        self._partial_request.add(frame)
+        return b""
 
     async def _send_receipts(self) -> None:
         """Send receipts until no request is incomplete and every piece has been reported."""
         reported = 0
         while self._partial_request.number is not None or reported < self._pieces_received:
             reported = self._pieces_received
-            await self._write(CallFrame(pieces_received=reported))
+            await self._send_receipt()
             await asyncio.sleep(RECEIPT_INTERVAL_S)
+
+    async def _send_receipt(self) -> None:
+        if self._pieces_received:
+            await self._write(CallFrame(pieces_received=self._pieces_received))
 
     def start_at_once(self, frame: CallFrame) -> bool:
         """Start a call as its frame arrives, two iterations of the event loop before `_read_loop` could.
@@ -155,7 +159,7 @@ class CallMultiplexer:
         """
         if self._tasks or not frame.timeout_ms or frame.takes_pieces:
             return False
-        self._add_task(frame.number, start_task(self._serve_call(frame), self._loop))
+        self._add_task(frame.number, start_task(self._serve_call(frame, frame.body), self._loop))
         return True
 
     def _add_task(self, number: int, task: asyncio.Task[None]) -> None:
@@ -165,26 +169,29 @@ class CallMultiplexer:
     def _remove_task(self, number: int, _: asyncio.Task[None]) -> None:
         del self._tasks[number]
 
-    async def _serve_call(self, frame: CallFrame) -> None:
+    async def _serve_call(self, frame: CallFrame, body: bytes) -> None:
         """Run one call and write its reply. The deadline covers the handler, but not a slow link."""
         timeout_s = frame.timeout_ms / 1000
         context = MultiplexedContext(self._loop.time() + timeout_s, self._identity, self._origin)
         try:
             async with asyncio.timeout(timeout_s):
-                reply_frame = await self._run_handler(frame, context)
+                reply_frame, reply_body = await self._run_handler(frame.number, body, context)
         except TimeoutError:
             if not frame.takes_pieces:
                 return  # the caller has timed out too
-            reply_frame = CallFrame(number=frame.number, has_timed_out=True)
+            reply_frame, reply_body = CallFrame(number=frame.number, has_timed_out=True), b""
         reply_frame.takes_pieces = frame.takes_pieces
-        if frame.takes_pieces and len(reply_frame.body) > PIECE_BYTES:
-            await self._write_in_pieces(reply_frame)
+        if frame.takes_pieces and len(reply_body) > (piece_bytes := max(frame.reply_piece_bytes, PIECE_BYTES)):
+            if len(body) > PIECE_BYTES:  # The request's last receipt would otherwise wait behind a large piece.
+                await self._send_receipt()
+            await self._write_in_pieces(reply_frame, reply_body, piece_bytes)
         else:
+            reply_frame.body = reply_body
             await self._write(reply_frame)
 
-    async def _write_in_pieces(self, frame: CallFrame) -> None:
+    async def _write_in_pieces(self, frame: CallFrame, body: bytes, piece_bytes: int) -> None:
         async with self._large_reply_lock:
-            for piece in split_frame(frame):
+            for piece in split_frame(frame, body, piece_bytes):
                 await self._write(piece)
                 if self._cancelled_in_write == frame.number:
                     return
@@ -201,17 +208,17 @@ class CallMultiplexer:
             self._number_being_written = 0
             self._write_lock.release()
 
-    async def _run_handler(self, frame: CallFrame, context: MultiplexedContext) -> CallFrame:
-        """Run the handler and return a frame with its reply or its error."""
+    async def _run_handler(self, number: int, request: bytes, context: MultiplexedContext) -> tuple[CallFrame, bytes]:
+        """Run the handler. Return the frame of its reply or its error, and the body that this frame still lacks."""
         try:
-            reply = await self._serve(self._method.request.FromString(frame.body), context)
+            reply = await self._serve(self._method.request.FromString(request), context)
             body = reply.SerializeToString()
             if len(body) > self._body_bytes_max:
                 raise TenfoldError(Code.INTERNAL, "the reply exceeds the message size limit")
-            return CallFrame(number=frame.number, body=body)
+            return CallFrame(number=number), body
         except DecodeError:
             error = TenfoldError(Code.INVALID_ARGUMENT, f"message: not a valid {self._method.request.__name__}")
         except TenfoldError as handler_error:
             error = handler_error
         message = error.message[:MESSAGE_CHARACTERS_MAX]
-        return CallFrame(number=frame.number, code=int(error.code), message=message, details=encode_details(error))
+        return CallFrame(number=number, code=int(error.code), message=message, details=encode_details(error)), b""

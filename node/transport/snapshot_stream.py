@@ -14,17 +14,16 @@ from __future__ import annotations
 import asyncio
 import zlib
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 from weakref import WeakKeyDictionary
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import ChannelBroken, Clock, Stream
+from tenfold.cluster.progress import next_part
 from tenfold.proto.gen import peer_pb2
-
-T = TypeVar("T")
 
 WINDOW_CHUNKS = 16
 """The window: how many full-size chunks may be unacknowledged."""
@@ -184,11 +183,11 @@ class SendAttempt:
 
     async def _write(self, chunk: peer_pb2.SnapshotChunk) -> None:
         """Send a chunk. Raises TimeoutError if the receiver does not take it within the idle timeout."""
-        await _with_timeout(self._idle_s, self._stream.write(chunk), "takes nothing")
+        await next_part(self._stream.write(chunk), self._idle_s, "takes nothing")
 
     async def _read(self) -> peer_pb2.SnapshotReply:
         """Return the receiver's next reply. Raises TimeoutError, or ChannelBroken if the stream has ended."""
-        reply = await _with_timeout(self._idle_s, self._stream.read(), "did not respond")
+        reply = await next_part(self._stream.read(), self._idle_s, "did not respond")
         if reply is None:
             raise ChannelBroken("the receiver closed the stream without a final reply")
         assert isinstance(reply, peer_pb2.SnapshotReply)
@@ -202,15 +201,6 @@ async def _next_chunk(source: ChunkSource) -> peer_pb2.SnapshotChunk:
     if pairs is None:
         return peer_pb2.SnapshotChunk(number=number, last=True, digest=source.digest)
     return peer_pb2.SnapshotChunk(number=number, pairs=pairs, crc=zlib.crc32(pairs))
-
-
-async def _with_timeout(seconds: float, step: Awaitable[T], problem: str) -> T:
-    """Await `step`. After `seconds`, raise a TimeoutError that reads "the peer <problem> for <seconds> s"."""
-    try:
-        async with asyncio.timeout(seconds):
-            return await step
-    except TimeoutError:
-        raise TimeoutError(f"the peer {problem} for {seconds:g} s") from None
 
 
 class IncomingSnapshot:
@@ -234,7 +224,7 @@ class IncomingSnapshot:
     async def _read(self) -> peer_pb2.SnapshotChunk:
         """Return the next chunk after verifying its CRC. Raises ChannelBroken if it is damaged or does not arrive."""
         try:
-            chunk = await _with_timeout(self._idle_s, anext(self._requests, None), "sent nothing")
+            chunk = await next_part(anext(self._requests, None), self._idle_s, "sent nothing")
         except TimeoutError as error:
             raise ChannelBroken(str(error)) from None
         if chunk is None:

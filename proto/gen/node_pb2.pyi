@@ -969,6 +969,7 @@ class CallFrame(_message.Message):
     IS_PIECE_FIELD_NUMBER: _builtins.int
     PIECES_RECEIVED_FIELD_NUMBER: _builtins.int
     HAS_TIMED_OUT_FIELD_NUMBER: _builtins.int
+    REPLY_PIECE_BYTES_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     """a unique id chosen by the caller and repeated in the reply"""
     timeout_ms: _builtins.int
@@ -990,6 +991,8 @@ class CallFrame(_message.Message):
     """in a receipt, which has no number: on this stream so far"""
     has_timed_out: _builtins.bool
     """in place of a reply"""
+    reply_piece_bytes: _builtins.int
+    """in a request; 0.9.0 neither sets nor reads it, and uses the smallest pieces"""
     def __init__(
         self,
         *,
@@ -1003,10 +1006,11 @@ class CallFrame(_message.Message):
         is_piece: _builtins.bool = ...,
         pieces_received: _builtins.int = ...,
         has_timed_out: _builtins.bool = ...,
+        reply_piece_bytes: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "details", b"details", "has_timed_out", b"has_timed_out", "is_piece", b"is_piece", "message", b"message", "number", b"number", "pieces_received", b"pieces_received", "takes_pieces", b"takes_pieces", "timeout_ms", b"timeout_ms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["body", b"body", "code", b"code", "details", b"details", "has_timed_out", b"has_timed_out", "is_piece", b"is_piece", "message", b"message", "number", b"number", "pieces_received", b"pieces_received", "reply_piece_bytes", b"reply_piece_bytes", "takes_pieces", b"takes_pieces", "timeout_ms", b"timeout_ms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

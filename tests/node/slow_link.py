@@ -20,6 +20,7 @@ class SlowLink:
     def __init__(self, bytes_per_s=math.inf):
         self.bytes_per_s = bytes_per_s
         self.carried = Counter()
+        self.frames = Counter()
         self._turns = {"up": asyncio.Lock(), "down": asyncio.Lock()}
         self._tasks = set()
 
@@ -56,6 +57,7 @@ class SlowLink:
             while True:
                 message = await sent.get()
                 await self.carry(direction, message.ByteSize())
+                self.frames[direction] += 1
                 arrived.put_nowait(message)
 
         self.start(deliver())

@@ -131,6 +131,40 @@ async def test_a_transfer_that_stops_times_out_like_any_call(body):
         assert isinstance(call.exception(), TimeoutError)
 
 
+async def count_frames(link, calls):
+    link.frames.clear()
+    assert await calls.call(LARGE_REQUEST, 2, 600) == LARGE_REPLY
+    return link.frames
+
+
+async def test_pieces_grow_on_a_fast_link_and_shrink_when_it_slows_down():
+    with SlowLink(50 * TWO_MBIT) as link:
+        calls = link.multiplex(answer_large)
+        assert (await count_frames(link, calls))["up"] > 30
+        assert max((await count_frames(link, calls)).values()) <= 4
+        link.bytes_per_s = TWO_MBIT
+        await count_frames(link, calls)
+        assert min((await count_frames(link, calls)).values()) > 30
+
+
+async def test_a_link_that_collapses_costs_one_attempt():
+    with SlowLink(50 * TWO_MBIT) as link:
+        calls = link.multiplex(answer_large)
+        await count_frames(link, calls)
+        link.bytes_per_s = TWO_MBIT / 4
+        with pytest.raises(TimeoutError):
+            await calls.call(b"", 2, 600)
+        await advance_time(len(LARGE) / link.bytes_per_s)
+        assert min((await count_frames(link, calls)).values()) > 30
+
+
+async def test_fast_replies_do_not_enlarge_the_pieces_of_requests():
+    with SlowLink(50 * TWO_MBIT) as link:
+        calls = link.multiplex(answer_large)
+        await calls.call(b"", 2, 600)
+        assert (await count_frames(link, calls))["up"] > 30
+
+
 async def test_a_call_that_hangs_is_not_kept_waiting_by_the_progress_of_others():
     with SlowLink(TWO_MBIT) as link:
         calls = link.multiplex(answer_large)

@@ -8,6 +8,7 @@ import pytest
 from tenfold.cluster.errors import Code
 from tenfold.cluster.wire.channel import GrpcChannel
 from tenfold.cluster.wire.credentials import Credentials
+from tenfold.cluster.wire.piece_sizes import PieceSizes
 from tenfold.cluster.wire.pieces import PIECE_BYTES, PartialBody, split_frame
 from tenfold.node.transport.calls import CallMultiplexer
 from tenfold.proto.gen.node_pb2 import CallFrame, CallReply, CallRequest, SubReply
@@ -39,10 +40,10 @@ async def test_a_call_that_is_cancelled_halfway_leaves_nothing_in_the_next(echo,
     add, pieces = PartialBody.add, []
 
     def add_and_cancel(self, frame):
-        add(self, frame)
         pieces.append(frame.number)
         if len(pieces) == cancelled_at_piece:
             first.cancel()
+        return add(self, frame)
 
     monkeypatch.setattr(PartialBody, "add", add_and_cancel)
     first = asyncio.create_task(echo(8 * PIECE_BYTES))
@@ -54,17 +55,28 @@ async def test_a_call_that_is_cancelled_halfway_leaves_nothing_in_the_next(echo,
 async def test_a_node_that_does_not_know_pieces_gets_none(echo, monkeypatch):
     serve = CallMultiplexer._serve_call
 
-    def serve_as_old_release(self, frame):
+    def serve_as_old_release(self, frame, body):
         frame.takes_pieces = False
-        return serve(self, frame)
+        return serve(self, frame, body)
 
     monkeypatch.setattr(CallMultiplexer, "_serve_call", serve_as_old_release)
     monkeypatch.delattr(PartialBody, "add")
     await echo(3 * PIECE_BYTES)
 
 
+@pytest.mark.parametrize(("turns_per_piece", "growth"), [(2, 4), (3, 4), (6, 1)])
+async def test_pieces_grow_if_they_wait_for_the_event_loop_and_not_for_the_link(turns_per_piece, growth):
+    sizes = PieceSizes()
+    sizes.note_failure()
+    for _ in range(12):
+        sizes.note_reply_piece(PIECE_BYTES)
+        for _ in range(turns_per_piece):
+            await asyncio.sleep(0)
+    assert sizes.reply_bytes == growth * PIECE_BYTES
+
+
 def test_pieces_cannot_exceed_the_size_limit():
     partial = PartialBody(PIECE_BYTES)
     with refused(Code.INVALID_ARGUMENT, f"at most {PIECE_BYTES}"):
-        for piece in split_frame(CallFrame(number=1, body=bytes(PIECE_BYTES + 1))):
+        for piece in split_frame(CallFrame(number=1), bytes(PIECE_BYTES + 1), PIECE_BYTES):
             partial.add(piece)
