@@ -1,5 +1,7 @@
 """The releases, from the newest to the oldest, and the folders with what each has written."""
 
+import shutil
+import subprocess
 from pathlib import Path
 
 COMMITS = {
@@ -13,6 +15,15 @@ COMMITS = {
     "0.2.0": "3f8aeb26",
     "0.1.0": "311a8cd",
 }
+LAST_RELEASE = next(iter(COMMITS))
+
+
+def check_out(version, parent):
+    """Unpack the code of a release from the Git history into a new folder of `parent`, and return that folder."""
+    archive = parent / "release.tar"
+    subprocess.run(["git", "archive", "--output", archive, COMMITS[version]], cwd=Path(__file__).parents[2], check=True)
+    shutil.unpack_archive(archive, parent / version)
+    return parent / version
 
 
 def folder_of(version):

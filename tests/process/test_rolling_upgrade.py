@@ -19,7 +19,7 @@ from tests.node.protocols.zookeeper.frames import FrameClient, create
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
-from tests.process.releases import COMMITS
+from tests.process.releases import COMMITS, check_out
 
 pytestmark = pytest.mark.alone
 
@@ -31,10 +31,7 @@ COUNTERS = REPOSITORY / "tests/process/hosts/counters.py"
 @pytest.fixture
 def checkout(version, tmp_path):
     """Return a directory with the code of a release."""
-    archive = tmp_path / "release.tar"
-    subprocess.run(["git", "archive", "--output", archive, COMMITS[version]], cwd=REPOSITORY, check=True)
-    shutil.unpack_archive(archive, tmp_path / version)
-    return tmp_path / version
+    return check_out(version, tmp_path)
 
 
 @pytest.fixture

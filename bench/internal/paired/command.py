@@ -29,6 +29,7 @@ DEFAULT_PARTS: dict[str, Part] = {
     "boto3": PairedRun.boto3,
     "writes": PairedRun.writes,
     "failover": PairedRun.failover,
+    "costs": PairedRun.costs,
 }
 SEARCHES: dict[str, Part] = {f"search-{name}": partial(PairedRun.search, example=name) for name in SEARCHED_EXAMPLES}
 """Each takes minutes, so it runs only if it is named."""
@@ -70,7 +71,7 @@ async def paired(
     rounds: RoundsOption = 3,
     seconds: SecondsOption = 1,
 ) -> None:
-    """Measure start-up, short commands, first requests, boto3, puts and failover, in one or several checkouts.
+    """Measure start-up, first requests, boto3, puts, failover and the CPU time of requests, across checkouts.
 
     A side is a checkout and the Python that runs it. Each side is compared with the one before it. Its Python must have
     Tenfold's dependencies, boto3 and pytest. Whole searches of the corrected examples run only if --only names them.

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 from tenfold.bench.harness.peers import etcd
 from tenfold.bench.harness.peers.servers import HOST, ServerGroup, enter_temporary_directory
-from tenfold.bench.internal.paired import probe
+from tenfold.bench.internal.paired import cost_probe, probe
 from tenfold.bench.internal.paired.probe import Samples
 from tenfold.client.cli.output import note
 from tenfold.cluster.local.free_ports import free_ports, is_free
@@ -220,6 +220,12 @@ class PairedRun:
         turns = [Turn(side.name, partial(side.probe, "failover", str(KILLS_PER_ROUND))) for side in self._sides]
         await self._take_turns("failover", turns)
 
+    async def costs(self) -> None:
+        """Measure the CPU time of each core service's small and large requests, over gRPC and over Unix sockets."""
+        for transport in cost_probe.TRANSPORTS:
+            turns = [Turn(side.name, partial(_measure_costs, side, transport, self._seconds)) for side in self._sides]
+            await self._take_turns(f"costs over {transport}", turns)
+
     async def search(self, example: str) -> None:
         """Measure a whole `chaos explore` of an example. All sides explore the files of this installation."""
         turns = [Turn(side.name, partial(side.search, example)) for side in self._sides]
@@ -247,6 +253,18 @@ async def _measure_first_request(side: Side, protocol: str) -> Samples:
             note("bench: Postgres is not installed")
             return {}
         return await side.probe("first", protocol, variables=variables)
+
+
+async def _measure_costs(side: Side, transport: str, seconds: str) -> Samples:
+    """Run cost_probe.py against a new cluster, so that no round pays for the data of an earlier one."""
+    async with side.cluster(nodes=3) as (directory, _):
+        cluster = LocalCluster.at(directory)
+        pids = [str(process.pid) for process in cluster.launcher.processes(cluster.nodes).values()]
+        token = await side.run("-m", "tenfold", "token", "--dir", directory)
+        variables = cluster.env() | {"TENFOLD_ADDRESS": cluster.addresses["n1"], "TENFOLD_TOKEN": token.strip()}
+        output = await side.run(cost_probe.__file__, directory, transport, seconds, *pids, variables=variables)
+    samples: Samples = json.loads(output)
+    return samples
 
 
 async def _measure_fixture(side: Side) -> Samples:

@@ -11,6 +11,7 @@ from itertools import pairwise
 from statistics import median
 from typing import NamedTuple
 
+from tenfold.bench.internal.paired.costs import find_risen_costs, has_costs, render_cost_table
 from tenfold.bench.internal.paired.probe import Samples
 
 ResultsByName = Mapping[str, Samples]
@@ -88,6 +89,18 @@ ROWS: tuple[Row, ...] = (
 
 
 def render_markdown_table(side_names: Sequence[str], results: ResultsByName) -> str:
+    """Return the tables of what was measured, followed by a sentence for each cost that has risen."""
+    first_side = results[side_names[0]]
+    parts = [_render_waits(side_names, results)] if any(row.figure in first_side for row in ROWS) else []
+    if has_costs(first_side):
+        parts.append(render_cost_table(side_names, results))
+        for before, after in pairwise(side_names):
+            for title, ratio in find_risen_costs(results[before], results[after]).items():
+                parts.append(f"In {after}, {title} costs {ratio:.2f} times the CPU time of {before}.")
+    return "\n\n".join(parts)
+
+
+def _render_waits(side_names: Sequence[str], results: ResultsByName) -> str:
     """Return a table of the rows that were measured. Each side after the first is compared with the one before it."""
     first_side, *later_sides = side_names
     header = ["what users wait for", first_side]

@@ -1,0 +1,46 @@
+"""No request of a core service costs much more CPU time than in the last release."""
+
+import json
+import subprocess
+import sys
+from itertools import product
+
+import pytest
+
+from tenfold.bench.internal.paired.cost_probe import CASES, TRANSPORTS
+from tenfold.bench.internal.paired.costs import find_risen_costs
+from tenfold.bench.internal.paired.table import render_markdown_table
+from tests.process.command import REPOSITORY, TENFOLD
+from tests.process.releases import LAST_RELEASE, check_out
+
+LARGE_GET = "kv get, 1 MB, grpc"
+EVEN = {
+    case.figure(transport, quantity): [0.001] * 3
+    for case, transport, quantity in product(CASES, TRANSPORTS, ("client", "nodes", "elapsed"))
+}
+
+
+@pytest.mark.parametrize(
+    ("client_ms", "nodes_ms", "risen"),
+    [([2, 3, 4], [1, 1, 1], {LARGE_GET: 2}), ([1, 9, 1], [1, 1, 1], {}), ([1.8] * 3, [0.2] * 3, {})],
+    ids=["higher", "one disturbed round", "moved to the client"],
+)
+def test_a_cost_has_risen_if_client_and_nodes_together_need_more_in_every_round(client_ms, nodes_ms, risen):
+    after = EVEN | {
+        f"{LARGE_GET}: client": [ms / 1000 for ms in client_ms],
+        f"{LARGE_GET}: nodes": [ms / 1000 for ms in nodes_ms],
+    }
+    assert find_risen_costs(EVEN, after) == pytest.approx(risen)
+    table = render_markdown_table(["old", "new"], {"old": EVEN, "new": after})
+    assert (f"In new, {LARGE_GET} costs 2.00 times the CPU time of old." in table) == bool(risen)
+
+
+@pytest.mark.extended
+@pytest.mark.timed
+def test_no_cost_has_risen_since_the_last_release(tmp_path):
+    checkouts = {LAST_RELEASE: check_out(LAST_RELEASE, tmp_path), "today": REPOSITORY}
+    sides = [f"--side={name},{checkout},{sys.executable}" for name, checkout in checkouts.items()]
+    command = [*TENFOLD, "bench", "paired", "--only=costs", "--rounds=5", "--seconds=0.4", "--json", *sides]
+    samples = json.loads(subprocess.check_output(command, cwd=tmp_path, timeout=1800))["samples"]
+    print(render_markdown_table(list(checkouts), samples))
+    assert find_risen_costs(samples[LAST_RELEASE], samples["today"]) == {}
