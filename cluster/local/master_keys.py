@@ -194,11 +194,17 @@ def _display_path(path: Path) -> Path:
 def _read_ring(path: Path) -> Ring:
     """Return the keys in a master key file. Raises DamagedKeys."""
     with suppress(ValueError):
-        lines = filter(str.strip, path.read_text("utf-8-sig").splitlines())
-        ring = {name: bytes.fromhex(key) for name, key in map(str.split, lines)}
-        if ring and all(key_ring.is_intact(name, key) for name, key in ring.items()):
-            return ring
+        return parse_ring(path.read_bytes())
     raise DamagedKeys(Code.CONDITION_FAILED, f"{_display_path(path)} is damaged; restore that file or a backup")
+
+
+def parse_ring(content: bytes) -> Ring:
+    """Return the keys in the content of a master key file. Raises ValueError if it is empty or damaged."""
+    lines = filter(str.strip, content.decode("utf-8-sig").splitlines())
+    ring = {name: bytes.fromhex(key) for name, key in map(str.split, lines)}
+    if not ring or not all(key_ring.is_intact(name, key) for name, key in ring.items()):
+        raise ValueError("the master keys are damaged")
+    return ring
 
 
 def format_ring(ring: Ring) -> list[str]:

@@ -2,11 +2,12 @@
 
 - `commands`: `tenfold backup`, `tenfold restore` and `tenfold recover`.
 - `file_format`: the backup file.
-- `create`, `freeze`, `chunk_files`: copy a running cluster into such a file.
-- `restore`, `seed`: build the folders of a new cluster from such a file.
+- `create`, `freeze`, `frozen_copy`, `chunk_files`, `stalls`: copy a running cluster into such a file.
+- `inventory`, `contents`: which objects such a file lacks.
+- `restore`, `seed`, `installation`: build the folders of a new cluster from such a file, and move them into place.
 - `recover`, `survivors`: write such a file from the folders of the surviving nodes, and restore it in place.
 - `host_survey`, `host_recovery`: the same on one surviving host of `tenfold serve`.
-- `lost_objects`, `survey_view`: what a recovery loses.
+- `object_view`, `survey_view`: how the commands report what is lost.
 - `postgres`: the SQL databases' part in all three.
 
 This code runs in the command's process, not in a node's. It is in this package because it reads and writes the files of

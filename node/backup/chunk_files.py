@@ -2,22 +2,21 @@
 
 The data of a large object (as in S3) is split into *chunks*, which are stored outside the Raft log. A *chunk file*
 holds either a whole chunk or one erasure-coded fragment of it.
-
-A backup first *freezes* the shards, which captures their state at one instant (see freeze.py). Chunk files never
-change, and an object is committed only after its files are stored. The files that are listed after the freeze therefore
-include all that the frozen shards refer to.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import suppress
 from typing import Protocol
 
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
-from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, parse_coding, parse_fragment_name
+from tenfold.cluster.errors import TenfoldError
+from tenfold.cluster.formats.chunks import CHUNK_BYTES
+from tenfold.cluster.ports import ChannelBroken
 from tenfold.node.backup.file_format import BackupWriter, ChunkHeading
+from tenfold.node.backup.stalls import until_stalled
 from tenfold.proto.gen.blob_pb2 import Chunks, ListChunks
 
 
@@ -31,76 +30,76 @@ class ChunkSource(Protocol):
         """Return one page of file names. The page's `upto` is the `above` of the request for the next page."""
 
 
-Holders = Mapping[str, Sequence[ChunkSource]]
-"""The nodes that have each file, by the file's name."""
+class ChunkReader:
+    """Lists the files of some nodes once, and reads them.
 
+    A node that cannot be reached, or sends nothing for `stall_s`, is *silent*. It is reported to `on_silence` and not
+    asked again, so it delays only one file.
+    """
 
-async def list_chunk_files(sources: Sequence[ChunkSource]) -> Holders:
-    """List the files of all `sources`, and return which sources have each. Raises one of CHUNK_STORE_ERRORS."""
-    holders: dict[str, list[ChunkSource]] = {}
-    for source in sources:
+    def __init__(self, sources: Mapping[str, ChunkSource], stall_s: float, on_silence: Callable[[str], None]) -> None:
+        self.holders: dict[str, list[str]] = {}
+        """The nodes that have listed each file, by the file's name."""
+        self._sources = dict(sources)  # without the silent nodes
+        self._stall_s = stall_s
+        self._on_silence = on_silence
+
+    async def list_files(self) -> None:
+        """Fill `holders`."""
+        await asyncio.gather(*map(self._list_files_of, self._sources))
+
+    async def _list_files_of(self, node: str) -> None:
         page = Chunks(more=True)  # An empty page before the first, whose `upto` starts the listing at the beginning.
-        while page.more:
-            page = await source.list(ListChunks(above=page.upto))
-            for name in page.chunks:
-                holders.setdefault(name, []).append(source)
-    return holders
-
-
-async def copy_chunk_files(holders: Holders, writer: BackupWriter, on_copied: Callable[[], None]) -> set[str]:
-    """Copy each file once, and return the names of those that no node could read.
-
-    `on_copied` is called after each file, including an unreadable one.
-    """
-    unreadable = set()
-    for name, sources in holders.items():
         try:
-            with writer.section(ChunkHeading(name)):
-                await _copy_file(name, sources, writer)
+            while page.more:
+                page = await self._sources[node].list(ListChunks(above=page.upto))
+                for name in page.chunks:
+                    self.holders.setdefault(name, []).append(node)
         except CHUNK_STORE_ERRORS:
-            unreadable.add(name)
-        on_copied()
-    return unreadable
+            self._give_up(node)
 
+    def _give_up(self, node: str) -> None:
+        del self._sources[node]
+        self._on_silence(node)
 
-async def _copy_file(name: str, sources: Sequence[ChunkSource], writer: BackupWriter) -> None:
-    """Copy one file into the writer's current section. Raises Unavailable if the sources cannot supply all of it.
-
-    After a damaged block or a failed node, the copy continues at the same offset on the next node.
-    """
-    offset = 0
-    for source in sources:
-        try:
-            async for block in source.read_range(name, offset, CHUNK_BYTES):
+    async def copy(self, name: str, writer: BackupWriter) -> bool:
+        """Add a listed file to the backup. If the nodes cannot supply all of it, add nothing and return False."""
+        with suppress(_Unreadable), writer.section(ChunkHeading(name)):
+            async for block in self._read(name):
                 writer.write(block)
-                offset += len(block)
-        except CHUNK_STORE_ERRORS:
-            continue
-        return
-    raise TenfoldError(Code.UNAVAILABLE, f"no node can read the chunk file {name}")
+            return True
+        return False
+
+    async def is_readable(self, name: str) -> bool:
+        """Return whether `copy` would succeed."""
+        with suppress(_Unreadable):
+            async for _ in self._read(name):
+                pass
+            return True
+        return False
+
+    async def _read(self, name: str) -> AsyncIterator[bytes]:
+        """Yield the blocks of a file. After a damaged block or a failed node, the next node continues at that offset.
+
+        Raises _Unreadable once every holder has failed at the same offset.
+        """
+        offset = 0
+        failed_at: dict[str, int] = {}
+        while nodes := [node for node in self.holders[name] if node in self._sources and failed_at.get(node) != offset]:
+            node = nodes[0]
+            blocks = self._sources[node].read_range(name, offset, CHUNK_BYTES)
+            try:
+                async for block in until_stalled(blocks, self._stall_s):
+                    yield block
+                    offset += len(block)
+            except TenfoldError:
+                failed_at[node] = offset
+            except (ChannelBroken, TimeoutError):
+                self._give_up(node)
+            else:
+                return
+        raise _Unreadable
 
 
-def find_incomplete_chunks(holders: Holders, unreadable: set[str], *, all_nodes_listed: bool) -> list[str]:
-    """Return the chunks that may belong to an object but cannot be restored from the files that were copied.
-
-    A chunk is stored either as a whole file or as erasure-coded fragments, of which a certain number restores it. If
-    `all_nodes_listed` is set, a chunk with too few fragments on all nodes together is an unfinished upload, and is not
-    reported. Otherwise its missing fragments may be on a node that was not listed.
-
-    `holders` has all files that were listed, and `unreadable` names those among them that could not be copied.
-    """
-    incomplete = sorted(name for name in unreadable if parse_fragment_name(name) is None)
-    # Both count fragments by the chunk's name and its coding, "k+m", where any k of the k + m fragments restore it.
-    listed: Counter[tuple[str, str]] = Counter()
-    copied: Counter[tuple[str, str]] = Counter()
-    for name in holders:
-        if (fragment := parse_fragment_name(name)) is not None:
-            listed[fragment.chunk, fragment.coding] += 1
-            if name not in unreadable:
-                copied[fragment.chunk, fragment.coding] += 1
-    for (chunk, coding), listed_count in listed.items():
-        needed_count, _ = parse_coding(coding)
-        is_unfinished_upload = all_nodes_listed and listed_count < needed_count
-        if copied[chunk, coding] < needed_count and not is_unfinished_upload:
-            incomplete.append(chunk)
-    return incomplete
+class _Unreadable(Exception):
+    """No node can supply the next block of a file."""

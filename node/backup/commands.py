@@ -32,6 +32,7 @@ if TYPE_CHECKING:
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
     from tenfold.node.backup.file_format import ReportProgress
+    from tenfold.node.backup.restore import RestoreSummary
 
 
 app = typer.Typer()
@@ -57,17 +58,29 @@ async def backup(
     cluster: ClusterHandle,
     output: Output,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The file to write. An earlier backup is replaced.")],
+    allow_loss: Annotated[
+        bool,
+        typer.Option(
+            "--allow-loss",
+            help="Write the backup even if some objects cannot be read, and name them. Such a backup never replaces "
+            "a file.",
+        ),
+    ] = False,
 ) -> None:
     """Back up the whole cluster while it runs.
 
     The file has the data of every service as of one instant. Postgres is copied just afterwards. The file also holds
-    the cluster's secret and master keys, so only its owner can read it.
+    the cluster's secret and master keys, so only its owner can read it. If a shard or an object cannot be read, the
+    command names it and writes nothing.
     """
     from tenfold.client.cli.cluster.status_view import format_size
     from tenfold.node.backup.create import create_backup
+    from tenfold.node.backup.object_view import lost_objects_text, objects_document
 
     with _progress("backup") as report:
-        summary = await create_backup(cluster, file, report)
+        summary = await create_backup(cluster, file, report, allow_loss=allow_loss)
+    if summary.lost_objects:
+        note(f"warning: the backup is incomplete. {lost_objects_text(summary.lost_objects)}")
     parts = [format_count(summary.shards, "shard")]
     if summary.chunk_files:
         parts.append(format_count(summary.chunk_files, "file of large objects", "files of large objects"))
@@ -79,6 +92,7 @@ async def backup(
         "shards": summary.shards,
         "chunk_files": summary.chunk_files,
         "postgres": summary.has_postgres,
+        "lost_objects": objects_document(summary.lost_objects),
     }
     size = format_size(summary.size_bytes)
     output.result(document, f"Wrote {file} ({size}) from the cluster {cluster.location}: {', '.join(parts)}.")
@@ -105,26 +119,71 @@ async def restore(
         str | None,
         typer.Option(help="Assign these comma-separated zones to the nodes in turn. Default: the original's zones."),
     ] = None,
+    check: Annotated[
+        bool,
+        typer.Option(
+            "--check", help="Only verify the file, and create no cluster. Exit with 1 if it is damaged or incomplete."
+        ),
+    ] = False,
 ) -> None:
     """Create a new cluster from a backup, and start it.
 
     The whole file is verified before anything is written. The new cluster has the original's secret, and its addresses
-    if they are free.
+    if they are free. An incomplete backup is restored too, and the command names the objects that cannot be read.
     """
     from tenfold.cluster.local.layout import Layout
-    from tenfold.node.backup.restore import NewSize, restore_backup
+    from tenfold.node.backup.restore import NewSize, check_backup, restore_backup
 
     size = NewSize(nodes, replicas, None if zones is None else parse_zones(zones))
     with definite_failures():  # No error in this block is reported as an unknown outcome.
-        with _progress("restore") as report:
-            manifest = await restore_backup(file, Layout(directory), size, report)
+        with _progress("check" if check else "restore") as report:
+            summary = await (check_backup if check else restore_backup)(file, Layout(directory), size, report)
+        _warn_about_objects(summary)  # The start may fail, or be interrupted.
+        if check:
+            _print_check(output, file, summary)
+            return
         document = await _start_new_cluster(directory)
-    taken_at = datetime.fromtimestamp(manifest.created_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
+    without = f", without {format_count(len(summary.lost_objects), 'object')}" if summary.lost_objects else ""
     output.result(
-        document | {"backup_created_ms": manifest.created_ms},
-        f"Restored the backup of {taken_at}. {nodes_are} up in {document['dir']}.",
+        document | _restore_document(summary),
+        f"Restored the backup of {_taken_at(summary)}{without}. {nodes_are} up in {document['dir']}.",
     )
+
+
+def _taken_at(summary: RestoreSummary) -> str:
+    return datetime.fromtimestamp(summary.manifest.created_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+
+
+def _restore_document(summary: RestoreSummary) -> JsonObject:
+    from tenfold.node.backup.object_view import degraded_document, objects_document
+
+    return {
+        "backup_created_ms": summary.manifest.created_ms,
+        "lost_objects": objects_document(summary.lost_objects),
+        "degraded_objects": degraded_document(summary.weak_codings),
+    }
+
+
+def _warn_about_objects(summary: RestoreSummary) -> None:
+    from tenfold.node.backup.object_view import lost_objects_text, weak_coding_text
+
+    if summary.lost_objects:
+        note(f"warning: the backup is incomplete. {lost_objects_text(summary.lost_objects)}")
+    for weak in summary.weak_codings:
+        note(f"warning: {weak_coding_text(weak)}")
+
+
+def _print_check(output: Output, file: Path, summary: RestoreSummary) -> None:
+    """Print the result of `restore --check`, and fail the command if the backup is incomplete."""
+    is_complete = not summary.lost_objects
+    output.result(
+        {"file": str(file.resolve()), "complete": is_complete, **_restore_document(summary)},
+        f"The backup of {_taken_at(summary)} is {'complete' if is_complete else 'incomplete'}.",
+    )
+    if not is_complete:
+        sys.stdout.flush()  # The result must appear before the error message on stderr.
+        fail(Exit.FAILED, f"{file} lacks objects; everything else can be restored, but keep your earlier backups")
 
 
 async def _start_new_cluster(directory: Path) -> JsonObject:
@@ -161,7 +220,7 @@ async def recover(
 
     Without --yes, this only shows what survives and what may be lost. With it, the nodes of a local cluster are stopped
     and replaced by as many new ones, which have the newest surviving copy of each shard. Versions and fencing tokens
-    continue far above the old ones.
+    continue far above the old ones. If the command is interrupted, repeat it.
 
     In the directory of a stopped `tenfold serve`, that host becomes a new cluster, which empty hosts can join. The
     command first asks the other hosts, and refuses if a majority answers.
@@ -175,8 +234,10 @@ async def recover(
         if host.pending_path.exists() or host.exists():
             await _recover_host(host, output, is_confirmed=yes)
             return
-        cluster = LocalCluster.at(directory)
+        cluster = LocalCluster(dir=directory, die_with_parent=False)
         try:
+            if not cluster.layout.pending_recovery.exists():
+                cluster.layout.read()  # This explains a directory without a cluster.
             await _recover_local(cluster, output, is_confirmed=yes)
         finally:
             await cluster.close()
@@ -190,15 +251,16 @@ def _end_with_preview(output: Output, document: JsonObject, text: str, *, may_co
 
 
 async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed: bool) -> None:
-    from tenfold.node.backup.recover import recover_cluster, survey_cluster
+    from tenfold.node.backup.recover import preview_recovery, recover_cluster
     from tenfold.node.backup.survey_view import survey_document, survey_text
 
     with _progress("recovery") as report:
-        preview = await survey_cluster(cluster)
-        preview.require_recoverable()
         if not is_confirmed:
-            _end_with_preview(output, survey_document(preview), survey_text(preview))
-        # The recovery surveys the nodes again after stopping them, because running ones may still change.
+            preview = await preview_recovery(cluster)
+            text = survey_text(preview)
+            if preview.lost_objects is None:
+                text += "\nStop the nodes with `tenfold down` to see which objects are lost."
+            _end_with_preview(output, survey_document(preview), text)
         survey, previous_directory = await recover_cluster(cluster, report)
     document = await _start_new_cluster(cluster.layout.root)
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
@@ -206,7 +268,7 @@ async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed:
         survey_text(survey),
         f"Recovered. {nodes_are} up in {document['dir']}, as a new cluster.",
         "Restart programs that use Tenfold's own client.",
-        f"The old node folders are in {previous_directory}. Delete them when you have checked your data.",
+        f"The old node folders are in {previous_directory}. Keep them until you have checked your data.",
     ]
     document |= {"recovered": True, "previous_dir": str(previous_directory), **survey_document(survey)}
     output.result(document, "\n".join(lines))
@@ -238,6 +300,6 @@ async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bo
         f"2. Get the new token with `tenfold token --dir {quote(str(host.root))}`.",
         f"3. Start empty hosts with that token and `--join {config.address}`.",
         "4. Restart the clients with that token, or with the new output of `tenfold env`.",
-        f"The old node folder is in {previous_directory}. Delete it when you have checked your data.",
+        f"The old node folder is in {previous_directory}. Keep it until you have checked your data.",
     ]
     output.result(document | host_survey_document(survey), "\n".join(lines))

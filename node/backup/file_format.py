@@ -127,6 +127,9 @@ class BackupWriter:
         self._compressor = zstandard.ZstdCompressor(level=COMPRESSION_LEVEL)
         self.size_bytes = file.write(_PREAMBLE.pack(MAGIC, FORMAT))
         self._write_frame(FrameKind.MANIFEST, msgspec.json.encode(manifest))
+        file.flush()  # After a kill, `_remove_abandoned_files` recognises the file by its first bytes.
+        self.may_replace = True
+        """Whether the finished file may take the place of an existing one. An incomplete backup must not."""
 
     @contextmanager
     def section(self, heading: Heading) -> Iterator[None]:
@@ -162,6 +165,8 @@ def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
 
     An earlier backup or an empty file at `path` is replaced. Raises InvalidArgument if anything else is there, and
     StorageFailed if the disk is full. The unfinished files of killed backups to `path` are deleted first.
+
+    If the block clears the writer's `may_replace`, any file at `path` stays, and FileExistsError is raised.
     """
     if path == Path("-"):
         raise invalid("file", "a backup cannot be written to stdout; give the name of a file")
@@ -179,14 +184,27 @@ def write_backup(path: Path, manifest: Manifest) -> Iterator[BackupWriter]:
             writer = BackupWriter(file, manifest)
             yield writer
             writer.finish()
-            os.replace(temporary, path)
+            if writer.may_replace:
+                os.replace(temporary, path)
+            else:
+                _publish_as_new(temporary, path)
         fsync_directory(path.parent)
     except OSError as error:
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             raise StorageFailed(f"cannot write {path}: {error.strerror}") from None
         raise
     finally:
-        Path(temporary).unlink(missing_ok=True)  # It is still there only if the backup has failed.
+        Path(temporary).unlink(missing_ok=True)
+
+
+def _publish_as_new(temporary: str, path: Path) -> None:
+    """Give a file the name `path`, or raise FileExistsError, even if another backup has only just taken that name."""
+    try:
+        os.link(temporary, path)
+    except OSError:  # The name is taken, or the file system has no hard links.
+        if os.path.lexists(path):
+            raise FileExistsError(path) from None
+        os.rename(temporary, path)
 
 
 def _remove_abandoned_files(path: Path) -> None:
@@ -235,21 +253,11 @@ class BackupReader:
         """How far the file has been read, in bytes."""
         return self._file.tell()
 
-    def verify(self, on_progress: Callable[[], None]) -> list[Heading]:
-        """Check every frame of the file, and return the headings of all sections except the many chunk files.
+    def sections(self, on_progress: Callable[[], None] = lambda: None) -> Iterator[Section]:
+        """Yield the sections from the start of the file. Data that the caller does not read is skipped unchecked.
 
-        `on_progress` is called after each data frame.
+        `on_progress` is called for each piece of data that is read.
         """
-        headings: list[Heading] = []
-        for heading, data in self.sections():
-            if not isinstance(heading, ChunkHeading):
-                headings.append(heading)
-            for _ in data:
-                on_progress()
-        return headings
-
-    def sections(self) -> Iterator[Section]:
-        """Yield the sections from the start of the file. Data that the caller does not read is skipped unchecked."""
         self._file.seek(self._first_section_offset)
         while (header := self._read_header()).kind != FrameKind.END:
             # A data frame cannot come first. There it is decoded as a heading instead, which fails.
@@ -258,14 +266,15 @@ class BackupReader:
                 self._file.seek(header.length, os.SEEK_CUR)
             else:
                 heading = msgspec.json.decode(self._read_payload(header), type=Heading)
-                yield Section(heading, self._read_data())
+                yield Section(heading, self._read_data(on_progress))
         self._read_payload(header)  # Verifies the checksum of the end frame.
         if self.offset != self.size_bytes:
             raise self._error(f"has unexpected data after its end at byte {self.offset}")
 
-    def _read_data(self) -> Iterator[bytes]:
+    def _read_data(self, on_progress: Callable[[], None]) -> Iterator[bytes]:
         """Yield the data of the current section, and stop before the frame that follows it."""
         while (header := self._read_header()).kind == FrameKind.DATA:
+            on_progress()
             yield self._decompressor.decompress(self._read_payload(header))
         self._file.seek(header.offset)
 

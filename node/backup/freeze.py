@@ -12,12 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import NamedTuple
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
+from tenfold.node.backup.stalls import STALL_S, until_stalled
 from tenfold.proto.gen import backup_pb2, node_pb2
 
 PAUSES_S = (0.5, 0.5, 1.0, 1.0, 2.0, 2.0, 4.0, 4.0)
@@ -42,25 +43,37 @@ class FrozenCluster(NamedTuple):
     channels: Mapping[str, Channel]
 
     async def read_shard(self, shard: int) -> AsyncIterator[bytes]:
-        """Yield a shard's keys and values, encoded as in a Raft snapshot. Raises one of CALL_ERRORS on a failure."""
+        """Yield a shard's keys and values, encoded as in a Raft snapshot. Raises Unavailable, naming the shard."""
+        node = self.shards[shard].node
         request = backup_pb2.ReadShardRequest(id=self.backup_id, shard=shard)
-        async for chunk in self.channels[self.shards[shard].node].replies("Backup", "ReadShard", request):
-            if chunk.last:
-                return
-            yield chunk.pairs
-        raise ChannelBroken("the stream ended early")
+        problem = "the stream ended early"
+        try:
+            async for chunk in until_stalled(self.channels[node].replies("Backup", "ReadShard", request), STALL_S):
+                if chunk.last:
+                    return
+                yield chunk.pairs
+        except CALL_ERRORS as error:
+            problem = str(error)
+        raise TenfoldError(Code.UNAVAILABLE, f"cannot read shard {shard} from {node}: {problem}; repeat the backup")
 
 
 @asynccontextmanager
-async def freeze(cluster_id: bytes, shard_count: int, channels: Mapping[str, Channel]) -> AsyncIterator[FrozenCluster]:
+async def freeze(
+    cluster_id: bytes,
+    shard_count: int,
+    channels: Mapping[str, Channel],
+    on_retry: Callable[[str], None] = lambda problem: None,
+) -> AsyncIterator[FrozenCluster]:
     """Freeze the data shards, numbered 1 to `shard_count`, and keep them readable until the block ends.
 
     `channels` has the connection to each node, by its name. There is one attempt for each entry of PAUSES_S, among the
-    nodes that respond at that time. Raises Unavailable if all attempts fail.
+    nodes that respond at that time. `on_retry` receives the reason for each further attempt. Raises Unavailable if all
+    attempts fail.
     """
     problem = ""
     for attempt, pause_s in enumerate(PAUSES_S):
         if attempt > 0:
+            on_retry(problem)
             await asyncio.sleep(RETRY_DELAY_S)
         async with AsyncExitStack() as streams:
             try:

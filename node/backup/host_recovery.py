@@ -10,6 +10,7 @@ settings, the secrets and the master keys. A recovery can be interrupted anywher
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import secrets
 import shutil
@@ -23,8 +24,7 @@ from msgspec.structs import replace
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.local.durable_files import make_directory, replace_file
-from tenfold.cluster.local.layout import BEFORE_RECOVERY, MASTER_KEYS, Layout
-from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.local.layout import BEFORE_RECOVERY, Layout
 from tenfold.cluster.protocols import PROTOCOL_PORTS_FILE, USED_PROTOCOLS_DIRECTORY
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.host_directory import NODE_FILE, HostDirectory, TrustFiles
@@ -32,8 +32,9 @@ from tenfold.cluster.security.succession import create_successor, predecessor_ha
 from tenfold.cluster.security.token import hash_certificate
 from tenfold.node.backup.file_format import Manifest, ReportProgress, read_backup
 from tenfold.node.backup.host_survey import HostSurvey, read_node_config, read_stored_map, survey_folder, survey_host
-from tenfold.node.backup.recover import back_up_survivors, create_previous_directory
-from tenfold.node.backup.restore import NodeBuilder, staging_area
+from tenfold.node.backup.installation import move_aside, prepare_previous_directory, require_movable, staging_area
+from tenfold.node.backup.recover import Survey, back_up_survivors, build_successor
+from tenfold.node.backup.restore import NodeBuilder
 from tenfold.node.config import CLUSTER_ID_BYTES, MemberConfig, NodeConfig
 from tenfold.node.security.sealing import unseal
 from tenfold.node.storage.disk import fsync_directory, sync_file_system
@@ -66,8 +67,9 @@ async def recover_host(host: HostDirectory, report: ReportProgress, *, is_confir
         survey.require_no_successor()
         if is_running:
             raise TenfoldError(Code.CONDITION_FAILED, f"a node is running in {host.root}; stop `tenfold serve` first")
-        async with staging_area(Layout(host.root)) as staging:
-            await _build_successor(host, survey, staging, report)
+        require_movable(host.node_directory)
+        with staging_area(Layout(host.root)) as staging:
+            survey = dataclasses.replace(survey, own=await _write_successor(host, survey, staging, report))
             staging.root.rename(host.pending_path)
         _replace_node(host)
         return HostRecovery(survey, _find_predecessor(host))
@@ -101,8 +103,8 @@ def _find_predecessor(host: HostDirectory) -> Path | None:
     return None
 
 
-async def _build_successor(host: HostDirectory, survey: HostSurvey, staging: Layout, report: ReportProgress) -> None:
-    """Write the successor's folder, and nothing else, durably into `staging`."""
+async def _write_successor(host: HostDirectory, survey: HostSurvey, staging: Layout, report: ReportProgress) -> Survey:
+    """Write the successor's folder, and nothing else, durably into `staging`. Return what it has and lacks."""
     config = _successor_config(survey)
     old_directory, directory = host.node_directory, staging.node_directory(config.node)
     make_directory(directory, 0o700)
@@ -121,8 +123,7 @@ async def _build_successor(host: HostDirectory, survey: HostSurvey, staging: Lay
     await back_up_survivors(Layout(host.root), manifest, [config.node], survey.own, backup_path, report)
     with read_backup(backup_path) as reader:
         builder = NodeBuilder(reader, config.first_map(), report)
-        builder.verify()
-        await builder.build(staging)
+        saved = await build_successor(builder, survey.own, Layout(host.root), staging)
     backup_path.unlink()
     if (old_directory / PROTOCOL_PORTS_FILE).exists():
         shutil.copy(old_directory / PROTOCOL_PORTS_FILE, directory)
@@ -133,6 +134,7 @@ async def _build_successor(host: HostDirectory, survey: HostSurvey, staging: Lay
         kept_secrets = unseal(survey.shard_map.secrets, authority)
     TrustFiles(directory).create(create_successor(authority, config.cluster_id), replace(kept_secrets, version=1))
     sync_file_system(staging.root)
+    return saved
 
 
 def _successor_config(survey: HostSurvey) -> NodeConfig:
@@ -157,25 +159,8 @@ def _replace_node(host: HostDirectory) -> None:
     for successor in list(host.pending_path.iterdir()):
         directory = host.root / successor.name
         if os.path.lexists(directory):
-            _move_aside(directory)
+            move_aside(directory, prepare_previous_directory(host.root))
         successor.rename(directory)
         fsync_directory(host.root)
     host.pending_path.rmdir()
     fsync_directory(host.root)
-
-
-def _move_aside(directory: Path) -> None:
-    """Move a node's folder to `before-recovery`, with a copy of the master keys, which the successor may rotate."""
-    keys_path = directory.parent / MASTER_KEYS
-    master_keys = MasterKeys(keys_path)
-    master_keys.adopt(master_keys.read_strays())  # Only the old node's link leads to them.
-    previous = create_previous_directory(directory.parent)
-    if keys_path.exists():
-        replace_file(previous / MASTER_KEYS, keys_path.read_bytes())
-    if directory.is_symlink():  # A relative link would lead nowhere from its new place.
-        (previous / directory.name).symlink_to(directory.resolve())
-        fsync_directory(previous)
-        directory.unlink()
-    else:
-        directory.rename(previous / directory.name)
-        fsync_directory(previous)

@@ -8,27 +8,28 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
-from contextlib import closing
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
 
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.local.layout import MASTER_KEYS, Layout
-from tenfold.cluster.local.master_keys import MasterKeys
+from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.remote.certified_dial import certified_dial
 from tenfold.cluster.ring.shard_map import data_shards
 from tenfold.cluster.security.host_directory import NODE_FILE, TrustFiles
 from tenfold.cluster.security.succession import locate_successor
 from tenfold.node.backup import postgres
-from tenfold.node.backup.lost_objects import find_intact_files, find_lost_objects
-from tenfold.node.backup.recover import Survey, open_chunk_files
-from tenfold.node.backup.survivors import ShardSurvey, open_stopped_node, replicas_of_running_node, survey_shards
+from tenfold.node.backup.recover import Survey, with_lost_objects
+from tenfold.node.backup.survivors import (
+    ShardSurvey,
+    open_stopped_node,
+    read_last_map,
+    replicas_of_running_node,
+    survey_shards,
+)
 from tenfold.node.config import NodeConfig, check_founding_settings, read_config
-from tenfold.node.placement import cluster_map
-from tenfold.node.storage.disk import RealDisk
-from tenfold.node.storage.identity import Identity, MirroredFile
+from tenfold.node.storage.identity import Identity
 from tenfold.proto.gen.meta_pb2 import ShardMap
 from tenfold.proto.gen.node_pb2 import StatusReply
 
@@ -138,9 +139,7 @@ def read_node_config(directory: Path) -> NodeConfig:
 
 def read_stored_map(directory: Path, config: NodeConfig) -> ShardMap:
     """Return the newest shard map of a stopped node. Raises StorageFailed if both of its copies are damaged."""
-    with closing(RealDisk(directory)) as disk:
-        body = MirroredFile(disk, cluster_map.PATH).peek(Identity(config.cluster, config.node))
-    return config.first_map() if body is None else ShardMap.FromString(body)
+    return read_last_map(directory, Identity(config.cluster, config.node)) or config.first_map()
 
 
 async def ask_members(
@@ -169,16 +168,9 @@ async def ask_members(
 
 async def survey_folder(directory: Path, config: NodeConfig, shard_count: int) -> Survey:
     """Read the folder of a stopped node, including all of its chunk files."""
-    (chunk_files,) = open_chunk_files(Layout(directory.parent), [config.node])
-    files = await find_intact_files(chunk_files)
-    master_keys = MasterKeys(directory.parent / MASTER_KEYS).read_with_strays()
-    lost_objects = []
     with open_stopped_node(directory, config.cluster, config.node) as stopped:
-        shards = survey_shards(shard_count, stopped.replicas())
-        for shard in shards[1:]:
-            if shard.replicas:
-                lost_objects += find_lost_objects(stopped.database(shard.shard), files, master_keys)
-    return Survey(shards, _postgres_nodes(directory), sorted(lost_objects))
+        survey = Survey(survey_shards(shard_count, stopped.replicas()), _postgres_nodes(directory))
+    return await with_lost_objects(survey, Layout(directory.parent), config.cluster_id, [config.node])
 
 
 def _postgres_nodes(directory: Path) -> list[str]:

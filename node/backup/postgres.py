@@ -31,6 +31,7 @@ from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.ports import ChannelBroken, View
 from tenfold.node.backup.file_format import BackupWriter, PostgresHeading
+from tenfold.node.backup.stalls import until_stalled
 from tenfold.node.engines.postgres.base_backup import PIECE_BYTES, read_base_backup
 from tenfold.node.engines.postgres.election import State
 from tenfold.node.engines.postgres.lease import LEASE_KEY, STATE_KEY
@@ -41,6 +42,8 @@ from tenfold.proto.gen.kv_pb2 import KvCommand, KvGet, KvOp, KvQuery
 
 PRIMARY_TIMEOUT_S = 60.0
 PRIMARY_POLL_S = 0.2
+STALL_S = 120.0
+"""How long a copy may send nothing. It starts with a checkpoint, which takes a while on a busy server."""
 TERM_JUMP = 1000
 """How far the Postgres election term is raised in a restored cluster.
 
@@ -53,40 +56,47 @@ PROCESS_FILES = frozenset({"postmaster.pid", "postmaster.opts"})
 # -- into a backup -----------------------------------------------------------------------------------------------------
 
 
-async def copy_from_primary(cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[], None]) -> bool:
+async def copy_from_primary(cluster: ClusterHandle, writer: BackupWriter, on_progress: Callable[[str], None]) -> bool:
     """Add a base backup of the running primary and return True, or return False if Postgres has never been used.
 
-    `on_progress` is called after each piece of data. Raises Unavailable if there is no primary or the copy fails.
+    `on_progress` receives the current step in words. Raises Unavailable if there is no primary or the copy fails.
     """
-    primary = await _wait_for_primary(cluster)
+    primary = await _wait_for_primary(cluster, on_progress)
     if primary is None:
         return False
     if isinstance(cluster, LocalCluster):  # Read on this host, because the node's release may lack the RPC.
         pieces = read_base_backup(cluster.layout.node_directory(primary))
     else:
         pieces = _fetch_base_backup(cluster, primary)
-    with writer.section(PostgresHeading()):
-        async with aclosing(pieces):
-            async for piece in pieces:
-                writer.write(piece)
-                on_progress()
+    step = f"copying Postgres from {primary}"
+    on_progress(step)
+    try:
+        with writer.section(PostgresHeading()):
+            async with aclosing(pieces):
+                async for piece in until_stalled(pieces, STALL_S):
+                    writer.write(piece)
+                    on_progress(step)
+    except TimeoutError as error:
+        raise TenfoldError(Code.UNAVAILABLE, f"cannot back up Postgres from {primary}: {error}") from None
     return True
 
 
-async def _wait_for_primary(cluster: ClusterHandle) -> str | None:
+async def _wait_for_primary(cluster: ClusterHandle, on_progress: Callable[[str], None]) -> str | None:
     """Return the node whose Postgres server accepts clients, or None if no server ever has.
 
     Raises Unavailable if no primary accepts clients and holds the lease within PRIMARY_TIMEOUT_S.
     """
-    deadline = time.monotonic() + PRIMARY_TIMEOUT_S
+    now = asyncio.get_running_loop().time
+    deadline = now() + PRIMARY_TIMEOUT_S
     async with create_client(cluster) as client:
-        while time.monotonic() < deadline:
+        while now() < deadline:
             stored_state, lease = await client.kv.get_many([STATE_KEY, LEASE_KEY])
             state = msgspec.json.decode(stored_state.value, type=State) if stored_state is not None else None
             if state is None or not state.bootstrapped:
                 return None
             if state.open and lease is not None and lease.value == state.lease_value:
                 return state.primary
+            on_progress("waiting for Postgres to have a primary")
             await asyncio.sleep(PRIMARY_POLL_S)
     raise TenfoldError(
         Code.UNAVAILABLE,

@@ -1,7 +1,7 @@
 """Builds a new cluster from a backup file. The cluster has a new id, so no node of the original can join it.
 
 The whole file is verified first. The new cluster is then built in a staging folder, one node after the other, and moved
-into place when it is complete.
+into place when it is complete (see installation.py).
 
 A `Layout` gives the paths within a cluster's directory, and the backup's *manifest* has the original's settings. Apart
 from the shards and Postgres, a backup has *chunk files*, which hold the data of large objects, and *master keys*, which
@@ -14,20 +14,22 @@ import asyncio
 import os
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
+from shlex import quote
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from tenfold.cluster.blobs.redundancy import ObjectName, Reference, assess, needed_chunks, promised_losses
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.local.client_tls import TLS_DIRECTORY, ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, check_settings, new_cluster
 from tenfold.cluster.local.durable_files import make_directory, replace_file
 from tenfold.cluster.local.free_ports import free_ports
-from tenfold.cluster.local.layout import MASTER_KEYS, STAGING, Layout
+from tenfold.cluster.local.layout import MASTER_KEYS, Layout
 from tenfold.cluster.local.local_cluster import REPLICAS
 from tenfold.cluster.local.lock import directory_lock
 from tenfold.cluster.protocols import PROTOCOLS
@@ -35,6 +37,7 @@ from tenfold.cluster.ring.ring import shard_of
 from tenfold.cluster.ring.shard_map import data_shards, first_map
 from tenfold.cluster.ring.zones import failure_domain, zones_of
 from tenfold.node.backup import postgres
+from tenfold.node.backup.contents import Contents, verify_contents
 from tenfold.node.backup.file_format import (
     BackupReader,
     ChunkHeading,
@@ -45,9 +48,10 @@ from tenfold.node.backup.file_format import (
     ShardHeading,
     read_backup,
 )
+from tenfold.node.backup.installation import install_restored, staging_area, undo_restore
 from tenfold.node.backup.seed import NodeSeeder, ShardSeeds
 from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
-from tenfold.node.storage.disk import fsync_directory, sync_file_system
+from tenfold.node.storage.disk import sync_file_system
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen import meta_pb2
 
@@ -60,42 +64,103 @@ class NewSize(NamedTuple):
     zones: Sequence[str] | None = None
 
 
-async def restore_backup(path: Path, layout: Layout, size: NewSize, report: ReportProgress) -> Manifest:
-    """Create a cluster in `layout` from the backup at `path`, without starting it, and return the backup's manifest.
+class WeakCoding(NamedTuple):
+    """Objects that survive fewer lost nodes than their erasure code promises, because fragments share a node."""
 
-    After an error, the partly built cluster is deleted.
-    """
-    _require_vacant(layout)
+    coding: str
+    survived_losses: int
+    objects: list[ObjectName]
+
+    @property
+    def needed_nodes(self) -> int:
+        return fragment_count(self.coding)
+
+
+class RestoreSummary(NamedTuple):
+    """A backup's manifest, and what the cluster that is restored from it lacks."""
+
+    manifest: Manifest
+    lost_objects: list[ObjectName]
+    weak_codings: list[WeakCoding]
+
+
+async def check_backup(path: Path, layout: Layout, size: NewSize, report: ReportProgress) -> RestoreSummary:
+    """Return what `restore_backup` would, without creating anything. `layout` may contain a cluster."""
     with read_backup(path) as reader:
-        builder = ClusterBuilder(reader, plan_cluster(reader.manifest, size), report)
-        builder.verify()
+        return await _verify(reader, ClusterBuilder(reader, plan_cluster(reader.manifest, size), report), layout)
+
+
+async def restore_backup(path: Path, layout: Layout, size: NewSize, report: ReportProgress) -> RestoreSummary:
+    """Create a cluster in `layout` from the backup at `path`, which may be incomplete, without starting it.
+
+    After an error, the partly built cluster is deleted. After a kill, the next call deletes it.
+    """
+    _require_no_cluster(layout)
+    with read_backup(path) as reader:
+        cluster = plan_cluster(reader.manifest, size)
+        if not layout.pending_restore.exists():
+            _require_vacant(layout, cluster)
+        builder = ClusterBuilder(reader, cluster, report)
+        summary = await _verify(reader, builder, layout)
         async with _create_and_lock_directory(layout):
-            _require_vacant(layout)  # Again, now that the lock keeps other commands out.
-            async with staging_area(layout) as staging:
+            _require_no_cluster(layout)  # Again, now that the lock keeps other commands out.
+            undo_restore(layout)
+            _require_vacant(layout, cluster)
+            with staging_area(layout) as staging:
                 await builder.build(staging)
-                move_cluster(staging, layout)
-        return reader.manifest
+                install_restored(layout, staging)
+        return summary
 
 
-def _require_vacant(layout: Layout) -> None:
-    """Raise TenfoldError if a restore would overwrite anything in the directory."""
+async def _verify(reader: BackupReader, builder: NodeBuilder, layout: Layout) -> RestoreSummary:
+    contents = await builder.verify(_scratch_directory(layout))
+    lost = set(contents.lost_objects())
+    readable = (reference for reference in contents.inventory.references() if reference.name not in lost)
+    return RestoreSummary(reader.manifest, sorted(lost), find_weak_codings(readable, builder.shard_map))
+
+
+def _scratch_directory(layout: Layout) -> Path | None:
+    """Return a writable directory on the new cluster's disk, which has room for a shard. /tmp may be in memory."""
+    nearest = next(path for path in [layout.root, *layout.root.parents] if os.path.isdir(path))
+    return nearest if os.access(nearest, os.W_OK) else None
+
+
+def find_weak_codings(references: Iterable[Reference], shard_map: meta_pb2.ShardMap) -> list[WeakCoding]:
+    """Return the coded objects that stay degraded in a new cluster, even when it has repaired all of their files."""
+    weak: dict[tuple[str, int], set[ObjectName]] = {}
+    for chunk in needed_chunks(references):
+        if (fragment := parse_fragment_name(chunk.files[0])) is None:
+            continue  # A new cluster has enough nodes for its replication factor.
+        holders = {file: chunk_holders(file, shard_map) for file in chunk.files}
+        survived = assess([chunk], holders, zones={})[chunk.name].nodes
+        if survived < promised_losses(chunk.files, shard_map.replication_factor):
+            weak.setdefault((fragment.coding, survived), set()).add(chunk.name)
+    return [WeakCoding(coding, survived, sorted(objects)) for (coding, survived), objects in sorted(weak.items())]
+
+
+def _require_no_cluster(layout: Layout) -> None:
     if layout.exists():
         raise TenfoldError(
             Code.ALREADY_EXISTS,
-            f"{layout.root} already contains a cluster; restore into another directory with --dir, "
-            "or first delete this one with `tenfold down --purge`",
+            f"{layout.root} already contains a cluster, which `tenfold up --dir {quote(str(layout.root))}` starts; "
+            "restore into another directory with --dir",
         )
+
+
+def _require_vacant(layout: Layout, cluster: ClusterFile) -> None:
+    """Raise InvalidArgument if anything in the directory is in the way of the new cluster's files."""
     layout.check_vacant()
-    for name in (MASTER_KEYS, TLS_DIRECTORY):
-        if os.path.lexists(layout.root / name):
-            raise invalid("dir", f"{layout.root} contains a file {name}; move it away, or choose another directory")
+    occupied = [name for name in (MASTER_KEYS, TLS_DIRECTORY) if os.path.lexists(layout.root / name)]
+    occupied += [node for node in cluster.names if layout.node_directory(node).is_symlink() or layout.has_content(node)]
+    if occupied:
+        raise invalid("dir", f"{layout.root} contains a file {occupied[0]}; move it away, or choose another directory")
 
 
 @asynccontextmanager
 async def _create_and_lock_directory(layout: Layout) -> AsyncIterator[None]:
     """Create the cluster's directory if it is missing, and lock it for the duration of the block.
 
-    If the block fails, the directory is removed, unless it existed before or now contains a cluster.
+    If the block fails, the directory is removed, unless it existed before or now contains a cluster, or part of one.
     """
     existed = layout.root.exists()
     try:
@@ -106,37 +171,9 @@ async def _create_and_lock_directory(layout: Layout) -> AsyncIterator[None]:
         async with directory_lock(layout.lock_path):
             yield
     except BaseException:
-        if not existed and not layout.exists():
+        if not existed and not layout.exists() and not layout.pending_restore.exists():
             shutil.rmtree(layout.root, ignore_errors=True)
         raise
-
-
-@asynccontextmanager
-async def staging_area(layout: Layout) -> AsyncIterator[Layout]:
-    """Provide an empty private folder inside the cluster's locked directory, and delete it afterwards."""
-    staging = Layout(layout.root / STAGING)
-    shutil.rmtree(staging.root, ignore_errors=True)  # A killed command may have left it.
-    staging.root.mkdir(0o700)
-    try:
-        yield staging
-    finally:
-        shutil.rmtree(staging.root, ignore_errors=True)
-
-
-def move_cluster(source: Layout, target: Layout, *, with_keys: bool = True) -> None:
-    """Move the node folders of a stopped cluster, and optionally its master keys and its CA, to another directory.
-
-    cluster.json is moved last, because that file marks a directory as containing a cluster.
-    """
-    cluster = source.read()
-    names = [entry.node for entry in [*cluster.nodes, *cluster.removed]]
-    if with_keys:
-        names += [MASTER_KEYS, TLS_DIRECTORY]
-    for name in [*names, source.cluster_path.name]:
-        if (source.root / name).exists():
-            (source.root / name).replace(target.root / name)
-    fsync_directory(target.root)
-    fsync_directory(source.root)
 
 
 def plan_cluster(manifest: Manifest, size: NewSize) -> ClusterFile:
@@ -178,24 +215,22 @@ class NodeBuilder:
 
     def __init__(self, reader: BackupReader, shard_map: meta_pb2.ShardMap, report: ReportProgress) -> None:
         self._reader = reader
-        self._shard_map = shard_map
+        self.shard_map = shard_map
         self._nodes = [member.node for member in shard_map.members]
         self._report = report
         self._postgres_copies = 0
 
-    def verify(self) -> None:
-        """Check the file and count its copies of Postgres. Raises ConditionFailed if it is damaged or lacks a shard."""
-        headings = self._reader.verify(self._progress_of_pass(0, "verifying the file"))
-        shards = sorted(heading.shard for heading in headings if isinstance(heading, ShardHeading))
-        if shards != list(range(1, data_shards(self._shard_map) + 1)):
-            raise TenfoldError(Code.CONDITION_FAILED, "the backup does not contain each shard once")
-        self._postgres_copies = sum(isinstance(heading, PostgresHeading) for heading in headings)
+    async def verify(self, scratch: Path | None) -> Contents:
+        """Check the file and return its contents, as `verify_contents` does."""
+        contents = await verify_contents(self._reader, scratch, self._progress_of_pass(0, "verifying the file"))
+        self._postgres_copies = contents.postgres_copies
+        return contents
 
     async def build(self, layout: Layout) -> None:
         """Write the nodes' data into the directory of `layout`. Call `verify` first."""
         nodes = self._nodes
         voters = postgres.choose_voters(nodes, self._postgres_copies) if self._postgres_copies else []
-        seeds = ShardSeeds(self._shard_map, voters, time.time())
+        seeds = ShardSeeds(self.shard_map, voters, time.time())
         for position, node in enumerate(nodes):
             with closing(NodeSeeder(layout.node_directory(node), node, seeds)) as seeder:
                 await self._fill_node(layout, position, seeder)
@@ -219,12 +254,11 @@ class NodeBuilder:
         pass_number = position + 1
         on_progress = self._progress_of_pass(pass_number, f"writing node {pass_number} of {len(nodes)}")
         postgres_position = 0  # The index of the next Postgres section.
-        for heading, unreported_data in self._reader.sections():
-            data = _with_progress(unreported_data, on_progress)
+        for heading, data in self._reader.sections(on_progress):
             match heading:
                 case ShardHeading():
                     await seeder.add_shard(heading, data)
-                case ChunkHeading(name) if node in chunk_holders(name, self._shard_map):
+                case ChunkHeading(name) if node in chunk_holders(name, self.shard_map):
                     chunk_writer = chunk_files.create(name)
                     chunk_writer.write(data)
                     chunk_writer.finish()
@@ -262,13 +296,6 @@ class ClusterBuilder(NodeBuilder):
             ClientTls(layout.root).enable(self._cluster.cluster_id, self._reader.manifest.authority)
         layout.write(self._cluster)
         sync_file_system(layout.root)
-
-
-def _with_progress(data: Iterator[bytes], on_progress: Callable[[], None]) -> Iterator[bytes]:
-    """Yield the pieces of `data`, and call `on_progress` before each."""
-    for piece in data:
-        on_progress()
-        yield piece
 
 
 def chunk_holders(name: str, shard_map: meta_pb2.ShardMap) -> list[str]:

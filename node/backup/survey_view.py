@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from tenfold.client.cli.output import render_table
 from tenfold.client.cli.values import JsonObject
-from tenfold.cluster.formats.counts import format_count
+from tenfold.cluster.blobs.redundancy import ObjectName
 from tenfold.node.backup.host_survey import HostSurvey
-from tenfold.node.backup.lost_objects import LostObject
+from tenfold.node.backup.object_view import lost_objects_text, objects_document
 from tenfold.node.backup.recover import Survey
 from tenfold.node.backup.survivors import ShardSurvey
 
@@ -18,12 +18,15 @@ LOSSES = {
     "everything": "all of its data",
 }
 """The text for each value of a shard's `loss` in the JSON output."""
-OBJECTS_SHOWN_MAX = 10
 
 
 def survey_document(survey: Survey) -> JsonObject:
-    """Return a survey for `--json`: what is left of each data shard, and the nodes that have Postgres data."""
-    return {"shards": [_shard_document(shard) for shard in survey.data_shards], "postgres": survey.postgres_nodes}
+    """Return a survey for `--json`. `lost_objects` is null while a surviving node runs."""
+    return {
+        "shards": [_shard_document(shard) for shard in survey.data_shards],
+        "postgres": survey.postgres_nodes,
+        "lost_objects": None if survey.lost_objects is None else objects_document(survey.lost_objects),
+    }
 
 
 def _shard_document(shard: ShardSurvey) -> JsonObject:
@@ -65,27 +68,17 @@ def survey_text(survey: Survey) -> str:
     return "\n".join(lines)
 
 
-def _lost_objects_text(lost: list[LostObject] | None) -> str:
+def _lost_objects_text(lost: list[ObjectName] | None) -> str:
     if lost is None:
         return "A large object is lost if all its copies, or too many of its fragments, were on the lost nodes."
     if not lost:
         return "Every object that the surviving shards list is readable."
-    count = format_count(len(lost), "object is", "objects are")
-    lines = [f"{count} lost, for lack of an intact copy, enough fragments or the master key:"]
-    lines += [f"  {f'{bucket}/{key}'!r}" for bucket, key, _ in lost[:OBJECTS_SHOWN_MAX]]
-    if len(lost) > OBJECTS_SHOWN_MAX:
-        lines.append("  ... (--json lists all)")
-    return "\n".join(lines)
+    return lost_objects_text(lost)
 
 
 def host_survey_document(survey: HostSurvey) -> JsonObject:
-    """Return the survey of one host for `--json`. `lost_objects` is null while its node runs."""
-    lost = survey.own.lost_objects
-    return survey_document(survey.own) | {
-        "answering": sorted(survey.answering),
-        "silent": sorted(survey.silent),
-        "lost_objects": None if lost is None else [version._asdict() for version in lost],
-    }
+    """Return the survey of one host for `--json`."""
+    return survey_document(survey.own) | {"answering": sorted(survey.answering), "silent": sorted(survey.silent)}
 
 
 def host_survey_text(survey: HostSurvey) -> str:

@@ -9,7 +9,7 @@ therefore neither votes nor serves.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass
 from operator import attrgetter
 from pathlib import Path
@@ -23,11 +23,12 @@ from tenfold.cluster.raft.messages import NOBODY, Entry
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.file_format import BackupWriter, ShardHeading
 from tenfold.node.backup.freeze import has_quorum
+from tenfold.node.placement import cluster_map
 from tenfold.node.replication.state_machine.applier import Applier
 from tenfold.node.services.registry import discover_services
 from tenfold.node.storage import evidence
 from tenfold.node.storage.disk import RealDisk, boot_id
-from tenfold.node.storage.identity import Identity
+from tenfold.node.storage.identity import Identity, MirroredFile
 from tenfold.node.storage.layout import HEADERS, data_prefix, prefix_end, read_header, shard_of
 from tenfold.node.storage.recovery import Recovery
 from tenfold.node.storage.replay import ShardReplay
@@ -35,6 +36,7 @@ from tenfold.node.storage.rocks_state import STATE_DIRECTORY, RocksState
 from tenfold.node.storage.snapshot import PAIR
 from tenfold.node.storage.view import NodeState, ShardState, StateBatch, with_overlay
 from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen.meta_pb2 import ShardMap
 
 
 @dataclass(frozen=True, slots=True)
@@ -229,6 +231,13 @@ def _encode_chunks(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
             chunk.clear()
     if chunk:
         yield bytes(chunk)
+
+
+def read_last_map(directory: Path, identity: Identity) -> ShardMap | None:
+    """Return the newest shard map that a stopped node has stored. Raises StorageFailed if both copies are damaged."""
+    with closing(RealDisk(directory)) as disk:
+        body = MirroredFile(disk, cluster_map.PATH).peek(identity)
+    return None if body is None else ShardMap.FromString(body)
 
 
 @contextmanager

@@ -9,7 +9,6 @@ from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.topology import parse_topology
 from tenfold.node.backup import postgres
-from tenfold.node.backup.chunk_files import find_incomplete_chunks
 from tenfold.node.backup.file_format import Manifest
 from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster
@@ -42,25 +41,6 @@ def test_a_deposed_leader_is_not_copied():
 def test_a_shard_is_not_copied_if_an_unreachable_node_may_have_later_writes(replies):
     with pytest.raises(TenfoldError, match="shard 1 has no leader"):
         find_current_leader(1, replies)
-
-
-FRAGMENTS = [f"1-1-1.0.{number}.2+1" for number in range(3)]
-
-
-@pytest.mark.parametrize(
-    ("listed", "unreadable", "all_nodes_listed", "incomplete"),
-    [
-        (["1-1-1.0"], [], False, False),
-        (["1-1-1.0"], ["1-1-1.0"], True, True),
-        (FRAGMENTS, FRAGMENTS[:1], True, False),
-        (FRAGMENTS, FRAGMENTS[:2], True, True),
-        (FRAGMENTS[:1], [], True, False),  # an unfinished upload
-        (FRAGMENTS[:1], [], False, True),  # the other fragments may be on a node that is down
-    ],
-)
-def test_a_chunk_that_cannot_be_restored_is_reported(listed, unreadable, all_nodes_listed, incomplete):
-    chunks = find_incomplete_chunks(dict.fromkeys(listed, ()), set(unreadable), all_nodes_listed=all_nodes_listed)
-    assert chunks == (["1-1-1.0"] if incomplete else [])
 
 
 def test_a_second_restore_of_one_backup_starts_above_what_the_first_can_have_issued():

@@ -40,7 +40,8 @@ def read_all(path):
 
 def refusal(path):
     with pytest.raises(TenfoldError) as refused, read_backup(path) as reader:
-        reader.verify(lambda: None)
+        for section in reader.sections():
+            list(section.data)
     assert refused.value.code is Code.CONDITION_FAILED
     return refused.value.message
 

@@ -12,7 +12,7 @@ from tenfold.cluster.raft.messages import Entry, HardState
 from tenfold.cluster.types import EntryKind
 from tenfold.node.backup.create import describe_cluster
 from tenfold.node.backup.file_format import Manifest, ShardHeading, read_backup, write_backup
-from tenfold.node.backup.recover import replace_cluster
+from tenfold.node.backup.installation import replace_cluster
 from tenfold.node.backup.restore import NewSize, restore_backup
 from tenfold.node.backup.survivors import open_stopped_node
 from tenfold.node.engines.database.connection import Connection
@@ -28,6 +28,7 @@ from tenfold.node.storage.snapshot import PAIR
 from tenfold.node.storage.view import ShardState, StateBatch
 from tenfold.proto.gen.entry_pb2 import EntryPayload, Request
 from tenfold.proto.gen.kv_pb2 import KvCommand, KvOp
+from tenfold.proto.gen.meta_pb2 import ShardMap
 from tenfold.proto.gen.stream_pb2 import StreamOp, StreamTransaction
 
 MANIFEST = Manifest(1, "00" * 16, 1, 1, [""], None, 1, None, used_protocols=["edge"])
@@ -72,7 +73,7 @@ async def test_the_log_continues_far_ahead(restored):
 
 
 async def test_the_protocols_that_were_in_use_start_without_a_client(restored):
-    assert describe_cluster(restored).used_protocols == ["edge"]
+    assert describe_cluster(restored, ShardMap()).used_protocols == ["edge"]
 
 
 async def test_kafka_producer_ids_and_decision_numbers_are_not_issued_again(restored):
