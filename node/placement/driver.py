@@ -255,8 +255,8 @@ class PlacementDriver:
         return self._is_heard(node) and not is_unreachable(node, self._peers, self._heartbeats)
 
     def _is_heard(self, node: str) -> bool:
-        """Return whether `node` was heard from within `suspect_after_ms`."""
-        return self._peers.last_contact_at(node) >= self._clock.monotonic() - self._limits.suspect_after_ms / 1000
+        """Return whether `node` is heard. The shard map cannot tell, as a leaving member never becomes suspect."""
+        return self._peers.liveness.silent_s(node) <= self._peers.liveness.thresholds.recorded_s
 
     async def _fetch_status(self, node: str, address: str) -> node_pb2.StatusReply | None:
         """Call a node's Status RPC. Return None if the call fails."""

@@ -112,7 +112,8 @@ class HealthMonitor:
         self._backoffs: dict[str, FlapBackoff] = {}
         self._slowest_peer_s = 0.0  # The longest storage delay among the peers, at the last sample.
         self._slowness = ""  # The last outlier, in words.
-        self._checked_at = self._sampled_at = clock.monotonic()
+        self._sampled_at = clock.monotonic()
+        self._running_s_at_check = peers.liveness.running_s()
         self._lags_s: list[float] = []  # Since the last sample.
         # Waits for the disk, without the time in which this process did not run.
         self._present_wait_s = 0.0
@@ -179,8 +180,8 @@ class HealthMonitor:
     def _time_disk_waits(self, now: float) -> None:
         """Update the present and the last wait for the disk. A pause of this process says nothing about its disk."""
         timer = self._ready_loop.disk_timer
-        running_s = min(now - self._checked_at, self._sample_interval_s)
-        self._checked_at = now
+        running_s = self._peers.liveness.running_s() - self._running_s_at_check
+        self._running_s_at_check += running_s
         if timer.finished_waits != self._waits_at_check:
             self._waits_at_check = timer.finished_waits
             self._last_wait_s = min(timer.last_wait_s, self._present_wait_s + running_s)
@@ -197,7 +198,7 @@ class HealthMonitor:
             self.has_withdrawn = self._is_giving_way = False
             return
         # A peer of an older release reports no delay, which counts as fast.
-        delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in self._reports(now).items()}
+        delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in self._reports().items()}
         faster = much_faster(waited_s, delays_s)
         hanging_too = {self._shards.node, *(delays_s.keys() - faster)}
         self._is_giving_way = False
@@ -235,7 +236,7 @@ class HealthMonitor:
         lag_s = sum(self._lags_s) / len(self._lags_s) if self._lags_s else 0.0
         standstill_s = self._measure_standstill_s()
         self._lags_s = []
-        reports = self._reports(now)
+        reports = self._reports()
         # A peer of an older release may be just as slow as this node.
         comparable = {peer: report for peer, report in reports.items() if self._events.reports_health(peer)}
         self._judge_standstill(comparable, standstill_s, now)
@@ -268,12 +269,12 @@ class HealthMonitor:
             )
             self.resignations += 1
             replica.resign(self._slowness, now)
-            # With the longest log it would win again, so it lets the others campaign first.
+            # With the longest log it would win again, so it borrows the longer timeout of a congested replica.
             replica.core.note_congestion(CONGESTED_TIMEOUTS * self._limits.election_ticks_min)
         self._stuck.observe(bool(stuck), now)
 
     def _measure_standstill_s(self) -> float:
-        """Return the lag since the last sample that the process's load does not explain."""
+        """Return the lag since the last sample that load does not explain. `Liveness` excuses lag of any cause."""
         before_s, self._busy_s_at_sample = self._busy_s_at_sample, self._read_busy_s()
         if before_s is None or self._busy_s_at_sample is None:
             return 0.0
@@ -340,13 +341,10 @@ class HealthMonitor:
 
     # -- the peers -----------------------------------------------------------------------------------------------------
 
-    def _reports(self, now: float) -> dict[str, HealthReport]:
-        """Return the report of each peer that was heard within an election timeout."""
-        return {
-            peer: heartbeat.health
-            for peer, heartbeat in self._events.heartbeats.items()
-            if now - self._peers.last_contact_at(peer) < self._timeout_s
-        }
+    def _reports(self) -> dict[str, HealthReport]:
+        """Return the report of each peer that is not overdue."""
+        is_overdue = self._peers.liveness.is_overdue
+        return {peer: heartbeat.health for peer, heartbeat in self._events.heartbeats.items() if not is_overdue(peer)}
 
     def _update_backoffs(self, reports: dict[str, HealthReport], now: float) -> None:
         """Record which peers are failing. A node that hears no majority blames nobody, as the fault may be its own."""
@@ -366,7 +364,7 @@ class HealthMonitor:
     def can_lead(self, replica: Replica, target: int) -> bool:
         """Return whether the replica `target` of a local replica's shard could win an election and make progress."""
         node = replica.node_of.get(target, "")
-        reports = self._reports(self._clock.monotonic())
+        reports = self._reports()
         if node not in reports or reports[node].withdrawn:
             return False
         voters = _voter_nodes(replica)

@@ -18,7 +18,6 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.membership.detector import FailureDetector
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.periodic import wait_until_due
-from tenfold.cluster.ports import Clock
 from tenfold.cluster.scale import CONNECTING_PER_PEER_S
 from tenfold.cluster.telemetry.events import Category
 from tenfold.node.placement.local_shards import LocalShards
@@ -51,7 +50,6 @@ class MemberMonitor:
         shards: LocalShards,
         heartbeats: dict[str, peer_pb2.NodeHeartbeat],
         wake: Callable[[], None],
-        clock: Clock,
         limits: Limits,
     ) -> None:
         self._meta = meta
@@ -59,9 +57,7 @@ class MemberMonitor:
         self._shards = shards
         self._heartbeats = heartbeats
         self._wake_driver = wake
-        self._clock = clock
         self._limits = limits
-        self._started_at = clock.monotonic()
         self._heard: set[str] = set()  # The peers whose heartbeats any check has seen.
         self._quarantined: dict[str, int] = {}  # By node: its number of quarantined replicas at the last check.
 
@@ -88,7 +84,7 @@ class MemberMonitor:
         shard_map = self._meta.map
         if shard_map is None:
             return
-        now = self._clock.monotonic()
+        now = self._peers.liveness.running_s()
         self._heard.update(self._heartbeats)
         states = {member.node: state_of(member) for member in shard_map.members}
         for node in states:
@@ -102,7 +98,7 @@ class MemberMonitor:
             ):
                 # `lost` means that the node lost its disk and has not rejoined yet. It must not become up, because all
                 # replicas that are placed on it before it rejoins count as lost too.
-                detector.record_contact(node, self._peers.last_contact_at(node))
+                detector.record_contact(node, now - self._peers.liveness.silent_s(node))
         for node, state in detector.check(now, states):
             await self._record_state(node, states[node], state)
         self._check_quarantined_counts()
@@ -112,7 +108,7 @@ class MemberMonitor:
 
         Calling it suspect, and then up again, would send two more shard maps to every node.
         """
-        is_early = now - self._started_at < CONNECTING_PER_PEER_S * len(self._peers.members())
+        is_early = now < CONNECTING_PER_PEER_S * len(self._peers.members())
         return is_early and self._peers.is_large_cluster and node not in self._heard
 
     def _check_quarantined_counts(self) -> None:

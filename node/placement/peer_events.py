@@ -2,7 +2,7 @@
 
 Quiescent (idle) shards send no Raft heartbeats and rely on node heartbeats instead (`node_heartbeat_ms`). Waking a
 shard ends its quiescence. The shards shared with a peer are woken when it connects, disconnects, restarts or becomes
-*suspected*, that is, has been silent for an election timeout. The shards that it leads are also woken when it steps
+overdue (node/transport/liveness.py). The shards that it leads are also woken when it steps
 down in any. A broken connection shortens a follower's election timeout, which pre-vote makes safe. So does a peer's
 withdrawal (see `health.py`).
 
@@ -15,7 +15,6 @@ import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.limits import Limits
 from tenfold.cluster.ports import Clock
 from tenfold.cluster.raft.messages import Message
 from tenfold.node.placement.local_shards import LocalShards
@@ -30,12 +29,11 @@ from tenfold.proto.gen import peer_pb2
 class PeerEvents:
     """The event handler of the peer transport."""
 
-    def __init__(self, clock: Clock, limits: Limits) -> None:
+    def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._election_timeout_s = limits.tick_ms * limits.election_ticks_min / 1000
         self.heartbeats: dict[str, peer_pb2.NodeHeartbeat] = {}
         """The last heartbeat of each peer whose connection is open."""
-        self._suspected: set[str] = set()
+        self._overdue: set[str] = set()
         self._interruptions: dict[str, bool] = {}  # See `take_interruptions`.
         self._outdated_folder: asyncio.Future[str] | None = None
 
@@ -151,7 +149,7 @@ class PeerEvents:
     def forget(self, node: str) -> None:
         """Discard what is known about a node that is no longer a member."""
         self.heartbeats.pop(node, None)
-        self._suspected.discard(node)
+        self._overdue.discard(node)
 
     def is_stopping(self, node: str) -> bool:
         """Return whether the peer has announced that it is shutting down."""
@@ -172,19 +170,19 @@ class PeerEvents:
             raise TenfoldError(Code.INVALID_ARGUMENT, f"sender: not a replica on node {node}")
         return self._installer.receive(replica, node, header, chunks)
 
-    def check_silent_peers(self, peers: Peers, now: float) -> None:
-        """Wake the shards shared with each peer that has just exceeded an election timeout of silence."""
+    def check_silent_peers(self, peers: Peers) -> None:
+        """Wake the shards shared with each peer that has just become overdue."""
         for node in peers.members():
-            if now - peers.last_contact_at(node) < self._election_timeout_s:
-                self._suspected.discard(node)
-            elif node not in self._suspected:
-                self._suspected.add(node)
+            if not peers.liveness.is_overdue(node):
+                self._overdue.discard(node)
+            elif node not in self._overdue:
+                self._overdue.add(node)
                 self._wake_shared_replicas(node)
 
-    def seconds_until_suspicion(self, peers: Peers, now: float) -> float:
-        """Return the earliest time, in seconds from `now`, at which another peer could become suspected."""
-        contact_times = (peers.last_contact_at(node) for node in peers.members() if node not in self._suspected)
-        return min(contact_times, default=now) + self._election_timeout_s - now
+    def seconds_until_overdue(self, peers: Peers) -> float:
+        """Return how soon another peer could become overdue."""
+        silences_s = (peers.liveness.silent_s(node) for node in peers.members() if node not in self._overdue)
+        return peers.liveness.thresholds.overdue_s - max(silences_s, default=0.0)
 
     def _wake_shared_replicas(self, node: str) -> None:
         for replica, _ in self._shared_replicas(node):

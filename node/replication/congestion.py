@@ -14,6 +14,8 @@ A warned follower waits about five election timeouts before it campaigns, and a 
 lasts for one election timeout, and changes no lease (see `RaftCore.note_congestion`). A replica is *awake* unless its
 shard is idle and has stopped its timers.
 
+Whenever followers wait longer for a peer, so does the rest of the node (node/transport/liveness.py).
+
 The core drops a warning once the connection to the leader breaks. Without any warning, it does not count the ticks that
 its own process has missed (see `tick_election`).
 """
@@ -60,6 +62,7 @@ class Congestion:
         self._has_cpu_limit = is_limited
 
     def _warn_awake_replicas(self, ticks: int) -> None:
+        self._peers.liveness.note_congestion(self._peers.members())
         for replica in self._replicas:
             if not replica.core.quiescent:
                 replica.core.note_congestion(ticks)
@@ -72,6 +75,7 @@ class Congestion:
         senders = self._peers.large_frames_due  # The nodes whose announced large frame has not arrived yet.
         if not senders and not self.is_sending_large_appends:
             return
+        self._peers.liveness.note_congestion(senders)
         for replica in self._replicas:
             if replica.leading or replica.leader_node() in senders:
                 replica.core.note_congestion(ticks)
@@ -86,6 +90,8 @@ class Congestion:
             return
         if sum(not replica.core.quiescent for replica in self._replicas) < OVERLOAD_REPLICAS_MIN:
             return
+        if ticks >= LATE_TICKS_MIN:
+            self._peers.liveness.note_congestion(self._peers.members())
         for replica in self._replicas:
             if ticks >= LATE_TICKS_MIN or (replica.leading and not replica.core.quiescent):
                 replica.core.note_congestion(ticks)
@@ -102,5 +108,6 @@ class Congestion:
         The other nodes apply the same slow entries, so their messages are late too.
         """
         if slice_s * 1000 > self._limits.tick_ms:
+            self._peers.liveness.note_congestion(self._peers.members())
             for replica in self._replicas:
                 replica.core.note_congestion(ticks=0)

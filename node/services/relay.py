@@ -49,8 +49,7 @@ class Relay:
 
     def is_in_contact(self, target: str) -> bool:
         """Return whether the link to `target` is up, and it has been heard within an election timeout."""
-        silent_ms = 1000 * (self._clock.monotonic() - self._peers.last_contact_at(target))
-        return silent_ms < self._limits.tick_ms * self._limits.election_ticks_min and target in self._peers.up()
+        return not self._peers.liveness.is_overdue(target) and target in self._peers.up()
 
     async def answer_probe(self, request: node_pb2.CallRequest) -> node_pb2.CallReply:
         """Answer a call without sub-requests, once its target has answered it. Raises TenfoldError otherwise."""

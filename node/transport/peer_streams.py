@@ -21,21 +21,15 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple, Protocol, cast
 
 from tenfold.cluster.periodic import wait_until_due
+from tenfold.node.transport.liveness import Liveness
 
 PEER_PORT = "peer"
 """The name under which a node announces its peer port, along with the ports of its protocols."""
 CONNECT_TIMEOUT_S = 3.0
 """The limit for the TCP and TLS handshakes together, which take two round trips."""
 GREETING_BYTES_MAX = 200
-SILENT_PEER_S = 10.0
-"""The streams of a peer are aborted when its heartbeats have been missing for this long.
-
-TCP would keep them for a quarter of an hour after a host has vanished, and with them the locks of open transactions.
-"""
 CHECK_EVERY_S = 1
 """How often the streams are checked for silent peers."""
-HEARD_WITHIN_S = 1.0
-"""A peer counts as reachable if its last heartbeat is more recent than this."""
 
 ProtocolFactory = Callable[[], asyncio.Protocol]
 FindService = Callable[[str], Awaitable[ProtocolFactory | None]]
@@ -45,14 +39,13 @@ FindService = Callable[[str], Awaitable[ProtocolFactory | None]]
 class PeerDirectory(Protocol):
     """What the streams need to know about the other nodes."""
 
+    liveness: Liveness
+
     def peer_port_address(self, node: str) -> tuple[str, int] | None:
         """Return the host and port of a member's peer port, or None if it has not announced one."""
 
     def is_peer(self, node: str) -> bool:
         """Return whether a node belongs to the cluster."""
-
-    def silent_for_s(self, node: str) -> float:
-        """Return the seconds since the last heartbeat of a node."""
 
 
 class PeerTls(NamedTuple):
@@ -65,7 +58,7 @@ class PeerTls(NamedTuple):
 
 
 class _OpenStream(NamedTuple):
-    """The node at the other end of a stream, and the loop's time at which the stream was opened."""
+    """The node at the other end of a stream, and this node's running time at which the stream was opened."""
 
     peer: str
     opened_at_s: float
@@ -100,7 +93,7 @@ class PeerStreams:
 
     def is_peer_responsive(self, node: str) -> bool:
         """Return whether the heartbeats of another node are arriving."""
-        return self._peers.silent_for_s(node) < HEARD_WITHIN_S
+        return self._peers.liveness.is_heard(node)
 
     async def serve(self, listener: socket.socket) -> None:
         """Accept streams on `listener`, and abort those of silent peers, until cancelled."""
@@ -136,20 +129,16 @@ class PeerStreams:
 
     def _attach(self, transport: asyncio.Transport, peer: str, protocol: asyncio.Protocol) -> None:
         """Make `protocol` the owner of a stream, and track the stream so that it is aborted if `peer` goes silent."""
-        self._streams[transport] = _OpenStream(peer, asyncio.get_running_loop().time())
+        self._streams[transport] = _OpenStream(peer, self._peers.liveness.running_s())
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
 
     def _abort_streams_of_silent_peers(self) -> None:
-        """Forget closed streams, and abort those whose peer has sent no heartbeat for `SILENT_PEER_S`.
-
-        Silence from before a stream was opened does not count against it.
-        """
-        now_s = asyncio.get_running_loop().time()
+        """Forget closed streams, and abort those whose peer is gone, which TCP would keep for a quarter of an hour."""
         for transport, (peer, opened_at_s) in list(self._streams.items()):
             if transport.is_closing():
                 del self._streams[transport]
-            elif min(self._peers.silent_for_s(peer), now_s - opened_at_s) > SILENT_PEER_S:
+            elif self._peers.liveness.is_gone(peer, since_s=opened_at_s):
                 transport.abort()
 
 

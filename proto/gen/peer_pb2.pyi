@@ -358,7 +358,7 @@ class Frame(_message.Message):
     synced_round: _builtins.int
     """the last synced round of the sender's log"""
     heartbeat_pause_ms: _builtins.int
-    """With a heartbeat to a distant peer: the next one may take this long (node/transport/distant_peers.py)."""
+    """With a heartbeat to a distant peer: the next one may take this long (node/transport/liveness.py)."""
     wall_ms: _builtins.int
     """with a heartbeat: the sender's Unix time (node/transport/cluster_clock.py)"""
     padding: _builtins.bytes

@@ -116,7 +116,7 @@ async def test_a_partitioned_leader_is_missed_within_a_heartbeat_of_the_timeout(
     leader, follower = await world.wait_for_leader(), await world.follower()
     world.partition(leader.config.node)
     await world.until(lambda: not first_replica(follower).core.quiescent, "the follower wakes")
-    unheard_s = follower.ports.clock.monotonic() - follower.peers.last_contact_at(leader.config.node)
+    unheard_s = follower.peers.liveness.silent_s(leader.config.node)
     assert unheard_s <= FAST.tick_ms * FAST.election_ticks_min / 1000 + BEAT_S + 0.01
 
 

@@ -9,23 +9,12 @@ from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.raft.messages import NOBODY
 from tenfold.cluster.raft.state import become_follower
 from tenfold.node.placement import staggered_start, step_downs
-from tenfold.node.transport.distant_peers import FEATURE_HEARTBEAT_PAUSES, Contacts
+from tenfold.node.transport.liveness import FEATURE_HEARTBEAT_PAUSES
 from tests.node.cluster_world import ClusterWorld
 
 NODES = 16
 PAUSE_S = 1.5
 LIMITS = replace(DEFAULT, driver_ms=3_600_000)
-
-
-def test_a_pausing_peer_counts_as_heard_only_while_another_is_and_until_its_pause_ends():
-    contacts = Contacts()
-    contacts.record("far", 10.0)
-    contacts.record_pause("far", 5000)
-    assert contacts.last_at("far") == 10.0
-    contacts.record("near", 13.0)
-    assert contacts.last_at("far") == 13.0
-    contacts.record("near", 19.0)
-    assert contacts.last_at("far") == 15.0
 
 
 async def connected(world):
@@ -35,8 +24,7 @@ async def connected(world):
 
 
 def silent_peers(node):
-    now = node.ports.clock.monotonic()
-    return {peer for peer in node.peers.members() if now - node.peers.last_contact_at(peer) >= 1}
+    return {peer for peer in node.peers.members() if not node.peers.liveness.is_heard(peer)}
 
 
 def distant_pair(world):

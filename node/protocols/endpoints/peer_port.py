@@ -68,7 +68,7 @@ class NodePeers:
 
     def __init__(self, node: Node) -> None:
         self._peers = node.peers
-        self._clock = node.ports.clock
+        self.liveness = node.peers.liveness
 
     def peer_port_address(self, node: str) -> tuple[str, int] | None:
         """Return where a peer accepts streams, or None if it is no peer or has not announced that port."""
@@ -80,7 +80,3 @@ class NodePeers:
 
     def is_peer(self, node: str) -> bool:
         return self._peers.is_peer(node)
-
-    def silent_for_s(self, node: str) -> float:
-        """Return the seconds since this node last heard from `node`."""
-        return self._clock.monotonic() - self._peers.last_contact_at(node)

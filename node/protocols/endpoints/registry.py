@@ -297,12 +297,10 @@ class Endpoints:
     async def _watch_peers(self) -> None:
         """Until the node stops, report silent peers, release clients if necessary, and avoid unresponsive nodes."""
         peers = self.node.peers
-        clock = self.node.ports.clock
         while not self.node.stopping:
             await wait_until_due(CHECK_EVERY_S)
             members = peers.members()
-            heard_since = clock.monotonic() - self.node.limits.silence_s
-            silent = [peer for peer in members if peers.last_contact_at(peer) < heard_since]
+            silent = [peer for peer in members if not peers.liveness.is_heard(peer)]
             self.shared.has_withdrawn = self.node.health.has_withdrawn
             self.shared.set_peers(members, silent, self.node.map.current)
             self.release.check(self.node, asyncio.get_running_loop().time())

@@ -31,12 +31,7 @@ from tenfold.node.transport.hang_up import Place, hang_up, listening_ports, refu
 CONFIRMING_CHECKS = 3
 LATE_CHECK_S = 3 * CHECK_EVERY_S
 """After a longer gap between two checks, the node was busy or paused itself, which explains the silence."""
-FROZEN_AFTER_TIMEOUTS = 2
-"""By then, the other nodes have begun to replace its leaders anyway."""
 FIRST_REPEAT_S = 2.0
-DOUBT_AFTER_HEARTBEATS = 1.5
-DOUBT_TIMEOUTS = 5
-"""A node that has not been replaced after this much silence, as when the others are down, will not be."""
 
 log = structlog.get_logger("endpoints")
 
@@ -126,8 +121,8 @@ class ClientRelease:
         Quick errors would use up a client's few retries before its connection ends.
         """
         while (node := self._node) is not None and not self.is_replaced:
-            is_in_contact = _has_heard_majority(node, DOUBT_AFTER_HEARTBEATS * node.limits.node_heartbeat_ms / 1000)
-            if is_in_contact or not _has_heard_majority(node, DOUBT_TIMEOUTS * node.limits.silence_s):
+            is_in_contact = _has_heard_majority(node, node.peers.liveness.thresholds.late_s)
+            if is_in_contact or not _has_heard_majority(node, node.peers.liveness.thresholds.congested_s):
                 return
             await asyncio.sleep(CHECK_EVERY_S)
 
@@ -161,8 +156,7 @@ class ClientRelease:
 
 
 def _has_heard_majority(node: Node, within_s: float) -> bool:
-    since = node.ports.clock.monotonic() - within_s
-    heard = [peer for peer in node.peers.members() if node.peers.last_contact_at(peer) >= since]
+    heard = [peer for peer in node.peers.members() if node.peers.liveness.silent_s(peer) <= within_s]
     return _are_majority([node.config.node, *heard], node)
 
 

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.membership.detector import FailureDetector
 from tenfold.cluster.membership.state import MemberState, can_transition
+from tenfold.node.transport.liveness import PAUSED_AFTER_HEARTBEATS, Liveness
 
 UP, JOINING, SUSPECT, DOWN, LEAVING, REMOVED = MemberState
 INTERVAL_S = DEFAULT.node_heartbeat_ms / 1000
@@ -24,11 +25,13 @@ class DetectorHarness:
         self.detector = FailureDetector(DEFAULT)
         self.states = dict(states)
         self.now = 1000.0
+        self.liveness = Liveness(lambda: self.now, DEFAULT)
         self.history = []
         self.check()
 
     def check(self):
-        for node, state in self.detector.check(self.now, self.states):
+        self.liveness.tick()
+        for node, state in self.detector.check(self.liveness.running_s(), self.states):
             assert can_transition(self.states[node], state)
             self.states[node] = state
             self.history.append((self.now, node, state))
@@ -39,7 +42,7 @@ class DetectorHarness:
         while self.now < end - 1e-9:
             self.now += INTERVAL_S
             for node in reachable:
-                self.detector.record_contact(node, self.now - 0.01)
+                self.detector.record_contact(node, self.liveness.running_s() - 0.01)
             self.check()
 
     def pause(self, seconds):
@@ -89,7 +92,7 @@ def test_a_pause_of_the_detector_does_not_count_as_silence():
         harness.pause(DOWN_S * 2)
         harness.run(1, "a")
     assert harness.states["a"] is UP
-    awake_s = 40 * (1 + INTERVAL_S)
+    awake_s = 40 * (1 + PAUSED_AFTER_HEARTBEATS * INTERVAL_S)
     assert harness.states["b"] is SUSPECT and awake_s < DOWN_S, "time counts only while it is awake"
     harness.run(DOWN_S - awake_s + 1, "a")
     assert harness.states["b"] is DOWN
@@ -97,7 +100,7 @@ def test_a_pause_of_the_detector_does_not_count_as_silence():
 
 def test_a_new_detector_starts_from_zero():
     harness = DetectorHarness(a=UP)
-    harness.detector.record_contact("a", harness.now - 3600)
+    harness.detector.record_contact("a", harness.liveness.running_s() - 3600)
     harness.run(SUSPECT_S - INTERVAL_S)
     assert harness.states["a"] is UP
     harness.run(2 * INTERVAL_S)
@@ -131,20 +134,22 @@ def test_a_live_member_stays_up_under_random_delays_and_pauses(data):
     detector = FailureDetector(limits)
     states = {"a": UP, "dead": UP}
     now, awake = 0.0, 0.0
+    liveness = Liveness(lambda: now, limits)
     for _ in range(data.draw(st.integers(5, 60))):
         late = data.draw(st.integers(1, 3))  # The check is delayed by up to two intervals.
         paused = data.draw(st.sampled_from([0.0, 0.0, 1.0, 30.0, 3600.0]))
         now += late * detector.interval_s + paused
         awake += min(late * detector.interval_s + paused, 4 * detector.interval_s)
+        liveness.tick()
         if not paused:
-            detector.record_contact("a", now - 0.001)
-        for node, state in detector.check(now, states):
+            detector.record_contact("a", liveness.running_s() - 0.001)
+        for node, state in detector.check(liveness.running_s(), states):
             assert node == "dead", "the live member must not change state"
             assert awake >= limits.suspect_after_ms / 1000 - 1e-9
             assert state is not DOWN or awake >= limits.down_after_ms / 1000 - 1e-9
             states[node] = state
         if paused:
             now += 0.01
-            detector.record_contact("a", now)  # The heartbeats from the pause are read now.
-            assert not [node for node, _ in detector.check(now, states) if node == "a"]
+            detector.record_contact("a", liveness.running_s())  # The heartbeats from the pause are read now.
+            assert not [node for node, _ in detector.check(liveness.running_s(), states) if node == "a"]
             awake += 0.01

@@ -193,7 +193,7 @@ async def test_a_node_that_a_shard_depends_on_gives_up_only_the_others_and_stays
         assert not node.health.hang, "it would refuse the files of objects that only it has"
         assert world.leader(0) not in (None, node) and not node.health.follows_elections(node.shards.meta)
         peer = world.nodes["n2"]
-        assert peer.ports.clock.monotonic() - peer.peers.last_contact_at("n1") < 0.5
+        assert peer.peers.liveness.silent_s("n1") < 0.5
 
 
 async def test_probes_rarely_hold_up_the_only_replica_and_still_notice_its_recovery(cluster):

@@ -2,15 +2,18 @@
 
 import asyncio
 import socket
+import time
 from contextlib import asynccontextmanager, suppress
 
 import pytest
 
+from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.security.certificates import PEER_NAME, create_authority
 from tenfold.node.engines.postgres import tunnels
 from tenfold.node.engines.postgres.sockets import peer_of
 from tenfold.node.security.certificate import NodeCertificate
 from tenfold.node.transport import peer_streams
+from tenfold.node.transport.liveness import Liveness
 from tenfold.node.transport.peer_streams import PeerStreams, PeerTls
 
 TIMEOUT_S = 30
@@ -21,16 +24,13 @@ FOREIGN = NodeCertificate(create_authority("11" * 16), "n1", [], 3600)
 class Directory:
     def __init__(self, address):
         self.address = address
-        self.silence_s = 0
+        self.liveness = Liveness(time.monotonic, DEFAULT)
 
     def peer_port_address(self, node):
         return self.address
 
     def is_peer(self, node):
         return node in ("n1", "n2")
-
-    def silent_for_s(self, node):
-        return self.silence_s
 
 
 class Echo(asyncio.Protocol):
@@ -129,12 +129,12 @@ async def test_a_plaintext_peer_is_refused():
 
 
 async def test_the_streams_of_a_silent_peer_are_aborted(monkeypatch):
-    monkeypatch.setattr(peer_streams, "SILENT_PEER_S", 0.01)
     monkeypatch.setattr(peer_streams, "CHECK_EVERY_S", 0.02)
     async with serving({"echo": Echo}) as directory:
         caller = await call(PeerStreams("n1", directory, tls_of(OURS), None))
         assert caller.outcome.result() == b"hello"
-        directory.silence_s = 1
+        directory.liveness.thresholds.gone_s = 0.01
+        directory.liveness.tick()
         await caller.ended.wait()
 
 

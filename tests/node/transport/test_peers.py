@@ -143,7 +143,7 @@ async def test_heartbeats_alone_wake_no_task_at_either_end(pair, monkeypatch):
 
 async def test_heartbeats_come_every_interval_whether_idle_or_busy(pair):
     a, b = await pair(limits=FAST)
-    assert a.peers.last_contact_at("c") == float("-inf")
+    assert a.peers.liveness.silent_s("c") == float("inf")
     loop = asyncio.get_running_loop()
     for busy in (False, True):
         start = loop.time()
@@ -154,7 +154,7 @@ async def test_heartbeats_come_every_interval_whether_idle_or_busy(pair):
                 a.send("b", 1)
             await asyncio.sleep(0.005)
             slept_s += 0.005
-        assert start < b.peers.last_contact_at("a") <= b.clock.monotonic()
+        assert 0 <= b.peers.liveness.silent_s("a") < b.clock.monotonic() - start
         took = loop.time() - start
         assert took > 0.25 and slept_s < 1.5, f"ten heartbeats of 60 ms took {took:.3f} s (busy: {busy})"
 

@@ -28,8 +28,6 @@ from tenfold.node.engines.cache.sharding.links import Links
 from tenfold.node.engines.cache.sharding.shard_state import NO_CURSOR, ShardState
 from tenfold.node.replication.replica import Replica
 
-HANDOVER_SILENCE_S = 1.0
-"""A new leader starts without a node's keys if that node's heartbeats have stopped for this long."""
 TERM_BEFORE = b"_TERM_BEFORE"
 
 log = structlog.get_logger("redis")
@@ -135,13 +133,13 @@ class Handover:
             return 0
 
     async def _call_while_heard(self, node: str, args: list[bytes]) -> bytes:
-        """Run an internal command on a node. Raises TimeoutError once it has been silent for HANDOVER_SILENCE_S."""
+        """Run an internal command on a node. Raises TimeoutError once that node is suspect."""
         request = self._env.spawn(self._links.call_node(node, Context(), args))
         while True:
             finished, _ = await asyncio.wait([request], timeout=MAINTENANCE_INTERVAL_S)
             if finished:
                 return request.result()
-            if node != self._env.node_id and self._links.silent_s(node) > HANDOVER_SILENCE_S:
+            if not self._links.is_responsive(node):
                 request.cancel()
                 raise TimeoutError("its heartbeats have stopped")
 

@@ -43,13 +43,6 @@ SET_CONTEXT = b"_FOR"
 LIST_LED_SHARDS = b"_LEADS"
 WRONG_NODE = "WRONGNODE"
 """The error with which a node refuses a link that is meant for another. It executes none of the link's commands."""
-FROZEN_S = 3.0
-"""A link is aborted if the other node owes replies and has sent nothing for this long. That is with an election
-timeout of up to a second, and grows in proportion to a longer one."""
-DEPOSED_S = 1.0
-"""A link is aborted after this much silence if it has commands for a shard that another node has taken over."""
-PROBE_AFTER_S = FROZEN_S / 3
-"""A link that waits only for deferred replies sends a probe after this much silence."""
 
 log = structlog.get_logger("redis")
 
@@ -96,6 +89,7 @@ class PeerLink(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         self.unsent: list[bytes] = [pack(owner.link_greeting(node))] if owner.peer_streams is None else []
         self._owner = owner
+        self._liveness = owner.env.peers.liveness
         self._is_given_up = False
         self._reader = Reader()
         self._context: Context | None = None
@@ -104,7 +98,7 @@ class PeerLink(asyncio.Protocol):
         self._deferred: dict[int, PendingReply] = {}
         self._deferred_numbers = count()
         self._flush_scheduled = True  # `connection_made` flushes.
-        self._last_heard_at = self._owner.env.monotonic()
+        self._last_heard_at = self._liveness.running_s()
 
     async def connect(self) -> None:
         """Open the connection. If that fails, the buffered commands get NOT_LEADER, which means "not executed"."""
@@ -146,7 +140,7 @@ class PeerLink(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Match the replies that have arrived with their commands."""
-        self._last_heard_at = self._owner.env.monotonic()
+        self._last_heard_at = self._liveness.running_s()
         self._reader.feed(data)
         next_message = self._reader.gets
         awaiting_reply = self._awaiting_reply
@@ -199,31 +193,31 @@ class PeerLink(asyncio.Protocol):
             reset_on_close(self.transport, "reset")
             self.transport.abort()
 
-    def check_liveness(self, now_s: float, leader_of: Callable[[int], str]) -> None:
+    def check_liveness(self, leader_of: Callable[[int], str]) -> None:
         """Abort the link if the other node is frozen: it keeps its connections open and answers nothing.
 
         Aborting fails the commands that wait for it, so that their clients can retry at the next leader. If only
         deferred replies are outstanding, silence proves nothing, so this sends a probe first.
         """
+        now_s = self._liveness.running_s()
         silent_s = now_s - self._last_heard_at
         if not self._awaiting_reply and not self._deferred:
             self._last_heard_at = now_s
         elif self.transport is not None and self._is_frozen(silent_s, leader_of):
             log.warning("peer does not respond", node=self.node, seconds=round(silent_s, 1))
             self.transport.abort()
-        elif silent_s > PROBE_AFTER_S and not self._awaiting_reply:
+        elif silent_s > self._liveness.thresholds.suspect_s and not self._awaiting_reply:
             # A deferred reply, such as that of BLPOP, may take any time. Probe with a command that answers at once.
             self.send(Context(), [LIST_LED_SHARDS], PendingReply())
 
     def _is_frozen(self, silent_s: float, leader_of: Callable[[int], str]) -> bool:
         """Return whether to give up on the other node, which has sent nothing on this link for `silent_s` seconds.
 
-        The limit is FROZEN_S. It is only DEPOSED_S if the node's heartbeats have stopped too, and another node now
-        leads the shard of an unanswered command.
+        The limit is lower if the node is suspect, and another node now leads the shard of an unanswered command.
         """
-        if silent_s > FROZEN_S * self._owner.env.limits.silence_s:
+        if silent_s > self._liveness.thresholds.unanswered_s:
             return True
-        if silent_s <= DEPOSED_S or self._owner.is_responsive(self.node):
+        if silent_s <= self._liveness.thresholds.suspect_s or self._owner.is_responsive(self.node):
             return False
         shards = {pending.shard for pending in self.unanswered() if isinstance(pending, RoutedCommand)}
         return any(leader_of(shard) not in ("", self.node) for shard in shards)

@@ -23,9 +23,6 @@ from tenfold.node.engines.cache.sharding.link import SERVICE, PeerLink, connect_
 from tenfold.node.engines.cache.sharding.missed_messages import MissedMessages
 from tenfold.node.engines.features import FEATURE_LINK_RECIPIENT
 
-SILENT_S = 0.75
-"""A node whose heartbeats have stopped for this long is sent no new commands, since it may be paused."""
-
 InternalCommand = Callable[..., Coroutine[object, None, bytes]]
 """The handler of a command that nodes send each other. It takes a `Context` and the command's arguments."""
 
@@ -59,7 +56,7 @@ class Links:
         for link in list(self.by_node.values()):
             self.missed_messages.report(link)
             link.follow_route(close_after_s=DEADLINE_S)
-            link.check_liveness(self.env.monotonic(), leader_of)
+            link.check_liveness(leader_of)
 
     def give_up(self) -> None:
         """Fail the unanswered commands of every link, and discard those that are still on their way."""
@@ -76,12 +73,7 @@ class Links:
 
     def is_responsive(self, node: str) -> bool:
         """Return whether a node's heartbeats are arriving, here or at its relay."""
-        return node == self.env.node_id or self.silent_s(node) < SILENT_S
-
-    def silent_s(self, node: str) -> float:
-        """Return how long ago a node was last heard. One behind a relay counts as just heard."""
-        silent_s = self.env.monotonic() - self.env.peers.last_contact_at(node)
-        return 0.0 if silent_s >= SILENT_S and self.detours.relay_to(node) else silent_s
+        return node == self.env.node_id or self.env.peers.liveness.is_heard(node) or bool(self.detours.relay_to(node))
 
     def redis_address(self, node: str) -> tuple[str, int]:
         """Return the host and port of a node's Redis endpoint. Raises OSError unless the node is a peer."""

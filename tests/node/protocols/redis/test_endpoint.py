@@ -433,7 +433,8 @@ async def test_commands_sent_to_a_frozen_node_fail(monkeypatch):
         for number in range(20):  # Meanwhile BLPOP reaches the leader, which defers its reply.
             await sender.set("key", number)
         assert not popping.done()
-        monkeypatch.setattr(link, "FROZEN_S", 0.3)  # Not earlier, since a busy host may stall for that long.
+        for node in world.nodes.values():  # Not earlier, since a busy host may stall for that long.
+            node.peers.liveness.thresholds.unanswered_s = 0.3
         frozen.append(True)
         with pytest.raises(redis.ConnectionError):
             await sender.incr("key")
