@@ -203,7 +203,7 @@ class HealthMonitor:
         hanging_too = {self._shards.node, *(delays_s.keys() - faster)}
         self._is_giving_way = False
         for replica in self._shards.replicas.values():
-            voters = _voter_nodes(replica)
+            voters = voter_nodes(replica)
             can_be_replaced = bool(voters) and len(faster.intersection(voters)) >= majority(len(voters))
             self._is_giving_way |= can_be_replaced
             # A leader without a quorum has stepped down by itself. Nodes that it cannot hear may have elected another.
@@ -226,7 +226,7 @@ class HealthMonitor:
         """Return whether a shard has so few voters that the others are no majority, even if all are healthy."""
         return any(
             self._shards.node in voters and len(voters) - 1 < majority(len(voters))
-            for voters in map(_voter_nodes, self._shards.replicas.values())
+            for voters in map(voter_nodes, self._shards.replicas.values())
         )
 
     def _sample(self, now: float) -> None:
@@ -346,6 +346,10 @@ class HealthMonitor:
         is_overdue = self._peers.liveness.is_overdue
         return {peer: heartbeat.health for peer, heartbeat in self._events.heartbeats.items() if not is_overdue(peer)}
 
+    def unheard_by_peer(self) -> dict[str, Collection[str]]:
+        """Return, for each peer with a current report, the nodes with which it has no contact."""
+        return {peer: report.unheard for peer, report in self._reports().items() if self._events.reports_health(peer)}
+
     def _update_backoffs(self, reports: dict[str, HealthReport], now: float) -> None:
         """Record which peers are failing. A node that hears no majority blames nobody, as the fault may be its own."""
         interruptions = self._events.take_interruptions()
@@ -367,8 +371,8 @@ class HealthMonitor:
         reports = self._reports()
         if node not in reports or reports[node].withdrawn:
             return False
-        voters = _voter_nodes(replica)
-        unheard: dict[str, Collection[str]] = {peer: report.unheard for peer, report in reports.items()}
+        voters = voter_nodes(replica)
+        unheard = self.unheard_by_peer()
         unheard |= {peer: [node] for peer, report in reports.items() if report.withdrawn}  # It cannot vote.
         return reaches_majority(node, voters, unheard)
 
@@ -390,7 +394,7 @@ class HealthMonitor:
         return backoff is None or backoff.is_over(self._clock.monotonic())
 
 
-def _voter_nodes(replica: Replica) -> list[str]:
+def voter_nodes(replica: Replica) -> list[str]:
     """Return the node of each voter of the replica's shard, with "" for one that the shard map does not list."""
     return [replica.node_of.get(voter, "") for voter in replica.core.configuration.voters]
 

@@ -144,7 +144,7 @@ class DescribeReply(_message.Message):
     repair_after_s: _builtins.float
     """0: the default"""
     has_majority: _builtins.bool
-    """this node has contact with a majority of the nodes"""
+    """this node can serve (node/placement/serving.py)"""
     sql_superuser: _builtins.bool
     """the default role of Postgres is a superuser"""
     @_builtins.property

@@ -49,7 +49,7 @@ class DescriptionService:
             used_protocols=[name for name in os.listdir(USED_PROTOCOLS_DIRECTORY) if name in PROTOCOLS],
             metrics_url=self._metrics_url,
             repair_after_s=node.config.repair_after_s or 0,  # 0 stands for the default
-            has_majority=not endpoints.shared.isolated,
+            has_majority=node.serving.can_serve,
             sql_superuser=settings.has_sql_superuser,
         )
 

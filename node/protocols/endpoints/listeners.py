@@ -3,7 +3,7 @@
 Every protocol calls `listen` for the sockets that it was given, never `loop.create_server`, which would leave the
 shared port unserved.
 
-A node is *isolated* while it has no contact with a majority of the nodes. It then leaves the new connections on a
+A node is *isolated* while it cannot serve (node/placement/serving.py). It then leaves the new connections on a
 shared port to the healthy nodes of its host.
 """
 

@@ -6,8 +6,7 @@ logged. A protocol's modules are imported on a thread, which keeps the event loo
 
 A *protocol* is the server for one kind of client, such as Redis or Kafka. An *engine* implements the data service
 behind one or more protocols. A node's *peers* are the other nodes. A *local cluster* has all its nodes on one host; in
-any other, nodes reach each other's protocols through a further port, the *peer port*. A node is *isolated* while it has
-no contact with a majority of the nodes.
+any other, nodes reach each other's protocols through a further port, the *peer port*.
 
 Task names and stored settings use the older words "door" for a protocol and "resident" for an engine's
 background tasks.
@@ -58,11 +57,12 @@ from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.node_faults import NodeFaults
 from tenfold.node.late_imports import load_module
 from tenfold.node.metrics.requests import RequestCounters
+from tenfold.node.placement.serving import CHECK_EVERY_S
 from tenfold.node.protocols.aws_fallback.reset import FallbackReset
 from tenfold.node.protocols.endpoints.listeners import BACKLOG, Address, OwnSocket
 from tenfold.node.protocols.endpoints.peer_port import START_PREFIX, PeerPort
 from tenfold.node.protocols.endpoints.release import ClientRelease
-from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
+from tenfold.node.protocols.endpoints.shared_ports import SharedPorts
 from tenfold.node.protocols.endpoints.tls import EndpointTls
 from tenfold.node.security.node_security import NodeSecurity
 from tenfold.node.transport.detours import Detours
@@ -301,8 +301,9 @@ class Endpoints:
             await wait_until_due(CHECK_EVERY_S)
             members = peers.members()
             silent = [peer for peer in members if not peers.liveness.is_heard(peer)]
-            self.shared.has_withdrawn = self.node.health.has_withdrawn
-            self.shared.set_peers(members, silent, self.node.map.current)
+            serving_groups = self.shared.serving_groups() if self.security.is_local_cluster else None
+            self.node.serving.check(self.shared.unheard_by(), serving_groups)
+            self.shared.set_health(members, silent, can_serve=self.node.serving.can_serve)
             self.release.check(self.node, asyncio.get_running_loop().time())
             if self._client is not None:
                 for peer in sorted(self.shared.unresponsive_nodes() - self._client.relays.keys()):
@@ -318,7 +319,7 @@ class Endpoints:
 
         A node that is cut off names them all. Otherwise its clients would believe that it is the only one left.
         """
-        if self.release.is_cut_off:
+        if self.node.serving.is_cut_off:
             return sorted(self.node.peers.members())
         return sorted({*self.responsive_peers(), *self.detours.nodes()})
 

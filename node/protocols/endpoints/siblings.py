@@ -60,7 +60,7 @@ class Report(msgspec.Struct):
     silent: list[str]
     """The nodes from which nothing has arrived at that process recently."""
     serving: list[tuple[str, int]]
-    """The shared addresses that it serves. This is empty if it has lost contact with a majority."""
+    """The shared addresses that it serves. This is empty if it cannot serve."""
     wants_sockets: bool = True
     """Whether the answer must include the listening sockets."""
 

@@ -22,8 +22,8 @@ def readiness_problems(endpoints: Endpoints) -> list[str]:
     problems = []
     if node.stopping:
         problems.append("stopping: the node is shutting down")
-    if endpoints.shared.isolated and not node.health.has_withdrawn:
-        problems.append("isolated: the node has no contact with a majority of the nodes")
+    if not node.serving.can_serve and not node.health.has_withdrawn:
+        problems.append("isolated: the node has no contact with a majority of the nodes that hold the shards")
     if node.ready_loop.disk_full:
         problems.append("disk-full: the node cannot write to its log")
     if hang := node.health.hang:

@@ -4,7 +4,7 @@ Every node runs a Postgres server, which is the primary or a standby, and a prox
 server. A server is identified by the path of its Unix socket. If the primary runs on another node, the proxy first
 tries a handoff: it passes the client's socket to that node (see `handoff.py`). Otherwise it forwards the bytes itself.
 
-A node is isolated if it has no contact with a majority of the nodes. The proxy's `hook` applies the rules of fault
+A node is isolated if it cannot serve (node/placement/serving.py). The proxy's `hook` applies the rules of fault
 injection and counts requests.
 """
 

@@ -128,7 +128,7 @@ def _create_proxy(endpoints: Endpoints, server: Server) -> Proxy:
         proxy.row_security = RowSecurityWatch(Path.cwd())  # A node runs in its own directory.
     proxy.confirms_commits = not server.is_disposable
     proxy.used_databases = server.used_databases
-    proxy.is_isolated = lambda: endpoints.shared.isolated
+    proxy.is_isolated = lambda: not endpoints.node.serving.can_serve
     endpoints.release.handed_off = lambda: {session.client_fd for session in proxy.remote_sessions}
     proxy.hook = endpoints.hook("postgres")
     proxy.hook.tracer.count_lock_waits = proxy.count_lock_waits

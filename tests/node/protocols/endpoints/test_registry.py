@@ -57,8 +57,8 @@ class Host:
     def shared_port(self, name):
         return self.nodes[name]._sockets["redis"].shared
 
-    def lose_contact(self, name, *silent):
-        self.nodes[name].shared.set_peers({*NAMES} - {name}, silent)
+    def lose_contact(self, name, *silent, can_serve=True):
+        self.nodes[name].shared.set_health({*NAMES} - {name}, silent, can_serve=can_serve)
 
     async def greeting(self, port=None):
         reader, writer = await asyncio.open_connection(HOST, port or self.port)
@@ -134,9 +134,9 @@ async def test_among_many_nodes_health_reports_are_paced_and_carry_no_sockets(ho
         await sender.exchange()
         sockets = []
         monkeypatch.setattr(receiver, "receive_socket", sockets.append)
-        sender.set_peers(names[1:], ["n9"])
+        sender.set_health(names[1:], ["n9"], can_serve=True)
         await wait_until(lambda: receiver._reports["n1"].silent == ["n9"])
-        sender.set_peers(names[1:], ["n8", "n9"])
+        sender.set_health(names[1:], ["n8", "n9"], can_serve=True)
         await host.nodes["n3"].shared._siblings._exchange_with(sender._siblings._name, with_sockets=False)
         assert receiver._reports["n1"].silent == ["n9"] and not sockets
         sender._siblings._next_round_at_s = 0.0
@@ -166,7 +166,7 @@ async def test_an_isolated_node_leaves_the_shared_port_to_the_others_until_they_
     async with time_limit():
         await host.start("n1")
         await host.start("n2", serve=False)
-        host.lose_contact("n1", "n2", "n3")
+        host.lose_contact("n1", "n2", "n3", can_serve=False)
         await wait_until(lambda: not host.shared_port("n1")._acceptors)
         assert await host.greeting(host.nodes["n1"].ports["redis"]) == "n1"
         await host.serve("n2")
@@ -180,34 +180,34 @@ async def test_a_node_that_has_withdrawn_leaves_the_shared_port_although_it_hear
     async with time_limit():
         await host.start("n1")
         await host.start("n2")
-        host.nodes["n1"].shared.has_withdrawn = True
-        host.lose_contact("n1")
+        host.lose_contact("n1", can_serve=False)
         await wait_until(lambda: not host.shared_port("n1")._acceptors)
         assert await host.greeters() == {"n2"}
 
 
-async def test_a_node_that_hears_the_others_but_is_not_heard_is_isolated(host, lasting_reports):
+async def test_a_node_that_hears_the_others_learns_which_of_them_do_not_hear_it(host, lasting_reports):
     async with time_limit():
         for name in NAMES:
             await host.start(name)
         host.lose_contact("n1")
         host.lose_contact("n2", "n1")
-        await wait_until(lambda: "n1" in host.nodes["n1"].shared._reports["n2"].silent)
-        assert not host.nodes["n1"].shared.isolated
+        unheard_by = host.nodes["n1"].shared.unheard_by
+        await wait_until(lambda: unheard_by() == {"n2"})
         assert not host.nodes["n2"].shared.unresponsive_nodes(), "n3 still hears it"
         host.lose_contact("n3", "n1")
         await wait_until(
-            lambda: host.nodes["n1"].shared.isolated and host.nodes["n2"].shared.unresponsive_nodes() == {"n1"}
+            lambda: unheard_by() == {"n2", "n3"} and host.nodes["n2"].shared.unresponsive_nodes() == {"n1"}
         )
+        host.lose_contact("n1", can_serve=False)
         assert "n1" not in await host.greeters()
         host.lose_contact("n2")
-        await wait_until(lambda: not host.nodes["n1"].shared.isolated)
+        await wait_until(lambda: unheard_by() == {"n3"})
 
 
 async def test_without_a_majority_a_protocol_that_cannot_start_closes_connections(host):
     async with time_limit():
         await host.start("n1", serve=False)
-        host.lose_contact("n1", "n2", "n3")
+        host.lose_contact("n1", "n2", "n3", can_serve=False)
         host.shared_port("n1").mark_overdue()
         assert await host.greeting() == ""
         await host.serve("n1")

@@ -13,10 +13,13 @@ from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.cluster.wire.local import socket_name
+from tenfold.node.placement.serving import CHECK_EVERY_S, CONFIRMING_CHECKS, Serving
 from tenfold.node.protocols.endpoints import release as release_module
-from tenfold.node.protocols.endpoints.release import CONFIRMING_CHECKS, ClientRelease
-from tenfold.node.protocols.endpoints.shared_ports import CHECK_EVERY_S, SharedPorts
+from tenfold.node.protocols.endpoints.release import ClientRelease
+from tenfold.node.protocols.endpoints.shared_ports import SharedPorts
 from tenfold.node.protocols.endpoints.siblings import Report, cluster_key
+from tenfold.node.transport.liveness import Liveness
+from tenfold.proto.gen.meta_pb2 import ShardMap
 from tests.refused import refused
 
 HOST = "127.0.0.1"
@@ -45,14 +48,14 @@ class Scene:
         self.shared = SharedPorts()
         settings = ProtocolSettings([*PROTOCOLS], ports=shared)
         self.release = ClientRelease(self.shared, settings, own, is_local_cluster=is_local_cluster)
-        self.node = SimpleNamespace(
-            address=address,
-            config=SimpleNamespace(node="n1"),
-            map=SimpleNamespace(current=None),
-            peers=SimpleNamespace(members=lambda: PEERS),
-            health=SimpleNamespace(has_withdrawn=False, is_leading=False, trouble=""),
-        )
+        self.is_local_cluster = is_local_cluster
         self.now = 0.0
+        self.liveness = Liveness(lambda: self.now, DEFAULT)
+        peers = SimpleNamespace(members=lambda: PEERS, liveness=self.liveness)
+        health = SimpleNamespace(has_withdrawn=False, is_leading=False, trouble="", unheard_by_peer=dict)
+        rows = [{"id": shard, "replicas": [{"node": name} for name in ("n1", *PEERS)]} for shard in (0, 1)]
+        shards = SimpleNamespace(node="n1", replicas={}, map=SimpleNamespace(current=ShardMap(shards=rows)))
+        self.node = SimpleNamespace(address=address, health=health, serving=Serving(shards, peers, health))
 
     def connect(self, name):
         client = self.stack.enter_context(socket.socket(self.listeners[name].family))
@@ -63,7 +66,12 @@ class Scene:
         for _ in range(times):
             self.now += every_s
             self.shared.receive_report(Report("n2", time.monotonic() + 60, [*silent_for_n2], []))
-            self.shared.set_peers(PEERS, silent)
+            self.liveness.tick()
+            for peer in PEERS:
+                (self.liveness.forget if peer in silent else self.liveness.note_frame)(peer)
+            serving = self.node.serving
+            self.shared.set_health(PEERS, silent, can_serve=serving.can_serve)
+            serving.check(self.shared.unheard_by(), self.shared.serving_groups() if self.is_local_cluster else None)
             self.release.check(self.node, self.now)
 
     def ended(self):
@@ -90,16 +98,16 @@ def test_a_node_that_is_cut_off_releases_the_clients_that_can_go_elsewhere(scene
     scene.check()
     assert scene.ended() == RELEASED and give_up.call_count == 1
     scene.check(1, silent=[])
-    assert not scene.release.is_cut_off
+    assert not scene.node.serving.is_cut_off
     scene.check()
     assert give_up.call_count == 2
 
 
 def test_a_node_that_has_withdrawn_releases_its_clients_but_not_those_that_another_serves(scene):
-    scene.node.health.has_withdrawn = scene.shared.has_withdrawn = True
+    scene.node.health.has_withdrawn = True
     scene.release.handed_off = lambda: [scene.accepted["shared redis"].fileno()]
     scene.check(silent=[])
-    assert scene.ended() == {"shared cassandra"} and not scene.release.is_cut_off
+    assert scene.ended() == {"shared cassandra"} and not scene.node.serving.is_cut_off
 
 
 @pytest.mark.parametrize(
@@ -109,14 +117,21 @@ def test_a_node_that_has_withdrawn_releases_its_clients_but_not_those_that_anoth
 )
 def test_a_node_keeps_its_clients(scene, situation):
     scene.check(20, **situation)
-    assert not scene.ended() and not scene.release.is_cut_off
+    assert not scene.ended() and not scene.node.serving.is_cut_off
+
+
+def test_a_node_that_hears_the_others_but_is_not_heard_cannot_serve(scene):
+    scene.check(silent=[])
+    for unheard_by, can_serve in ({"n2"}, True), ({"n2", "n3"}, False), ({"n3"}, True):
+        scene.node.serving.check(unheard_by)
+        assert scene.node.serving.can_serve == can_serve
 
 
 def test_an_only_replica_keeps_its_clients_but_not_its_subscribers(scene):
     scene.release.while_cut_off.append(disconnect_subscribers := Mock())
     scene.node.health.is_leading = True
     scene.check(20)
-    assert not scene.ended() and disconnect_subscribers.called
+    assert not scene.ended() and disconnect_subscribers.call_count == 1
 
 
 @pytest.mark.parametrize("scene", [False], indirect=True)
@@ -129,14 +144,12 @@ def test_on_several_hosts_all_own_ports_are_released_at_growing_intervals(scene)
 
 
 @pytest.mark.virtual_time
-@pytest.mark.parametrize(("silent_s", "held_s"), [(0.25, 0), (0.5, 4.5), (60, 0)])
+@pytest.mark.parametrize(("silent_s", "held_s"), [(0.5, 0), (0.75, 4.25), (60, 0)])
 async def test_an_error_is_held_back_only_at_the_beginning_of_a_silence(scene, silent_s, held_s):
     now = asyncio.get_running_loop().time
     began_at = now()
-    scene.node.limits = DEFAULT
-    scene.node.ports = SimpleNamespace(clock=SimpleNamespace(monotonic=now))
-    scene.node.peers.last_contact_at = lambda _: began_at - silent_s
     scene.check(1)
+    scene.liveness.silent_s = lambda _: silent_s + now() - began_at
     await scene.release.wait_while_in_doubt()
     assert held_s <= now() - began_at <= 1.1 * held_s
 
@@ -155,7 +168,7 @@ async def test_a_frozen_node_ends_all_connections_once_another_confirms_that_it_
     sibling = SharedPorts()
     for name, shared in (("n1", scene.shared), ("n2", sibling)):
         shared.join(cluster_key(b"cluster", tmp_path), name)
-        shared.set_peers({"n1", *PEERS} - {name}, [])
+        shared.set_health({"n1", *PEERS} - {name}, [], can_serve=True)
         scene.stack.callback(shared.close)
     own_waiting, shared_waiting = scene.connect("own cassandra"), scene.connect("shared cassandra")
 
