@@ -2,7 +2,7 @@
 
 That release wrote the other files of `release_0_9_0` with `write_in_flight.py` and with:
 
-- `tenfold sim run --workload invoices.py --seeds 1..100`, on the workload file of 0.8.0
+- `tenfold sim run --workload invoices.py`, on the workload file of 0.8.0
 - `tenfold chaos run --workload kv,queue --faults kill --nodes 3 --shards 2 --duration 15s --rate 20 --seed 1`
 """
 
