@@ -16,6 +16,8 @@ COST = ("client", "nodes")
 RATIO_COLUMNS = {"CPU": COST, "client": ("client",), "nodes": ("nodes",), "elapsed": ("elapsed",)}
 RISE_MAX = 1.25
 """A cost has risen if its median ratio exceeds this, and it was higher in every round, which noise rarely causes."""
+ROUNDS_MIN = 5
+"""Fewer rounds cannot tell a rise from noise, and give only the table."""
 
 
 def has_costs(samples: Samples) -> bool:
@@ -38,7 +40,7 @@ def find_risen_costs(before: Samples, after: Samples) -> dict[str, float]:
     risen = {}
     for transport, case in product(TRANSPORTS, CASES):
         ratios = _ratios(before, after, case, transport, COST)
-        if median(ratios) > RISE_MAX and min(ratios) > 1:
+        if len(ratios) >= ROUNDS_MIN and median(ratios) > RISE_MAX and min(ratios) > 1:
             risen[case.title(transport)] = median(ratios)
     return risen
 

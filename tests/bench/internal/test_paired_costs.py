@@ -15,14 +15,14 @@ from tests.process.releases import LAST_RELEASE, check_out
 
 LARGE_GET = "kv get, 1 MB, grpc"
 EVEN = {
-    case.figure(transport, quantity): [0.001] * 3
+    case.figure(transport, quantity): [0.001] * 5
     for case, transport, quantity in product(CASES, TRANSPORTS, ("client", "nodes", "elapsed"))
 }
 
 
 @pytest.mark.parametrize(
     ("client_ms", "nodes_ms", "risen"),
-    [([2, 3, 4], [1, 1, 1], {LARGE_GET: 2}), ([1, 9, 1], [1, 1, 1], {}), ([1.8] * 3, [0.2] * 3, {})],
+    [([2, 3, 3, 3, 4], [1] * 5, {LARGE_GET: 2}), ([1, 9, 1, 1, 1], [1] * 5, {}), ([1.8] * 5, [0.2] * 5, {})],
     ids=["higher", "one disturbed round", "moved to the client"],
 )
 def test_a_cost_has_risen_if_client_and_nodes_together_need_more_in_every_round(client_ms, nodes_ms, risen):
