@@ -23,6 +23,7 @@ from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.blob.requests import OpContext, WriteConditions
 from tenfold.node.engines.database.cluster_time import confirmed_now_ms, start_of_age_ms
 from tenfold.node.engines.database.database import Execute
+from tenfold.node.engines.database.id_time import current_offset_ms
 from tenfold.proto.gen.blob_pb2 import BlobObject, BlobResult, BlobSettings, BlobTarget
 
 AGE_MIN = -(1 << 62)
@@ -94,10 +95,10 @@ class ObjectVersions:
             else:
                 high = middle - 1
 
-    def _assign_generation(self, new: BlobObject, previous: BlobObject | None, now_ms: int) -> None:
-        """Give a new version its generation. It follows shard time, which never goes back, not even in a failover."""
+    def _assign_generation(self, new: BlobObject, previous: BlobObject | None, id_ms: int) -> None:
+        """Give a new version its generation. It follows id time, which no failover or restore turns back."""
         highest_generation = max(self._last_generation, generation_of(previous))
-        new.generation = self._last_generation = max(FIRST_GENERATION + now_ms * 1000, highest_generation + 1)
+        new.generation = self._last_generation = max(FIRST_GENERATION + id_ms * 1000, highest_generation + 1)
         new.updates = new.updated_ms = 0  # A copy arrives with those of its source.
 
     def require(self, bucket: str, key: str, version: str = "", etag: str = "") -> BlobObject:
@@ -139,14 +140,15 @@ class ObjectVersions:
         new.aged_from_ms = start_ms if start_ms != context.sender_ms else 0
         object_lock.apply_default_retention(settings, new, start_ms)
         key = new.key.encode()
-        self._assign_generation(new, self.find(context.bucket, new.key), context.shard_ms)
+        id_ms = context.shard_ms + current_offset_ms(self._sql)
+        self._assign_generation(new, self.find(context.bucket, new.key), id_ms)
         is_versioned = settings.versioning == "Enabled"
         if not is_versioned:
             self._delete_version(context, new.key, NULL_VERSION)
         select_newest_age = "SELECT coalesce(min(age), 0) FROM object WHERE bucket=? AND key=?"
         (newest_age,) = self._sql(select_newest_age, (context.bucket, key)).fetchone()
         age = newest_age - 1  # Ages count down, so the first version of a key gets -1.
-        new.version = _version_id(context.shard_ms, age) if is_versioned else NULL_VERSION
+        new.version = _version_id(id_ms, age) if is_versioned else NULL_VERSION
         new.made_ms = context.sender_ms
         # The columns are the bucket and then those of SELECT_VERSIONS.
         row = context.bucket, key, age, new.version, new.size, new.etag, new.made_ms, new.marker, serialize_rest(new)
@@ -205,9 +207,9 @@ class ObjectVersions:
         return BlobResult(version=target.version, marker=deleted.marker, told=notified)
 
 
-def _version_id(now_ms: int, age: int) -> str:
-    """Return a new version id: 13 hexadecimal digits of `now_ms`, followed by 8 of the negated age."""
-    return f"{now_ms:013x}{-age:08x}"
+def _version_id(id_ms: int, age: int) -> str:
+    """Return a new version id: 13 hexadecimal digits of the id time, followed by 8 of the negated age."""
+    return f"{id_ms:013x}{-age:08x}"
 
 
 def age_of(version: str) -> int | None:

@@ -50,6 +50,12 @@ def test_a_second_restore_of_one_backup_starts_above_what_the_first_can_have_iss
     assert restored_index(500, now_s + 100 * 365 * 86_400) < 2**53
 
 
+def test_so_does_a_second_restore_from_a_cluster_that_was_itself_just_restored():
+    now_s = INDEX_EPOCH_S + 300 * 86_400
+    index = restored_index(500, now_s) + 500
+    assert restored_index(index, now_s + 120) > restored_index(index, now_s + 60) + 60 * 20_000
+
+
 def test_the_index_jumps_even_if_the_clock_is_wrong():
     assert restored_index(10**12, now_s=0) > 10**12 + 10**9
 

@@ -6,7 +6,9 @@ from tenfold.node.engines.database.counters import advance_counters
 from tenfold.node.engines.database.pages import AppliedPages
 from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS
 from tenfold.node.engines.two_phase_commit.participant import Participant
+from tenfold.proto.gen.blob_pb2 import BlobQuery
 from tenfold.proto.gen.txn_pb2 import Txn
+from tests.node.engines.blob.test_store import Bucket
 from tests.node.engines.database.store_world import StoreWorld
 from tests.node.engines.queue.test_store import create_queue, delete, receive, run_ops, send, states
 
@@ -83,3 +85,13 @@ def test_a_deduplication_window_continues_across_a_restore(queues):
     assert first != second == send_once(world)
     world.now_ms += DEDUPLICATION_WINDOW_MS + 2
     assert send_once(world) != second
+
+
+def test_no_version_id_or_generation_of_an_object_repeats():
+    bucket = Bucket(versioning="Enabled")
+    versions = []
+    for world in descendants(bucket.world):
+        bucket.world = world
+        bucket.put("key")
+        versions.append(bucket.ask(BlobQuery.GET, key="key").object)
+    assert len({stored.version for stored in versions}) == len({stored.generation for stored in versions}) == 5
