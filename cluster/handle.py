@@ -17,6 +17,7 @@ from tenfold.cluster.local.lost_shards import LostShard, describe_lost_shards, f
 from tenfold.cluster.local.node_client import TIMEOUT_S as STATUS_TIMEOUT_S
 from tenfold.cluster.local.node_client import current_leaders
 from tenfold.cluster.local.placement import PlacementOperations
+from tenfold.cluster.local.remaining_files import ReportCallback
 from tenfold.cluster.local.reset import RESET_TIMEOUT_S, reset_cluster
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import Dial
@@ -196,8 +197,15 @@ class ClusterHandle(PlacementOperations, ABC):
         """Stop the nodes gracefully. Return the names of those that had to be killed."""
 
     @abstractmethod
-    async def remove(self, node: str) -> None:
-        """Remove a drained node from the cluster and stop it."""
+    async def remove(
+        self, node: str, *, allow_loss: bool | None = None, on_report: ReportCallback | None = None
+    ) -> None:
+        """Remove a drained node from the cluster and stop it.
+
+        By default, the blob files of a stopped node are given up, and a running node with files is refused. With
+        `allow_loss=False`, this raises Unavailable instead of losing any object. With `allow_loss=True`, it gives up
+        the files of a running node too. `on_report` is called as in `drain`.
+        """
 
     async def close(self) -> None:
         """Close the connections to the nodes. The nodes keep running."""

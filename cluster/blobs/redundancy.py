@@ -16,7 +16,7 @@ from collections.abc import Collection, Container, Iterable, Iterator, Mapping, 
 from itertools import accumulate, combinations
 from typing import NamedTuple
 
-from tenfold.cluster.formats.chunks import chunks_of_body, files_required
+from tenfold.cluster.formats.chunks import chunks_of_body, files_required, parse_fragment_name, place_fragments
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.proto.gen.blob_pb2 import BlobBody
 
@@ -34,6 +34,10 @@ class ObjectName(NamedTuple):
     key: str
     version: str = ""
     upload: str = ""
+
+    def document(self) -> dict[str, str]:
+        """Return the name for `--json`. Only an unfinished upload has the field `upload`."""
+        return {field: text for field, text in self._asdict().items() if text or field != "upload"}
 
     def __str__(self) -> str:
         path = f"{self.bucket}/{self.key}"
@@ -103,6 +107,26 @@ def find_unreadable(references: Iterable[Reference], files: Container[str]) -> l
 def promised_losses(files: Sequence[str], replication_factor: int) -> int:
     """Return how many lost nodes the chunk with these files is meant to survive, given enough nodes."""
     return len(files) - files_required(files[0]) if len(files) > 1 else replication_factor - 1
+
+
+def best_redundancy(
+    files: Sequence[str], nodes: Sequence[str], zones: Mapping[str, str], replication_factor: int
+) -> Redundancy:
+    """Return the redundancy that the placement gives the chunk with these files, if all of the `nodes` are up."""
+    domains = tuple(failure_domain(node, zones) for node in nodes)
+    fragment = parse_fragment_name(files[0])
+    if fragment is None:
+        return Redundancy(min(replication_factor, len(nodes)) - 1, min(replication_factor, len(set(domains))) - 1)
+    holders = place_fragments(fragment.chunk, len(files), tuple(nodes), domains)
+    return redundancy_of({file: [node] for file, node in zip(files, holders, strict=True)}, zones)
+
+
+def explain_too_few_nodes(files: Sequence[str], nodes: int) -> str:
+    """Say why this many nodes cannot give a chunk the redundancy that its coding promises, or return ""."""
+    fragment = parse_fragment_name(files[0])
+    if fragment is None or len(files) <= nodes:
+        return ""
+    return f"the coding {fragment.coding} needs {len(files)} nodes, but the cluster keeps only {nodes}"
 
 
 def name_objects(names: Sequence[ObjectName]) -> str:

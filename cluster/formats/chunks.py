@@ -9,15 +9,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import invalid
-
-_UNREADABLE_WITHOUT = "unreadable without "
 
 BLOCK_BYTES = 256 * 1024
 """The unit in which data is sent, encrypted and checksummed."""
@@ -139,13 +137,3 @@ def start_ms_of_body(body: str) -> int:
     """Return when the upload of a body started, in milliseconds since 1970."""
     _, start_ms_hex, *_ = body.split("-")
     return int(start_ms_hex, 16)
-
-
-def unreadable_without(silent_nodes: Iterable[str]) -> str:
-    """Return the reason under which a node's status counts the objects that need a node that does not answer."""
-    return _UNREADABLE_WITHOUT + ", ".join(sorted(silent_nodes))
-
-
-def is_unreadable_without(node: str, reason: str) -> bool:
-    """Return whether `reason` comes from `unreadable_without` and names `node`."""
-    return reason.startswith(_UNREADABLE_WITHOUT) and node in reason.removeprefix(_UNREADABLE_WITHOUT).split(", ")

@@ -15,8 +15,10 @@ from contextlib import suppress
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.launcher import Launcher, poll_until
+from tenfold.cluster.local.move_waiter import POLL_S
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.local.placement import POLL_S, PlacementOperations
+from tenfold.cluster.local.placement import PlacementOperations
+from tenfold.cluster.local.remaining_files import ReportCallback
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.proto.gen import meta_pb2
 
@@ -93,29 +95,35 @@ class MemberOperations(PlacementOperations):
                     with suppress(TenfoldError):
                         await self.remove(node)
 
-    async def remove(self, node: str) -> None:
+    async def remove(
+        self, node: str, *, allow_loss: bool | None = None, on_report: ReportCallback | None = None
+    ) -> None:
         """Remove `node` from the cluster, stop it and delete its data.
 
         Call `drain` first: this fails with the code MEMBER_BUSY while the node holds replicas.
+
+        By default, the blob files of a stopped node are given up, and a running node with files is refused. With
+        `allow_loss=False`, this raises Unavailable instead of losing any object. With `allow_loss=True`, it gives up
+        the files of a running node too. `on_report` is called as in `drain`.
         """
         already_removed = any(entry.node == node for entry in self.launcher.cluster_file.removed)
         if not already_removed:
             self._check_node_name(node)
-            await self._remove_from_map(node)
+            await self._remove_from_map(node, allow_loss, on_report)
         await self.launcher.dismiss(node)  # Stops the process and deletes its directory.
 
-    async def _remove_from_map(self, node: str) -> None:
+    async def _remove_from_map(self, node: str, allow_loss: bool | None, on_report: ReportCallback | None) -> None:
         """Remove `node` from the shard map. A node that has not joined yet is stopped, so that it cannot join later."""
         try:
-            await self._remove_member(node)
+            await self._remove_member(node, allow_loss=allow_loss, on_report=on_report)
         except TenfoldError as error:
             if error.code is not Code.INVALID_ARGUMENT or await self._is_member(node):
                 raise
             await self.launcher.stop([node])
             if await self._is_member(node):  # It joined just before it stopped.
-                await self._remove_member(node)
+                await self._remove_member(node, allow_loss=allow_loss, on_report=on_report)
 
     async def _is_member(self, node: str) -> bool:
         """Wait for the metadata leader, then return whether `node` is a member in the newest map."""
         await self.driver_status()
-        return node in {member.node for member in (await self.shard_map()).members}
+        return node in {member.node for member in (await self.fetch_shard_map()).members}

@@ -120,17 +120,6 @@ def _has_arrived(shard_map: meta_pb2.ShardMap, move: node_pb2.Move) -> bool:
     return any(replica.node == move.to and replica.stage == VOTER for replica in shard_map.shards[move.shard].replicas)
 
 
-def describe_unresponsive(shard_map: meta_pb2.ShardMap, moves: Iterable[node_pb2.Move]) -> str:
-    """Describe the nodes of `moves` that are suspect or down, or return "" if there are none."""
-    involved = {node for move in moves for node in (move_source(move), move.to)}
-    unresponsive_states = (MemberState.SUSPECT, MemberState.DOWN)
-    return ", ".join(
-        f"{member.node} does not respond"
-        for member in shard_map.members
-        if member.node in involved and state_of(member) in unresponsive_states
-    )
-
-
 def move_source(move: node_pb2.Move) -> str:
     """Return the move's `from` field, whose name is a Python keyword."""
     node: str = getattr(move, "from")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen.meta_pb2 import Member
 
 
@@ -61,3 +62,12 @@ def can_transition(old: MemberState, new: MemberState) -> bool:
 def state_of(member: Member) -> MemberState:
     """Return a member's state. Raises ValueError if the map holds an unknown value."""
     return MemberState(member.state)
+
+
+def holds_replicas_error(node: str, state: MemberState, replica_count: int) -> TenfoldError:
+    """Return the error for the removal of a member that holds replicas. It says whether to wait or to drain it."""
+    if state in (MemberState.DOWN, MemberState.LEAVING):
+        message = f"{node} is {state.label}: {replica_count} replicas are still moving to other nodes; try again later"
+    else:
+        message = f"{node} is {state.label} and holds {replica_count} replicas; drain it first"
+    return TenfoldError(Code.MEMBER_BUSY, message)

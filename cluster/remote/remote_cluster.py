@@ -22,6 +22,7 @@ from tenfold.cluster.faults.handles import ActiveFault, Handle, Injection
 from tenfold.cluster.handle import ClusterHandle, NodeStatus, ProcessFaults
 from tenfold.cluster.local.launcher import LISTEN_TIMEOUT_S, STOP_GRACE_S, Condition, poll_until
 from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.local.remaining_files import ReportCallback
 from tenfold.cluster.node_address import NodeAddress
 from tenfold.cluster.ports import ChannelBroken, WrongNode
 from tenfold.cluster.protocols import Login, ProtocolSettings
@@ -392,13 +393,15 @@ class RemoteCluster(ClusterHandle):
         await poll_until(has_stopped, STOP_GRACE_S, f"the node at {address} has not stopped yet", POLL_S)
         return True
 
-    async def remove(self, node: str) -> None:
+    async def remove(
+        self, node: str, *, allow_loss: bool | None = None, on_report: ReportCallback | None = None
+    ) -> None:
         """Remove a drained node from the cluster, and stop it if it responds. Its directory stays on its host."""
         if node in self._map.removed:
             return
         self._check_node_name(node)
         address = self.node_addresses[node]
-        await self._remove_member(node)
+        await self._remove_member(node, allow_loss=allow_loss, on_report=on_report)
         with suppress(TenfoldError):
             if self.undo_actions.pop(node, None) is Action.RESUME:  # A paused node cannot stop.
                 host, _ = split_address(address)

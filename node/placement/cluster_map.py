@@ -52,6 +52,8 @@ class ClusterMap:
         self._identity = identity
         self._direct_addresses: dict[str, MemberAddress] = {}  # By node: the address in its Hello.
         self._waiters: list[asyncio.Future[None]] = []
+        self.is_disk_full = False
+        """Whether the disk has refused the current map. The node creates no replica until it has stored the map."""
         self._write_lock = asyncio.Lock()
         self.persisted_epoch = initial_map.epoch  # The node's configuration contains the initial map.
         self.damaged = False
@@ -138,7 +140,9 @@ class ClusterMap:
             try:
                 await self._file.write(self._identity, newest.SerializeToString())
             except DiskFull:
+                self.is_disk_full = True
                 return
+            self.is_disk_full = False
             self.persisted_epoch = newest.epoch
             self.wake_waiters()
 

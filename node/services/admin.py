@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.membership.state import MemberState, state_of
+from tenfold.cluster.membership.state import MemberState, holds_replicas_error, state_of
 from tenfold.cluster.ring.placement import Move, moves_in_progress
 from tenfold.cluster.ring.shard_map import shards_on, staying_replicas
 from tenfold.node.engines.features import FEATURE_LEADER_ZONE, FEATURE_REPLICATION_FACTOR
@@ -64,8 +64,8 @@ class AdminService:
             state = next(state_of(member) for member in shard_map.members if member.node == node)
             if state is MemberState.DOWN:
                 await self._mark_leaving(node)
-            raise _holds_replicas_error(node, state, replica_count)
-        if file_count := await self._driver.count_files(node):
+            raise holds_replicas_error(node, state, replica_count)
+        if not request.allow_loss and (file_count := await self._driver.count_files(node)):
             raise TenfoldError(
                 Code.MEMBER_BUSY, f"{file_count} files of {node} are still moving to other nodes; try again later"
             )
@@ -134,15 +134,6 @@ class AdminService:
 def _older_release_error(setting: str) -> TenfoldError:
     problem = "a node runs an older release, or has not reported its release"
     return TenfoldError(Code.UNKNOWN_CAPABILITY, f"{setting}: {problem}; upgrade, start or remove it first")
-
-
-def _holds_replicas_error(node: str, state: MemberState, replica_count: int) -> TenfoldError:
-    """Return the error for the removal of a member that holds replicas. It says whether to wait or to drain it."""
-    if state in (MemberState.DOWN, MemberState.LEAVING):
-        message = f"{node} is {state.label}: {replica_count} replicas are still moving to other nodes; try again later"
-    else:
-        message = f"{node} is {state.label} and holds {replica_count} replicas; drain it first"
-    return TenfoldError(Code.MEMBER_BUSY, message)
 
 
 def _encode_moves(moves: Iterable[Move]) -> list[node_pb2.Move]:

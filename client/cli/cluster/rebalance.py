@@ -18,6 +18,7 @@ from tenfold.client.cli.values import JsonObject
 from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
+    from tenfold.cluster.blobs.report import BlobReport
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.proto.gen import node_pb2
 
@@ -100,3 +101,9 @@ def show_moves(moves: Sequence[node_pb2.Move]) -> None:
     if moves:
         note(render_table(MOVE_COLUMNS, [move_row(move) for move in moves]))
         note(PLAN_MAY_CHANGE)
+
+
+def warn_about_objects(report: BlobReport) -> None:
+    """Print to stderr which objects are lost or have reduced redundancy."""
+    for line in report.warnings():
+        note(f"warning: {line}")

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from tenfold.client.cli.cluster.rebalance import warn_about_objects
 from tenfold.client.cli.command import command
 from tenfold.client.cli.output import Exit, Output, fail, note
 
@@ -44,7 +45,7 @@ async def replicas(
         if count < previous:
             note(f"using the cluster {cluster.location}")
         with Progress("replicas") as progress:
-            await cluster.set_replicas(count, progress.update_moves)
+            await cluster.set_replicas(count, progress.update_moves, on_report=warn_about_objects)
         shard_map = await cluster.fetch_shard_map()
     factor = shard_map.replication_factor
     lines = [f"the replication factor is {factor}", *redundancy_text(factor), *zones_text(shard_map)]

@@ -1,8 +1,9 @@
 """Counts the objects that have less redundancy than they should, and spreads their fragments if repair cannot.
 
 The leader of a shard *audits* it: it reads the objects from its database, and asks the nodes for their files. An object
-is *degraded* if one of its chunks survives fewer lost nodes or zones than the configuration permits. Each version of an
-object counts. An audit runs only after something has changed, and is repeated while objects are degraded.
+is *degraded* if one of its chunks survives fewer lost nodes or zones than the members permit, or if there are too few
+members for its coding. Each version of an object counts, and so does each unfinished upload. An audit runs only after
+something has changed, and is repeated while objects are degraded. Only `status` relies on it: commands ask afresh.
 
 Repair brings a fragment only to the node on which it belongs, its *holder*. If that node cannot take it, the audit
 stores it on a *stand-in*: a node that holds no fragment of that chunk. The file is misplaced there, and is removed like
@@ -13,23 +14,27 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing
-from typing import NamedTuple
+from collections.abc import Callable, Iterator
+from typing import Any
 
 from tenfold.client.blob import Blob
-from tenfold.client.blob.locations import files_of_body
 from tenfold.client.core.tasks import ClientClock
-from tenfold.cluster.blobs.redundancy import Layout, redundancy_of
-from tenfold.cluster.formats.chunks import INLINE_BYTES_MAX, parse_fragment_name, unreadable_without
+from tenfold.cluster.blobs.redundancy import (
+    Layout,
+    ObjectName,
+    Reference,
+    explain_too_few_nodes,
+    needed_chunks,
+    redundancy_of,
+)
 from tenfold.cluster.ring.zones import failure_domain
 from tenfold.node.engines.background import DUTY_CYCLE_MAX, local_sql, log_and_skip_errors
-from tenfold.node.engines.blob.chunk_service import NAMES_PER_SLICE, ChunkService
+from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.blob.redundancy import configured_redundancy, target_layout
+from tenfold.node.engines.blob.referenced import reference_pages
 from tenfold.node.engines.blob.survey import Survey
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.replication.replica import Replica
-from tenfold.proto.gen.blob_pb2 import BlobBody, BlobObject
 
 UNPROMPTED_EVERY_S = 3600.0
 """How often an audit runs although no node has reported a change."""
@@ -38,14 +43,6 @@ PAUSE_MAX_S = 15.0
 STAND_IN_TIMEOUT_S = 60.0
 NO_FILE = "-"
 """A question about this name returns only a node's condition."""
-
-
-class VersionKey(NamedTuple):
-    """The primary key of the table `object`."""
-
-    bucket: str = ""
-    key: bytes = b""
-    age: int = 0
 
 
 class Auditor:
@@ -106,28 +103,29 @@ class Auditor:
 
     async def _audit_shard(self, replica: Replica, survey: Survey) -> Counter[str]:
         degraded: Counter[str] = Counter()
-        after = VersionKey()
-        while replica.leading and not replica.closed and (sql := local_sql(replica)):
-            page = read_versions(sql, after)
-            if not page:
-                break
-            after = max(page)
-            reasons: dict[VersionKey, str] = {}
-            async for chunks in self._chunks.in_slices(_chunks_of(page)):
-                targets = [(version, target_layout(self._stores, name)) for version, name in chunks]
-                present = await survey.locate([name for _, target in targets for name in target])
-                for version, target in targets:
+        last_counted: ObjectName | None = None  # The chunks of one object follow each other.
+        for page in _pages_while_leading(replica):
+            async for chunks in self._chunks.in_slices(needed_chunks(page)):
+                present = await survey.locate([file for chunk in chunks for file in chunk.files])
+                for name, files in chunks:
                     await self._chunks.turn()
-                    layout = {name: present[name] for name in target}
-                    if reason := self._explain_degradation(layout, target, survey):
-                        reasons.setdefault(version, reason)
-                        await self._fill_stand_ins(layout, target, survey)
-            degraded.update(reasons.values())
+                    reason = await self._audit_chunk({file: present[file] for file in files}, survey)
+                    if reason and name != last_counted:
+                        degraded[reason] += 1
+                        last_counted = name
             await self._chunks.turn()
         return degraded
 
+    async def _audit_chunk(self, layout: Layout, survey: Survey) -> str:
+        """Return why a chunk has too little redundancy, or "" if it has enough. Use stand-ins where they help."""
+        files = list(layout)
+        target = target_layout(self._stores, files[0])
+        if reason := self._explain_degradation(layout, target, survey):
+            await self._fill_stand_ins(layout, target, survey)
+        return reason or explain_too_few_nodes(files, len(self._stores.placement_inputs().fallback))
+
     def _explain_degradation(self, layout: Layout, target: Layout, survey: Survey) -> str:
-        """Return why a chunk has too little redundancy, or "" if it has enough."""
+        """Return why a chunk has less redundancy than the members could give it, or "" if it has not."""
         placement = self._stores.placement_inputs()
         redundancy = redundancy_of(layout, placement.zones)
         if redundancy.covers(configured_redundancy(next(iter(layout)), placement)):
@@ -135,7 +133,8 @@ class Auditor:
         lacking = sorted({node for name in target for node in target[name] if node not in layout[name]})
         if redundancy.nodes < 0:
             if survey.silent:
-                return unreadable_without(survey.silent)
+                # The drains of release 0.9.0 parse this text.
+                return f"unreadable without {', '.join(sorted(survey.silent))}"
             return "too few intact files are left to restore the data"
         for node in lacking:
             if node in survey.silent:
@@ -176,28 +175,17 @@ class Auditor:
                         await self._stores.for_node(stand_in).write_file(name, self._bodies.read_for_repair(name))
 
 
-def read_versions(sql: Execute, after: VersionKey) -> dict[VersionKey, list[BlobBody]]:
-    """Return a page of the versions that follow `after`, each with its bodies that are stored in files."""
-    if not sql("SELECT 1 FROM sqlite_schema WHERE name='object'").fetchall():  # The shard is older than blobs.
-        return {}
-    page: dict[VersionKey, list[BlobBody]] = {}
-    work = 0
-    statement = "SELECT bucket, key, age, rest FROM object WHERE (bucket, key, age)>(?,?,?) ORDER BY bucket, key, age"
-    with closing(sql(statement, after)) as rows:
-        for bucket, key, age, rest in rows:
-            bodies = BlobObject.FromString(rest).bodies
-            page[VersionKey(bucket, key, age)] = [body for body in bodies if body.size > INLINE_BYTES_MAX]
-            work += max(1, len(bodies))
-            if work >= NAMES_PER_SLICE:
-                break
-    return page
+def _pages_while_leading(replica: Replica) -> Iterator[list[Reference]]:
+    """Yield the pages of a shard's references until they end, or the replica no longer leads."""
+    sql: Execute | None = None
 
+    def execute(*arguments: Any) -> Any:
+        assert sql is not None
+        return sql(*arguments)
 
-def _chunks_of(page: Mapping[VersionKey, list[BlobBody]]) -> Iterator[tuple[VersionKey, str]]:
-    """Yield the first file of each chunk, with its version."""
-    for version, bodies in page.items():
-        for body in bodies:
-            for file in files_of_body(body):
-                fragment = parse_fragment_name(file.name)
-                if fragment is None or fragment.number == 0:
-                    yield version, file.name
+    pages = reference_pages(execute)
+    # The replica may replace its connection between two pages.
+    while replica.leading and not replica.closed and (sql := local_sql(replica)):
+        if (page := next(pages, None)) is None:
+            return
+        yield page

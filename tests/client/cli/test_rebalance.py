@@ -47,7 +47,7 @@ class FakeLocalCluster:
     async def driver_status(self):
         return node_pb2.DriverStatusReply(stuck=self.stuck, moving=self.moving)
 
-    async def drain(self, node, progress, begin):
+    async def drain(self, node, progress, begin, **options):
         return len(await self.rebalance(progress, begin))
 
     async def keep(self, node):

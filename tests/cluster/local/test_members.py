@@ -63,6 +63,8 @@ class FakeChannel(Channel):
             return node_pb2.DriverStatusReply(epoch=self._launcher.map.epoch)
         if method == "Status":
             return node_pb2.StatusReply()
+        if method == "Call":  # No shard has a bucket.
+            return node_pb2.CallReply(replies=[node_pb2.SubReply()])
         assert method == "Remove"
         members = self._launcher.map.members
         if request.node not in {member.node for member in members}:

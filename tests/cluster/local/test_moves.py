@@ -3,7 +3,7 @@
 import pytest
 
 from tenfold.cluster.errors import Code
-from tenfold.cluster.local.moves import MoveTracker, describe_unresponsive
+from tenfold.cluster.local.moves import MoveTracker
 from tenfold.cluster.ring.shard_map import LEARNER, LEAVING, VOTER, first_map
 from tenfold.proto.gen.meta_pb2 import Member
 from tenfold.proto.gen.node_pb2 import Move
@@ -72,15 +72,3 @@ def test_a_planned_move_that_became_unnecessary_is_not_a_failure():
     tracker = MoveTracker(shard_map, [move(1, "n1", "n4"), move(2, "n1", "n4")])
     set_replicas(shard_map, 2, (4, "n4", VOTER), *OTHERS)
     assert tracker.final_result(shard_map) == [move(2, "n1", "n4")]
-
-
-def test_only_unresponsive_nodes_involved_in_a_move_are_reported():
-    shard_map = initial_map()
-    assert describe_unresponsive(shard_map, [move(1, "n1", "n4")]) == ""
-    shard_map.members[0].state, shard_map.members[1].state, shard_map.members[3].state = (
-        Member.SUSPECT,
-        Member.DOWN,
-        Member.DOWN,
-    )
-    assert describe_unresponsive(shard_map, [move(1, "n1", "n4")]) == "n1 does not respond, n4 does not respond"
-    assert describe_unresponsive(shard_map, []) == ""

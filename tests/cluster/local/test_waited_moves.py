@@ -2,12 +2,13 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
 from tenfold.cluster.errors import Code
 from tenfold.cluster.limits import DEFAULT
-from tenfold.cluster.local import placement
+from tenfold.cluster.local import move_waiter
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.moves import move_source, move_text
 from tenfold.cluster.membership.state import MemberState
@@ -31,7 +32,7 @@ class ModelOperations(MemberOperations):
     """
 
     def __init__(self, model, on_round=lambda rounds: None):
-        super().__init__(SimpleNamespace(running_addresses=list), SimpleNamespace())
+        super().__init__(SimpleNamespace(running_addresses=list), SimpleNamespace(statuses=AsyncMock(return_value={})))
         self.model, self._on_round, self._rounds = model, on_round, 0
         self._admin = SimpleNamespace(call=self._call)
         self.planned = []
@@ -82,7 +83,7 @@ def cluster_with_new_nodes(nodes, shards):
 
 @pytest.fixture(autouse=True)
 def no_poll_delay(monkeypatch):
-    monkeypatch.setattr(placement, "POLL_S", 0)
+    monkeypatch.setattr(move_waiter, "POLL_S", 0)
 
 
 def holders(shard_map):

@@ -35,6 +35,7 @@ def cluster(control, monkeypatch):
     monkeypatch.setattr(Faults, "heal", AsyncMock(return_value=[]))
     cluster = remote_cluster.RemoteCluster(RemoteTarget(["n1:1"], ""))
     cluster._learn_map(map_of("n1", "n2"))
+    cluster._remove_member = AsyncMock()
     cluster._admin = AsyncMock()
     cluster._stop_at = AsyncMock()
     cluster._node_client = AsyncMock()

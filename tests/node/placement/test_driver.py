@@ -1,14 +1,12 @@
 """The placement driver and the admin RPCs on complete nodes."""
 
 import asyncio
-from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
 
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.chunks import unreadable_without
 from tenfold.cluster.local.members import MemberOperations
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import PlacementOperations
@@ -128,33 +126,6 @@ def operations_of(world):
 
 def report(world, node, **fields):
     world.nodes[node].reports.status["blobs"] = lambda: node_pb2.StatusReply(**fields)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize(
-    ("replicas", "audit", "refusal"),
-    [
-        (1, "", "may have their only copies"),
-        (3, unreadable_without(["n4"]), "objects are unreadable without it"),
-        (3, "n4 does not answer", None),
-    ],
-)
-async def test_a_drain_does_not_take_silence_for_moved_files(replicas, audit, refusal, monkeypatch):
-    monkeypatch.setattr("tenfold.cluster.local.placement.STUCK_S", 3)
-    monkeypatch.setattr("tenfold.cluster.local.remaining_files.AUDITED_AFTER_S", 2)
-    async with DrivenWorld(nodes=4) as world:
-        await world.fill(1)
-        operations = operations_of(world)
-        await operations.set_replicas(replicas)
-        report(world, "n4", files=5)
-        drained = asyncio.create_task(operations.drain("n4"))
-        await world.until(lambda: world.state("n4") == LEAVING and not world.replica_count("n4"), "only files are left")
-        await world.crash("n4")
-        await world.advance_time(1)  # The audit lags.
-        report(world, "n1", degraded_objects={audit: 2} if audit else {})
-        with refused(Code.UNAVAILABLE, refusal) if refusal else nullcontext():
-            await drained
-        await operations._remove_member("n4")
 
 
 @pytest.mark.long

@@ -9,12 +9,13 @@ a `LocalCluster` works only on a cluster whose nodes run on this host. `interrup
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from tenfold.client.cli.cluster.options import parse_zones
-from tenfold.client.cli.cluster.rebalance import rebalance_with_progress, show_moves
+from tenfold.client.cli.cluster.rebalance import rebalance_with_progress, show_moves, warn_about_objects
 from tenfold.client.cli.command import DEFAULT_DIRECTORY, Dir, command
 from tenfold.client.cli.lookup import report_location
 from tenfold.client.cli.output import Exit, Output, error_name, fail, note
@@ -23,9 +24,11 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.counts import format_count
 
 if TYPE_CHECKING:
+    from tenfold.cluster.blobs.report import BlobReport
     from tenfold.cluster.handle import ClusterHandle
     from tenfold.cluster.local.local_cluster import LocalCluster
-    from tenfold.proto.gen import meta_pb2
+    from tenfold.cluster.local.remaining_files import ReportCallback
+    from tenfold.proto.gen import meta_pb2, node_pb2
 
 MOVES_INTERRUPTED = "interrupted; the moves continue in the background, see `tenfold status`"
 ADD_INTERRUPTED = "interrupted; removing nodes that have not joined; moves in progress continue, see `tenfold status`"
@@ -33,6 +36,9 @@ ADD_INTERRUPTED = "interrupted; removing nodes that have not joined; moves in pr
 app = typer.Typer()
 
 Name = Annotated[str, typer.Argument(metavar="NODE", help="The name of the node, as shown by `tenfold status`.")]
+AllowLoss = Annotated[
+    bool, typer.Option("--allow-loss", help="Proceed even if objects cannot be read without the node, and name them.")
+]
 
 
 @command(app, interrupted=ADD_INTERRUPTED)
@@ -85,32 +91,56 @@ async def drain(
             "--undo", help="Cancel the drain. Replicas that have already moved return only with `tenfold rebalance`."
         ),
     ] = False,
+    allow_loss: AllowLoss = False,
 ) -> None:
-    """Move all replicas off a node.
+    """Move all replicas and blob files off a node.
 
-    The node may be down. It stays a member until you run `tenfold node remove`.
+    The node may be down. It stays a member until you run `tenfold node remove`. The command fails, and names the
+    objects, if some cannot be read without the node.
     """
     if undo:
+        if allow_loss:
+            raise typer.BadParameter("cannot be combined with --undo", param_hint="--allow-loss")
         was_leaving = await cluster.keep(node)  # Cancel the drain.
         output.result(
             {"kept": node, "was_leaving": was_leaving},
             f"cancelled the drain of {node}" if was_leaving else f"{node} was not being drained",
         )
         return
-    moved = await _drain_with_progress(cluster, node)
+    reports: list[BlobReport] = []
+    moved = await _drain_with_progress(cluster, node, allow_loss, reports.append)
+    for report in reports:
+        warn_about_objects(report)
     text = f"drained {node}; {format_count(moved, 'replica')} moved"
-    output.result({"drained": node, "moved": moved}, text)
+    output.result({"drained": node, "moved": moved, **_losses_document(reports)}, text)
 
 
-async def _drain_with_progress(cluster: ClusterHandle, node: str) -> int:
+def _losses_document(reports: list[BlobReport]) -> JsonObject:
+    """Return the JSON fields that say what a command has given up."""
+    return {
+        "lost_objects": [name.document() for report in reports for name in sorted(report.lost)],
+        "unreadable_shards": [shard for report in reports for shard in report.unreadable_shards],
+    }
+
+
+async def _drain_with_progress(
+    cluster: ClusterHandle, node: str, allow_loss: bool, on_report: ReportCallback | None = None
+) -> int:
     """Drain a node while showing the plan and then a progress bar. Return the number of replicas moved."""
     from tenfold.client.cli.progress import Progress
 
+    has_begun = False
+
+    def begin(moves: Sequence[node_pb2.Move]) -> None:
+        nonlocal has_begun
+        has_begun = True
+        show_moves(moves)
+
     try:
         with Progress(f"drain {node}") as progress:
-            return await cluster.drain(node, progress.update_moves, show_moves)
+            return await cluster.drain(node, progress.update_moves, begin, allow_loss=allow_loss, on_report=on_report)
     except TenfoldError as error:
-        if error.code is Code.UNAVAILABLE:
+        if error.code is Code.UNAVAILABLE and has_begun:
             note(f"to cancel the drain, run `tenfold node drain {node} --undo`")
         raise
 
@@ -122,24 +152,37 @@ async def remove(
     node: Name,
     drain: Annotated[bool, typer.Option("--drain", help="Drain the node first.")] = False,
     directory: Dir = DEFAULT_DIRECTORY,
+    allow_loss: AllowLoss = False,
 ) -> None:
     """Remove a drained node from the cluster and delete its data.
 
     The node's name is never reused. The replicas of a dead node are rebuilt on other nodes after the delay set by
     `tenfold up --repair-after`. Pass --drain to rebuild them now. On several hosts, the node is stopped and its
     directory stays.
+
+    With --drain, the command fails instead of losing an object. Without it, the blob files of a stopped node are given
+    up, and the command names the objects that are lost.
     """
     report_location(directory)
+    reports: list[BlobReport] = []
+
+    def on_report(report: BlobReport) -> None:
+        warn_about_objects(report)  # This comes before the node's directory is deleted, which may fail.
+        reports.append(report)
+
+    moved = 0
     try:
-        moved = await _drain_with_progress(cluster, node) if drain else 0
-        await cluster.remove(node)
+        # After an interrupted removal or addition, the node has a directory but is not a member.
+        if drain and any(member.node == node for member in (await cluster.fetch_shard_map()).members):
+            moved = await _drain_with_progress(cluster, node, allow_loss)
+        await cluster.remove(node, allow_loss=allow_loss if drain or allow_loss else None, on_report=on_report)
     except TenfoldError as error:
         if error.code is not Code.MEMBER_BUSY:
             raise
         advice = "" if drain else f"; run `tenfold node remove {node} --drain` to move its replicas first"
         fail(Exit.FAILED, f"{error_name(error.code)}: {error.message}{advice}")
     data_outcome = " and deleted its data" if cluster.is_local else "; delete its directory on its host"
-    output.result({"removed": node, "moved": moved}, f"removed {node}{data_outcome}")
+    output.result({"removed": node, "moved": moved, **_losses_document(reports)}, f"removed {node}{data_outcome}")
 
 
 @command(app, "list")

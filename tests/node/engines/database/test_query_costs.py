@@ -8,7 +8,7 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines import blob, queue
-from tenfold.node.engines.blob.audit import VersionKey, read_versions
+from tenfold.node.engines.blob.referenced import part_pages, version_pages
 from tenfold.node.engines.queue.retention import find_queues_to_expire
 from tenfold.proto.gen.queue_pb2 import QueueQuery, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -162,7 +162,8 @@ REQUESTS = {
     "prune": lambda shard: shard.blob("FLOOR", "", ms=2 * CLIENT_MS),
     "find garbage": lambda shard: shard.ask_blob("GARBAGE", "", bodies=[shard.body()["name"]]),
     "find dropped bodies": lambda shard: shard.ask_blob("DROPPED", ""),
-    "audit": lambda shard: read_versions(shard.sql, VersionKey("versions", b"key", -5)),
+    "audit": lambda shard: next(version_pages(shard.sql, ("versions", b"key", -5)), None),
+    "audit of uploads": lambda shard: next(part_pages(shard.sql), None),
     "find keys to rotate": lambda shard: shard.ask_blob("SEALED", "", master="newest"),
     "rotate a key": lambda shard: shard.blob("SEAL", "", fields=["old"], bodies=[shard.body()]),
     "reset": lambda shard: shard.database.store("blob").wipe_kept_tables(10, shard.now_ms),

@@ -1,0 +1,167 @@
+"""Reads over the network which bodies a shard references.
+
+It uses the linearizable queries with which clients list and read objects. They return bounded pages, and nodes of
+earlier releases answer them too. A bucket's unfinished uploads are read before its objects, so an upload that is
+completed meanwhile is still seen. The pages are not one snapshot: an object that is created meanwhile may be missed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+
+from tenfold.cluster.blobs.redundancy import ObjectName, Reference
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.chunks import INLINE_BYTES_MAX
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.cluster.node_address import member_addresses
+from tenfold.cluster.ports import ChannelBroken
+from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
+from tenfold.proto.gen import node_pb2
+from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobObject, BlobQuery
+from tenfold.proto.gen.meta_pb2 import ShardMap
+from tenfold.proto.gen.txn_pb2 import TxnAnswer, TxnOp, TxnQuery
+
+PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}admin"
+TIMEOUT_S = 15.0
+"""A shard counts as unreadable if it answers no query for this long. That outlasts the slowest election."""
+ATTEMPT_TIMEOUT_S = 4.0
+RETRY_PAUSE_S = 0.5
+ENTRIES_PER_PAGE = 500
+OBJECTS_PER_CALL = 50
+OBJECT_BYTES_PER_CALL = 5 << 30
+"""The record of an object lists its parts, so one call asks for fewer objects if they are huge."""
+
+FetchMap = Callable[[], Awaitable[ShardMap]]
+
+
+class ShardUnreadable(Exception):
+    """No replica of the shard has answered a query."""
+
+
+class ShardReader:
+    """Queries the blob store of one shard, and follows its leader. Its methods raise ShardUnreadable."""
+
+    def __init__(self, node_client: NodeClient, shard_map: ShardMap, fetch_map: FetchMap, shard: int) -> None:
+        self.shard = shard
+        self._node_client = node_client
+        self._map = shard_map
+        self._fetch_map = fetch_map
+        self._leader = ""
+
+    async def buckets(self) -> list[str]:
+        """Return the names of the shard's buckets."""
+        (answer,) = await self._query([BlobQuery(kind=BlobQuery.BUCKETS)])
+        return [bucket.name for bucket in answer.buckets]
+
+    async def garbage(self, bodies: Iterable[str]) -> set[str]:
+        """Return those of the bodies that nothing references any more."""
+        (answer,) = await self._query([BlobQuery(kind=BlobQuery.GARBAGE, bodies=bodies)])
+        return set(answer.garbage)
+
+    async def references(self, bucket: str) -> AsyncIterator[list[Reference]]:
+        """Yield the references of a bucket in pages. Objects that are too small to have files are left out."""
+        async for name in self._uploads(bucket):
+            async for reference in self._parts(name):
+                yield [reference]
+        async for page in self._versions(bucket):
+            yield page
+
+    async def _uploads(self, bucket: str) -> AsyncIterator[ObjectName]:
+        query = BlobQuery(kind=BlobQuery.UPLOADS, bucket=bucket, count=ENTRIES_PER_PAGE)
+        async for page in self._pages(query):
+            for upload in page.uploads:
+                query.after, query.upload = upload.key, upload.id
+                yield ObjectName(bucket, upload.key, upload=upload.id)
+
+    async def _parts(self, name: ObjectName) -> AsyncIterator[Reference]:
+        query = BlobQuery(
+            kind=BlobQuery.PARTS, bucket=name.bucket, key=name.key, upload=name.upload, count=ENTRIES_PER_PAGE
+        )
+        async for page in self._pages(query):
+            if page.parts:
+                query.number = page.parts[-1].number
+                yield Reference(name, [part.body for part in page.parts])
+
+    async def _versions(self, bucket: str) -> AsyncIterator[list[Reference]]:
+        query = BlobQuery(kind=BlobQuery.LIST, bucket=bucket, versions=True, count=ENTRIES_PER_PAGE)
+        async for page in self._pages(query):
+            if page.objects:
+                query.after, query.after_age = page.objects[-1].key, page.objects[-1].age
+            for batch in _batches(entry for entry in page.objects if entry.size > INLINE_BYTES_MAX):
+                names = [ObjectName(bucket, entry.key, entry.version) for entry in batch]
+                answers = await self._query(
+                    [BlobQuery(kind=BlobQuery.GET, bucket=bucket, key=name.key, version=name.version) for name in names]
+                )
+                yield [Reference(name, answer.object.bodies) for name, answer in zip(names, answers, strict=True)]
+
+    async def _pages(self, query: BlobQuery) -> AsyncIterator[BlobAnswer]:
+        """Repeat a query while more entries follow. The caller advances its cursor after each page."""
+        while True:
+            (page,) = await self._query([query])
+            yield page
+            if not page.more:
+                return
+
+    async def _query(self, queries: Sequence[BlobQuery]) -> list[BlobAnswer]:
+        """Return the answers in order. The answer about something that has been deleted is empty."""
+        now = asyncio.get_running_loop().time
+        deadline = now() + TIMEOUT_S
+        answers: dict[int, BlobAnswer] = {}
+        while True:
+            replicas = [replica.node for replica in self._map.shards[self.shard].replicas]
+            for node in sorted(replicas, key=lambda node: node != self._leader):
+                unanswered = {position: query for position, query in enumerate(queries) if position not in answers}
+                if new_answers := await self._ask(node, unanswered):
+                    answers |= new_answers
+                    self._leader = node
+                    deadline = now() + TIMEOUT_S
+                if len(answers) == len(queries):
+                    return [answers[position] for position in range(len(queries))]
+            if now() >= deadline:
+                raise ShardUnreadable
+            await asyncio.sleep(RETRY_PAUSE_S)
+            self._map = await self._fetch_map()
+
+    async def _ask(self, node: str, queries: dict[int, BlobQuery]) -> dict[int, BlobAnswer]:
+        """Send the queries to one node, and return the answers that are final, by position."""
+        request = node_pb2.CallRequest(
+            cluster_id=self._map.cluster_id, principal=PRINCIPAL, requests=map(self._sub_request, queries.values())
+        )
+        try:
+            reply = await self._node_client.call(member_addresses(self._map)[node], "Call", request, ATTEMPT_TIMEOUT_S)
+        except (ChannelBroken, TimeoutError, TenfoldError):
+            return {}
+        answers = {}
+        for position, sub_reply in zip(queries, reply.replies, strict=True):
+            if sub_reply.code == Code.CONDITION_FAILED:  # The bucket, the version or the upload no longer exists.
+                answers[position] = BlobAnswer()
+            elif sub_reply.code == Code.OK:
+                answer = TxnAnswer.FromString(sub_reply.body)
+                if not answer.intents:  # A prepared transaction may have committed an object that the answer lacks.
+                    answers[position] = BlobAnswer.FromString(answer.body)
+        return answers
+
+    def _sub_request(self, query: BlobQuery) -> node_pb2.SubRequest:
+        operation = TxnOp(layer="blob", key=query.bucket.encode(), body=query.SerializeToString())
+        return node_pb2.SubRequest(
+            shard=self.shard,
+            shard_version=self._map.shards[self.shard].version,
+            capability="txn",
+            mode=node_pb2.QUERY,
+            body=TxnQuery(op=operation).SerializeToString(),
+        )
+
+
+def _batches(entries: Iterable[BlobObject]) -> Iterator[list[BlobObject]]:
+    """Group the entries of a listing into batches whose records one call may return."""
+    batch: list[BlobObject] = []
+    size = 0
+    for entry in entries:
+        batch.append(entry)
+        size += entry.size
+        if len(batch) == OBJECTS_PER_CALL or size >= OBJECT_BYTES_PER_CALL:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
