@@ -11,7 +11,7 @@ Invariant: `store` returns only when, for every chunk, a majority of its replica
 from __future__ import annotations
 
 import math
-from collections.abc import AsyncIterable, AsyncIterator, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Collection, Iterable
 from functools import partial
 
 from tenfold.client.blob.chunk_download import ChunkDownload
@@ -262,16 +262,21 @@ class Bodies:
             remaining_bytes -= len(data)
             skipped_bytes = 0  # Only the first stripe begins before the range.
 
-    async def read_for_repair(self, name: str) -> AsyncIterator[bytes]:
+    async def read_for_repair(self, name: str, silent_nodes: Collection[str] = ()) -> AsyncIterator[bytes]:
         """Yield all blocks of a file that the local node lacks. Raises Unavailable.
 
         The blocks are copied from another node that has the file `name`. If the file is a fragment and that fails, its
-        remaining blocks are reconstructed from the other fragments.
+        remaining blocks are reconstructed from the other fragments. `silent_nodes` are not asked.
         """
         fragment = parse_fragment_name(name)
         offset = 0
         download = ChunkDownload(
-            self.stores, [name], required=1, start=0, end=FILE_BYTES_MAX, excluded_nodes=self.stores.local
+            self.stores,
+            [name],
+            required=1,
+            start=0,
+            end=FILE_BYTES_MAX,
+            excluded_nodes={*self.stores.local, *silent_nodes},
         )
         try:
             async for (block,) in download.blocks():
@@ -283,7 +288,8 @@ class Bodies:
                 raise
         code = ErasureCode(fragment.coding)
         others = [other for other in files_of_same_chunk(name) if other != name]
-        async for blocks in ChunkDownload(self.stores, others, code.data_fragments, offset, FILE_BYTES_MAX).blocks():
+        download = ChunkDownload(self.stores, others, code.data_fragments, offset, FILE_BYTES_MAX, silent_nodes)
+        async for blocks in download.blocks():
             yield code.reconstruct(fragment.number, blocks)
 
 

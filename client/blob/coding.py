@@ -13,10 +13,12 @@ The code is systematic: the first k fragments contain the original bytes.
 from __future__ import annotations
 
 import hmac
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
+from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.chunks import BLOCK_BYTES, FRAGMENT_HEADER_BYTES, chunk_bytes, parse_coding
 
 if TYPE_CHECKING:
@@ -68,9 +70,22 @@ class ErasureCode:
 
     def decode(self, blocks: Sequence[bytes]) -> bytes:
         """Return a stripe from the blocks of any k fragments. Their headers identify them, so any order works."""
-        stripe: bytes = self._driver.decode(blocks)
+        with _reporting_undecodable_blocks():
+            stripe: bytes = self._driver.decode(blocks)
         return stripe
 
     def reconstruct(self, number: int, blocks: Sequence[bytes]) -> bytes:
         """Return the block of the fragment `number` from the blocks of any k other fragments."""
-        return self._driver.reconstruct(blocks, [number])[0]
+        with _reporting_undecodable_blocks():
+            return self._driver.reconstruct(blocks, [number])[0]
+
+
+@contextmanager
+def _reporting_undecodable_blocks() -> Iterator[None]:
+    """Raise Unavailable, as for any unreadable chunk, if blocks with valid checksums do not fit together."""
+    from pyeclib.ec_iface import ECDriverError
+
+    try:
+        yield
+    except ECDriverError as error:
+        raise TenfoldError(Code.UNAVAILABLE, f"the erasure-coded fragments cannot be decoded: {error}") from error

@@ -79,7 +79,7 @@ def checksums_say_nothing(block: bytes) -> bytes:
 
 
 @plant(Repairer, "_fetch_file", workload="blob", simulated=False)
-async def files_are_never_repaired(repairer: Repairer, name: str) -> None:
+async def files_are_never_repaired(repairer: Repairer, name: str, survey: Survey) -> None:
     """A node does not fetch the files that it lacks."""
 
 
