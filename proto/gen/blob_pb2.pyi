@@ -1284,6 +1284,7 @@ class BlobAnswer(_message.Message):
     GARBAGE_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
     DROPPED_MS_FIELD_NUMBER: _builtins.int
+    FIRST_BODIES_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
     floor_ms: _builtins.int
     dropped_ms: _builtins.int
@@ -1304,6 +1305,10 @@ class BlobAnswer(_message.Message):
     def garbage(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def sealed(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlobBody]: ...
+    @_builtins.property
+    def first_bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """GARBAGE: for each of `garbage`, the first body of its former object. Releases up to 0.9.0 send none."""
+
     def __init__(
         self,
         *,
@@ -1318,10 +1323,11 @@ class BlobAnswer(_message.Message):
         garbage: _abc.Iterable[_builtins.str] | None = ...,
         sealed: _abc.Iterable[Global___BlobBody] | None = ...,
         dropped_ms: _builtins.int = ...,
+        first_bodies: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["object", b"object", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "dropped_ms", b"dropped_ms", "floor_ms", b"floor_ms", "garbage", b"garbage", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "dropped_ms", b"dropped_ms", "first_bodies", b"first_bodies", "floor_ms", b"floor_ms", "garbage", b"garbage", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -82,6 +82,7 @@ class BlobTasks(BackgroundTasks):
         self.chunks.incarnation = host.node.incarnation
         self.chunks.turn = host.node.ports.slices.turn
         self.chunks.disk_faults = host.node.faults.disk
+        self.chunks.is_backing_up = lambda: host.node.is_backing_up
         self.chunks.hang = lambda: host.node.health.hang
         host.node.reports.count_files = lambda: len(self.chunks.names)
         host.node.reports.counters["chunk files"] = lambda: self.chunks.counters
@@ -100,7 +101,7 @@ class BlobTasks(BackgroundTasks):
         This overrides the `ResetHook` method that is called after a reset has deleted the cluster's data. During a
         backup the files stay, and a later sweep removes them.
         """
-        if self._host is not None and self.chunks.names and not self._host.node.is_backing_up:
+        if self._host is not None and self.chunks.names:
             blob = (await self._host.client()).blob
             from tenfold.node.engines.blob.garbage import find_garbage
 
@@ -128,14 +129,10 @@ class BlobTasks(BackgroundTasks):
         auditor = Auditor(blob, chunks, node.ports.clock, node.shards.led_replicas)
         node.reports.status["blob audit"] = lambda: StatusReply(degraded_objects=dict(auditor.count_degraded()))
 
-        async def sweep_unless_backing_up() -> None:
-            if not node.is_backing_up:
-                await collector.sweep()
-
         await asyncio.gather(
             repeat(repairer.repair, REPAIR_EVERY_S * factor, wake=self._new_loss_event()),
             repeat(auditor.audit, AUDIT_EVERY_S),
-            repeat(sweep_unless_backing_up, *_scale(SWEEP_EVERY_S, SWEEP_EVERY_MAX_S, factor)),
+            repeat(collector.sweep, *_scale(SWEEP_EVERY_S, SWEEP_EVERY_MAX_S, factor)),
             repeat(
                 lambda: chunks.scrub(node.limits.scrub_bytes_per_s), SCRUB_EVERY_S * factor, wake=self._new_loss_event()
             ),

@@ -12,6 +12,9 @@ garbage too. The node reaches the shards through `Blob`, the ordinary client of 
 
 A sweep asks only about *suspects*: the bodies of new files, those that the shard lists as recently dropped, and known
 garbage. All of a shard's bodies are suspects only when its floor has moved.
+
+A client that reads a garbage file is downloading a deleted object, and may need any other file of that object next.
+Those files are kept much longer, unless the disk is nearly full. dropped_parts.py explains how the object is known.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 import structlog
 
@@ -35,7 +39,7 @@ from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery
 FLOOR_EVERY_S = 3600.0
 """How often a node advances the floor of each shard for which it has files."""
 READER_GRACE_S = 50.0
-"""How long garbage is kept after its deletion, and after a client last read any garbage on this node."""
+"""How long garbage is kept after its deletion, and after a client last read the same object on this node."""
 READER_GRACE_MAX_S = 3600.0
 """How long a client can keep reading an object that was deleted meanwhile."""
 BODIES_PER_QUERY = 200
@@ -55,6 +59,13 @@ class _ShardFiles:
     floor_advanced_at_s: float = -math.inf
 
 
+class _Garbage(NamedTuple):
+    """What a node knows about a file that is garbage."""
+
+    former_object: str
+    since_s: float  # when the node learned that, on its own clock: an idle shard's clock stands still
+
+
 class GarbageCollector:
     """Sweeps the chunk files of one node. What fails in one sweep is retried in the next.
 
@@ -68,10 +79,9 @@ class GarbageCollector:
         self._reader_grace_s = READER_GRACE_S * period_factor
         self._shards: dict[int, _ShardFiles] = defaultdict(_ShardFiles)
         self._last_file_number = 0
-        self._garbage_since_s: dict[str, float] = {}
-        """When this node learned that each file is garbage, on its own clock: an idle shard's clock stands still."""
-        self._garbage_read_at_s = -math.inf
-        """When a sweep last found that a client had read a garbage file."""
+        self._garbage: dict[str, _Garbage] = {}
+        self._read_at_s: dict[str, float] = {}
+        """When a sweep last found that a client had read each garbage file."""
 
     async def sweep(self) -> int:
         """Advance the floors that are due, and remove the garbage whose grace period is over.
@@ -80,7 +90,7 @@ class GarbageCollector:
         """
         now_s = self._clock.monotonic()
         await self._note_new_files()
-        garbage_since_s: dict[str, float] = {}
+        garbage: dict[str, _Garbage] = {}
         for shard, files in self._shards.items():
             if not files.files_by_body:
                 continue
@@ -90,14 +100,16 @@ class GarbageCollector:
             with log_and_skip_errors("cannot determine which chunks are garbage", shard=shard):
                 await self._note_dropped_bodies(shard, files)
                 async for bodies in self._chunks.in_slices(list(files.suspects)):
-                    for name in await self._examine_suspects(shard, files, bodies):
-                        garbage_since_s[name] = self._garbage_since_s.get(name, now_s)
-        self._garbage_since_s = garbage_since_s
-        grace_s = await self._choose_grace_s(now_s)
+                    for name, former_object in (await self._examine_suspects(shard, files, bodies)).items():
+                        since_s = self._garbage[name].since_s if name in self._garbage else now_s
+                        garbage[name] = _Garbage(former_object, since_s)
+        self._garbage = garbage
+        being_read = await self._find_objects_with_readers(now_s)
         removed = 0
-        async for names in self._chunks.in_slices(garbage_since_s):
-            for name in names:
-                if now_s - garbage_since_s[name] >= grace_s:
+        async for batch in self._chunks.in_slices(garbage.items()):
+            for name, (former_object, since_s) in batch:
+                grace_s = READER_GRACE_MAX_S if former_object in being_read else self._reader_grace_s
+                if now_s - since_s >= grace_s:
                     removed += await self._chunks.remove(name, Removal.GARBAGE)
         if removed:
             log.info("garbage collected", garbage=removed)
@@ -137,37 +149,36 @@ class GarbageCollector:
         async for batch in self._chunks.in_slices(bodies):
             files.suspects.update((body, None) for body in batch if body in files.files_by_body)
 
-    async def _examine_suspects(self, shard: int, files: _ShardFiles, bodies: list[str]) -> list[str]:
-        """Return the files of those bodies that are garbage. The other bodies cease to be suspects."""
+    async def _examine_suspects(self, shard: int, files: _ShardFiles, bodies: list[str]) -> dict[str, str]:
+        """Return the garbage files of the bodies, each with its former object. Other bodies cease to be suspects."""
         garbage = await _ask_for_garbage(self._blob, shard, bodies)
-        garbage_files = []
+        garbage_files: dict[str, str] = {}
         for body in bodies:
             names = [name for name in dict.fromkeys(files.files_by_body.pop(body)) if name in self._chunks.names]
             if names:
                 files.files_by_body[body] = names
             if names and body in garbage:
-                garbage_files += names
+                garbage_files |= dict.fromkeys(names, garbage[body])
             else:
                 del files.suspects[body]
         return garbage_files
 
-    async def _choose_grace_s(self, now_s: float) -> float:
-        """Return how long garbage is kept, and note whether a client has read any since the last sweep.
-
-        A client that reads one garbage file is downloading a deleted object, and may need any other one next. So all
-        garbage is then kept much longer, unless the disk is nearly full.
-        """
-        if not self._garbage_since_s.keys().isdisjoint(self._chunks.take_recently_read()):
-            self._garbage_read_at_s = now_s
-        has_reader = now_s - self._garbage_read_at_s < self._reader_grace_s
-        if has_reader and not await self._chunks.is_low_on_space():
-            return READER_GRACE_MAX_S
-        return self._reader_grace_s
+    async def _find_objects_with_readers(self, now_s: float) -> set[str]:
+        """Note the garbage that was read since the last sweep, and return the deleted objects to keep for readers."""
+        just_read = dict.fromkeys(self._garbage.keys() & self._chunks.take_recently_read(), now_s)
+        self._read_at_s = {
+            name: read_at_s
+            for name, read_at_s in (self._read_at_s | just_read).items()
+            if name in self._garbage and now_s - read_at_s < self._reader_grace_s
+        }
+        if not self._read_at_s or await self._chunks.is_low_on_space():
+            return set()
+        return {self._garbage[name].former_object for name in self._read_at_s}
 
     async def _advance_floor(self, shard: int) -> None:
         """Raise the shard's floor to UPLOAD_GRACE_MS before now.
 
-        Each FLOOR operation also deletes a batch of the metadata that the floor makes obsolete, so the operation is
+        Each operation also deletes a batch of the metadata that the floor makes obsolete, so the operation is
         repeated until none is left.
         """
         # The first argument is the routing key. It is empty, because the shard is given explicitly.
@@ -203,6 +214,10 @@ async def find_garbage(blob: Blob, chunks: ChunkService, names: list[str], silen
     return garbage
 
 
-async def _ask_for_garbage(blob: Blob, shard: int, bodies: list[str]) -> set[str]:
+async def _ask_for_garbage(blob: Blob, shard: int, bodies: list[str]) -> dict[str, str]:
+    """Return those of the bodies that are garbage, each with an id of its former object."""
     query = blob.query(b"", kind=BlobQuery.GARBAGE, bodies=bodies)  # `shard` replaces the routing key.
-    return set((await blob.ask(query, shard=shard)).garbage)
+    answer = await blob.ask(query, shard=shard)
+    if not answer.first_bodies:  # A leader of a release up to 0.9.0 does not say, so all may be parts of one object.
+        return dict.fromkeys(answer.garbage, f"shard {shard}")
+    return dict(zip(answer.garbage, answer.first_bodies, strict=True))

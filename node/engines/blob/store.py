@@ -30,6 +30,7 @@ from tenfold.node.engines.blob import requests
 from tenfold.node.engines.blob.bucket_settings import read_settings
 from tenfold.node.engines.blob.buckets import Buckets
 from tenfold.node.engines.blob.deleted_buckets import DELETED_BUCKETS, DeletedBuckets
+from tenfold.node.engines.blob.dropped_parts import DROPPED_PARTS, find_first_bodies, prune_dropped_parts
 from tenfold.node.engines.blob.events import send_test_events
 from tenfold.node.engines.blob.expiration import Expirer
 from tenfold.node.engines.blob.indexes import CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES
@@ -72,7 +73,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
         {BodyReferences.schema}"""
     changes = ("CREATE INDEX upload_key ON upload(bucket, key)",)
     """The schema migrations."""
-    batched_migrations = (CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES, DELETED_BUCKETS)
+    batched_migrations = (CURRENT_OBJECTS, NULL_VERSIONS, UPLOAD_STATES, DELETED_BUCKETS, DROPPED_PARTS)
     kept_tables = ("need", "retired", "floor")
     """The tables that a reset, which deletes all stored data, does not empty. `need` holds the reference counts."""
     restored_tables = ("need",)
@@ -157,7 +158,7 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
             case BlobOp.EXPIRE:
                 return self._expirer.expire(requests.ExpireBatch.decode(op), context)
             case BlobOp.ADVANCE_FLOOR:
-                return BlobResult(left=self._advance_floor(op.ms))
+                return BlobResult(left=self._advance_floor(context))
             case BlobOp.RESEAL_KEYS:
                 self._references.reseal_keys(op.bodies, retired_masters=op.fields)
             case _:
@@ -181,7 +182,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
             case BlobQuery.FLOOR:
                 return BlobAnswer(floor_ms=self._references.floor_ms)
             case BlobQuery.GARBAGE:
-                return BlobAnswer(garbage=self._references.select_garbage(list(query.bodies)))
+                garbage = self._references.select_garbage(list(query.bodies))
+                return BlobAnswer(garbage=garbage, first_bodies=find_first_bodies(self._sql, garbage))
             case BlobQuery.DROPPED:
                 return self._references.list_dropped(query.dropped_ms, query.after, query.count)
             case BlobQuery.SEALED:
@@ -195,9 +197,10 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
             return BlobResult(left=True)  # The sender has lost a race, and must read the settings again.
         return BlobResult(told=op.test_event and send_test_events(context, op.settings))
 
-    def _advance_floor(self, time_ms: int) -> bool:
-        """Raise the floor, and prune a batch of the rows that it makes obsolete. Return whether more may remain."""
-        floor_ms = self._references.advance_floor(time_ms)
+    def _advance_floor(self, context: OpContext) -> bool:
+        """Raise the floor, and prune a batch of the obsolete rows. Return whether more may remain."""
+        floor_ms = self._references.advance_floor(context.sender_ms)
         has_more_counts = self._references.prune_zero_counts(floor_ms)
         has_more_uploads = self._uploads.prune_completed(floor_ms)
-        return has_more_counts or has_more_uploads
+        has_more_parts = prune_dropped_parts(self._sql, context.shard_ms)
+        return has_more_counts or has_more_uploads or has_more_parts

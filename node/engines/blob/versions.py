@@ -15,6 +15,7 @@ from collections.abc import Iterator
 
 from tenfold.node.engines.blob import object_lock
 from tenfold.node.engines.blob.bucket_settings import require_bucket
+from tenfold.node.engines.blob.dropped_parts import record_dropped_parts
 from tenfold.node.engines.blob.events import notify
 from tenfold.node.engines.blob.generations import FIRST_GENERATION, generation_of
 from tenfold.node.engines.blob.indexes import NULL_VERSIONS
@@ -179,6 +180,7 @@ class ObjectVersions:
                 "DELETE FROM object WHERE bucket=? AND key=? AND age=?", (context.bucket, key.encode(), stored.age)
             )
             self._references.drop_references(stored.bodies, context.shard_ms)
+            record_dropped_parts(self._sql, stored.bodies, context.shard_ms)
         return stored
 
     def delete_target(

@@ -198,6 +198,68 @@ async def test_garbage_is_removed_after_the_grace_period_for_readers(nodes, monk
     assert await collectors[1].sweep() == 1, "although shard time has not advanced, and the reader continues"
 
 
+@pytest.mark.parametrize("is_leader_old", [False, True])
+async def test_a_reader_keeps_all_parts_of_its_deleted_object_and_no_other_garbage(nodes, monkeypatch, is_leader_old):
+    if is_leader_old:
+        monkeypatch.setattr("tenfold.node.engines.blob.store.find_first_bodies", lambda *_: [])
+    nodes.set_voters("n1")
+    nodes.reserve(monkeypatch, n1=1)
+    blob, collector = nodes.blobs["n1"], nodes.collectors()[0]
+    await blob.create("b-1")
+    parts = [await blob.bodies.store(1, bodies.single_block(DATA[:40_000])) for _ in range(6)]
+    objects = {"read": parts[:3], "unread": parts[3:5], "single": parts[5:]}
+    for key, its_parts in objects.items():
+        await blob.execute(BlobOp.PUT, "b-1", key=key, bodies=its_parts)
+    await blob.delete("b-1", list(objects))
+    await collector.sweep()
+    await read(blob, parts[1])
+    nodes.ahead_s += READER_GRACE_S
+    await collector.sweep()
+    kept = parts if is_leader_old else objects["read"]
+    assert list(nodes.services["n1"].names) == [f"{part.name}.0" for part in kept]
+    nodes.ahead_s += READER_GRACE_S
+    assert await collector.sweep() == len(kept), "the reader has stopped"
+
+
+async def test_misplaced_garbage_stays_during_a_backup(nodes):
+    nodes.set_voters("n1")
+    blob, service, repairer = nodes.blobs["n1"], nodes.services["n1"], nodes.repairers()[0]
+    await blob.create("b-1")
+    await blob.put("b-1", "k", DATA[:40_000])
+    service.is_backing_up = lambda: True
+    await blob.delete("b-1", "k")
+    nodes.set_voters("n2")
+    assert (await repairer.repair()).removed == 0
+    service.is_backing_up = lambda: False
+    assert (await repairer.repair()).removed == 1
+
+
+@pytest.mark.parametrize("fault", ["duplicate", "noise", "truncated"])
+async def test_a_chunk_that_cannot_be_decoded_delays_no_other_repair(nodes, tmp_path, fault):
+    blob = nodes.client()
+    bad, *good = [await blob.bodies.store(1, bodies.single_block(DATA[:BLOCK_BYTES]), coding="2+1") for _ in range(6)]
+    second, third = nodes.services["n2"], nodes.services["n3"]
+    block = await anext(second.read_range(next(iter(second.names)), 0, BLOCK_BYTES))
+    wrong_block = {"duplicate": block, "noise": b"?" * len(block), "truncated": block[:100]}[fault]
+    await third.write_file(next(iter(third.names)), bodies.single_block(wrong_block))
+    shutil.rmtree(tmp_path / "n1" / "chunks")
+    assert (await nodes.repairers()[0].repair()).fetched == len(good)
+    with pytest.raises(TenfoldError, match="cannot be decoded"):
+        await read(blob, bad)
+
+
+async def test_repair_does_not_wait_for_a_node_that_has_not_answered_its_poll(tmp_path, monkeypatch):
+    async with Nodes(tmp_path, 4) as nodes:
+        await nodes.client().bodies.store(1, bodies.single_block(DATA[:BLOCK_BYTES]), coding="2+2")
+        shutil.rmtree(tmp_path / "n1" / "chunks")
+        await nodes.stop("n4")
+        stores, contacted = nodes.blobs["n1"].bodies.stores, []
+        for_node = stores.for_node
+        monkeypatch.setattr(stores, "for_node", lambda node: contacted.append(node) or for_node(node))
+        assert (await nodes.repairers()[0].repair()).fetched == 1
+        assert contacted.count("n4") == 1
+
+
 async def read_only_file(collector):
     (name,) = collector._chunks.names
     assert [block async for block in collector._chunks.read_range(name, 0, 1)]

@@ -358,6 +358,17 @@ def test_zero_counts_are_pruned_in_batches(monkeypatch):
     assert model.ask(BlobQuery.GARBAGE, bodies=bodies).garbage == bodies
 
 
+def test_the_parts_of_a_deleted_object_are_remembered_for_as_long_as_it_may_be_read():
+    bucket = Bucket()
+    bodies = ["1-1-1", "1-1-2"]
+    bucket.op(BlobOp.PUT, key="k", bodies=[{"name": body} for body in bodies])
+    bucket.delete("k")
+    for hours, first_bodies in ((1, ["1-1-1", "1-1-1"]), (2, bodies)):
+        bucket.world.now_ms += hours * HOUR_MS
+        bucket.op(BlobOp.ADVANCE_FLOOR)
+        assert bucket.ask(BlobQuery.GARBAGE, bodies=bodies).first_bodies == first_bodies
+
+
 @pytest.mark.parametrize(
     ("bug", "first_seed"), [("late_uploads_are_taken", 18), ("copies_need_nothing", 62), ("uploads_are_garbage", 12)]
 )

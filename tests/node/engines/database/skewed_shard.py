@@ -148,7 +148,7 @@ class SkewedShard(Shard):
             self.upload("uploads", "completed", "COMPLETE")
             self.blob("BEGIN", "uploads", key="open")
             self.blob("PART", "keys", key="parts", upload=self.long_upload, parts=[{"number": number}])
-            self.put("keys", "last")  # Each overwrite leaves a count of zero.
+            self.blob("PUT", "keys", key="last", bodies=[self.body(), self.body()])  # Each overwrite leaves garbage.
         for bucket in ("versions", "markers"):
             self.put(bucket, "last")
         self.late_upload = self.sql("SELECT max(id) FROM open_upload WHERE bucket='uploads'").get

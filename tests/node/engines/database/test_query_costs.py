@@ -75,6 +75,13 @@ def delete_bucket_with_markers(shard):
         shard.blob("EMPTY", "markers", drop_markers=True)
 
 
+def collect_parts(shard):
+    bodies = [shard.body(), shard.body()]
+    shard.blob("PUT", "keys", key="joined", bodies=bodies)
+    shard.delete("keys", "joined")
+    assert shard.ask_blob("GARBAGE", "", bodies=[bodies[1]["name"]]).first_bodies == [bodies[0]["name"]]
+
+
 def expire_whole_bucket(shard):
     step = shard.blob("EXPIRE", "keys", ms=2 * CLIENT_MS)
     while step.left:
@@ -161,6 +168,7 @@ REQUESTS = {
     "prune nothing": lambda shard: shard.blob("FLOOR", "", ms=CLIENT_MS),
     "prune": lambda shard: shard.blob("FLOOR", "", ms=2 * CLIENT_MS),
     "find garbage": lambda shard: shard.ask_blob("GARBAGE", "", bodies=[shard.body()["name"]]),
+    "delete and collect an object with parts": collect_parts,
     "find dropped bodies": lambda shard: shard.ask_blob("DROPPED", ""),
     "audit": lambda shard: next(version_pages(shard.sql, ("versions", b"key", -5)), None),
     "audit of uploads": lambda shard: next(part_pages(shard.sql), None),
