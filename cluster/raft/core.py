@@ -107,8 +107,16 @@ class RaftCore(State):
         """Whether this leader has told a successor to campaign, and so has no lease for the rest of its term."""
         return self.leadership is not None and self.leadership.transfer_sent
 
+    def leads_undisturbed(self, term: int) -> bool:
+        """Return whether this replica leads `term`, and no transfer of its leadership can start an election."""
+        leadership = self.leadership
+        return (
+            leadership is not None and self.term == term and not (leadership.transferring or leadership.transfer_sent)
+        )
+
     # Inputs. The functions that are assigned as methods are documented in their own modules.
 
+    hold_lease = read_index.hold_lease
     may_wait = replication.may_wait
     persisted = output.persisted
     applied = output.applied

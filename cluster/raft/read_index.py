@@ -77,12 +77,27 @@ def lease_read_index(state: State) -> int | None:
         return None
     if not state.alone:
         stamp = heartbeat.quorum_stamp(state, leadership)
-        # The current tick has begun, so it counts in full.
-        age_ticks = state.clock - (stamp >> STAMP_SHIFT) + 1
-        if (
-            state.clock >= state.lease_wanted_until
-            or stamp < leadership.lease_floor
-            or age_ticks > state.settings.lease_ticks
-        ):
+        if state.clock >= state.lease_wanted_until or stamp < leadership.lease_floor or _ticks_left(state, stamp) < 0:
             return None
     return state.commit_index
+
+
+def _ticks_left(state: State, stamp: int) -> int:
+    """Return the whole ticks that remain of the lease from a message with this stamp. The current one has begun."""
+    return (stamp >> STAMP_SHIFT) + state.settings.lease_ticks - state.clock - 1
+
+
+def hold_lease(state: State) -> float:
+    """Keep the leader awake, and return for how many ticks its lease can be relied on without asking again.
+
+    Call this only directly after `lease_read_index` has returned an index. The lease ends earlier if
+    `RaftCore.leads_undisturbed` stops being true.
+    """
+    leadership = state.leadership
+    assert leadership is not None
+    # A quiescent leader has no lease. So reset the idle timer, and have the caller return before it can fire.
+    leadership.idle_elapsed = 0
+    awake_ticks = state.settings.idle_ticks / 2
+    if state.alone:
+        return awake_ticks
+    return min(awake_ticks, _ticks_left(state, heartbeat.quorum_stamp(state, leadership)))

@@ -81,6 +81,25 @@ def test_a_lease_counts_from_sending():
     assert settings.lease_ticks < settings.election_ticks_min - 1
 
 
+def test_a_held_lease_ends_with_the_lease_and_keeps_the_leader_awake():
+    solo = leading(2)
+    promised_until = []
+    while solo.lease() is not None:
+        promised_until.append(solo.core.clock + solo.core.hold_lease())
+        assert solo.core.leadership.idle_elapsed == 0
+        solo.core.tick()
+    assert max(promised_until) == solo.core.clock - 1
+
+
+def test_a_held_lease_ends_with_its_term_or_a_transfer():
+    core = leading(2).core
+    assert core.leads_undisturbed(core.term) and not core.leads_undisturbed(core.term - 1)
+    core.transfer_leadership(3)
+    assert not core.leads_undisturbed(core.term)
+    core.step_down()
+    assert not core.leads_undisturbed(core.term)
+
+
 def test_no_lease_during_or_after_a_failed_transfer():
     """Thesis 6.4.1: the target's voters ignore their promises, and TIMEOUT_NOW may take effect much later."""
     solo = leading(2)

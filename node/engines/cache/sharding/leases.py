@@ -10,15 +10,12 @@ from __future__ import annotations
 
 import asyncio
 
-from tenfold.cluster.raft.heartbeat import quorum_stamp
-from tenfold.cluster.raft.state import STAMP_SHIFT
 from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.sharding.handover import Handover
 from tenfold.node.engines.cache.sharding.leader_table import LeaderTable
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.placement.leadership_transfer import start_transfer
-from tenfold.node.replication.replica import Replica
 from tenfold.node.replication.tickets import Latch, Read
 
 LEASE_READ_TIMEOUT_S = 1.0
@@ -58,15 +55,12 @@ class Leases:
         If the cached lease is not valid, this calls `_renew_lease`, which may retire the state or start a takeover.
         """
         state = self._handover.shard_states[shard]
-        if state is not None:
-            core = state.core
-            if (
-                self._env.monotonic() < state.lease_until_s
-                and (leadership := core.leadership) is not None
-                and core.term == state.term
-                and not (leadership.transferring or leadership.transfer_sent)
-            ):
-                return state
+        if (
+            state is not None
+            and self._env.monotonic() < state.lease_until_s
+            and state.core.leads_undisturbed(state.term)
+        ):
+            return state
         return self._renew_lease(shard)
 
     def _renew_lease(self, shard: int) -> ShardState | None:
@@ -95,22 +89,9 @@ class Leases:
             return None
         if read_index is None or read_index > core.applied_index:
             return None
-        self._extend_lease(state, replica, now_s)
-        return state
-
-    def _extend_lease(self, state: ShardState, replica: Replica, now_s: float) -> None:
-        """Set `state.lease_until_s` for a leader that holds its Raft lease at the monotonic time `now_s`."""
-        core = replica.core
-        assert core.leadership is not None
         tick_s = self._env.limits.tick_ms / 1000
-        # A quiescent leader has no lease. So reset its idle timer, and come back before that timer can fire.
-        core.leadership.idle_elapsed = 0
-        state.lease_until_s = now_s + core.settings.idle_ticks * tick_s / 2
-        if not core.alone:
-            # The lease starts at the tick of the latest heartbeat that a quorum has acknowledged.
-            acknowledged_tick = quorum_stamp(core, core.leadership) >> STAMP_SHIFT
-            lease_ticks_left = acknowledged_tick + core.settings.lease_ticks - core.clock - 1  # This tick has begun.
-            state.lease_until_s = min(state.lease_until_s, now_s + lease_ticks_left * tick_s)
+        state.lease_until_s = now_s + core.hold_lease() * tick_s
+        return state
 
     async def wait_for_lease(self, shard: int) -> ShardState:
         """Wait until this node may serve a shard. Raises TRYAGAIN if another leads, TimeoutError after DEADLINE_S."""
