@@ -34,8 +34,17 @@ from tenfold.cluster.raft import (
 )
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.configurations import CONFIG
-from tenfold.cluster.raft.messages import NOBODY, ConfigurationRefused, Entry, Message, NotLeader, Ready, SnapshotPoint
-from tenfold.cluster.raft.progress import Progress, ProgressState
+from tenfold.cluster.raft.messages import (
+    NOBODY,
+    ConfigurationRefused,
+    Entry,
+    Message,
+    NotLeader,
+    ReadState,
+    Ready,
+    SnapshotPoint,
+)
+from tenfold.cluster.raft.progress import MemberStatus, Progress, ProgressState
 from tenfold.cluster.raft.settings import RaftSettings
 from tenfold.cluster.raft.state import (
     APPEND,
@@ -83,9 +92,38 @@ class RaftCore(State):
     # What the driver may ask about the leader's state in any role.
 
     @property
-    def progress(self) -> Mapping[int, Progress]:
+    def _progress(self) -> Mapping[int, Progress]:
         """How far each member's log matches this leader's. It is empty on any other replica."""
         return self.leadership.progress if self.leadership else {}
+
+    def match_indexes(self) -> dict[int, int]:
+        """Return the last index that each member is known to have on disk. It is empty unless this replica leads."""
+        return {member: progress.match for member, progress in self._progress.items()}
+
+    def member_statuses(self) -> dict[int, MemberStatus]:
+        """Return the status of each member, including this leader. It is empty on any other replica."""
+        return {member: progress.status(self.log.base_index) for member, progress in self._progress.items()}
+
+    def member_status(self, replica: int) -> MemberStatus | None:
+        """Return the status of `replica`, or None if it is no member or this replica does not lead."""
+        progress = self._progress.get(replica)
+        return None if progress is None else progress.status(self.log.base_index)
+
+    def followers_catching_up(self) -> dict[int, MemberStatus]:
+        """Return the followers for which this leader retains entries, and still has all of those."""
+        return {
+            follower: progress.status(self.log.base_index)
+            for follower, progress in self._progress.items()
+            if progress.retain_after and progress.retain_after >= self.log.base_index
+        }
+
+    def newest_unconfirmed_read(self) -> tuple[int, ReadState] | None:
+        """Return the stamp that a quorum must answer and the latest read that waits for it, or None if none waits."""
+        return self.leadership.reads[-1] if self.leadership and self.leadership.reads else None
+
+    def accepts_proposals(self) -> bool:
+        """Return whether this replica leads, and is not transferring its leadership."""
+        return self.leadership is not None and not self.leadership.transferring
 
     @property
     def term_start(self) -> int:
@@ -250,7 +288,7 @@ class RaftCore(State):
         Such a learner can become a voter without delaying commits (thesis, section 4.2.1). The leader itself always
         counts.
         """
-        progress = self.progress.get(replica)
+        progress = self._progress.get(replica)
         if progress is None or replica == self.replica:
             return progress is not None
         behind = self.log.last_index - progress.match
@@ -258,7 +296,7 @@ class RaftCore(State):
 
     def answered_lately(self, replica: int) -> bool:
         """Return whether a follower answered a message sent within the election timeout. The leader always counts."""
-        progress = self.progress.get(replica)
+        progress = self._progress.get(replica)
         return progress is not None and heartbeat.answered_lately(self, progress)
 
     def ping_followers(self) -> int:
@@ -272,7 +310,7 @@ class RaftCore(State):
 
     def answered_since(self, replica: int, stamp: int) -> bool:
         """Return whether a follower has answered a message that was sent at `stamp` or later."""
-        progress = self.progress.get(replica)
+        progress = self._progress.get(replica)
         return progress is not None and progress.acked >= stamp
 
     def read_index(self, context: int) -> None:
@@ -393,7 +431,7 @@ class RaftCore(State):
 
         Call this only on the leader, and only for a member of its configuration.
         """
-        self.progress[replica].retain_after = 0
+        self._progress[replica].retain_after = 0
 
     # Outputs.
 
@@ -423,12 +461,12 @@ class RaftCore(State):
     def _check_progress(self, leadership: LeaderState) -> None:
         """Assert the invariants of the leader's progress table."""
         log = self.log
-        assert tuple(self.progress) == self.configuration.members
+        assert tuple(self._progress) == self.configuration.members
         awaits_transfer = self.configuration.joint and self.transferring
         assert self.commit_index < leadership.settle_index or awaits_transfer, (
             "a committed configuration change has been advanced"
         )
-        for member, progress in self.progress.items():
+        for member, progress in self._progress.items():
             assert progress.match <= log.last_index, f"{member}: {progress!r}"
             if member == self.replica:
                 assert progress.match == log.persisted_index, "a leader acknowledges what it fsynced"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from enum import StrEnum
+from typing import NamedTuple
 
 
 class ProgressState(StrEnum):
@@ -21,6 +22,23 @@ class ProgressState(StrEnum):
 # Every append and reply tests for these, and looking up a member of an enum is slow.
 PROBE = ProgressState.PROBE
 REPLICATE = ProgressState.REPLICATE
+
+
+class MemberStatus(NamedTuple):
+    """A copy of what a leader knows about one member, for code outside Raft."""
+
+    match: int
+    state: ProgressState
+    answered_stamp: int
+    """The stamp of the latest message that it answered."""
+    acknowledged_bytes: int
+    """The total size of the entries that it acknowledged while catching up."""
+    is_behind_log: bool
+    """Whether the next entry for it has been compacted away."""
+
+    @property
+    def is_receiving_snapshot(self) -> bool:
+        return self.state is ProgressState.SNAPSHOT
 
 
 class Progress:
@@ -67,6 +85,10 @@ class Progress:
         if self.snapshot:
             text += f" snapshot={self.snapshot}"
         return text + (" paused" if self.paused else "")
+
+    def status(self, base_index: int) -> MemberStatus:
+        """Return a copy of this state. `base_index` is the last index that the leader's log has compacted."""
+        return MemberStatus(self.match, self.state, self.acked, self.acknowledged_bytes, self.next <= base_index)
 
     def _become(self, state: ProgressState) -> None:
         """Enter `state` with an empty window."""

@@ -59,8 +59,9 @@ def start_transfer(replica: Replica, up: Set[str]) -> bool:
     ]
     if not candidates:
         return False
+    statuses = core.member_statuses()
     # Of followers with equal logs, the one that answered last is the least likely to be paused or partitioned.
-    target = max(candidates, key=lambda voter: (core.progress[voter].match, core.progress[voter].acked))
+    target = max(candidates, key=lambda voter: (statuses[voter].match, statuses[voter].answered_stamp))
     replica.elections.note_transfer(target, "its node is stopping")
     core.transfer_leadership(target)
     replica.mark_dirty()  # Ask the ready loop to send the core's new messages.

@@ -374,7 +374,7 @@ def _replica_status(replica: Replica, digests: bool) -> node_pb2.ReplicaStatus:
                 catch_up=replica.throttle.phase_of(peer) or "",
                 slows_writes=replica.throttle.is_slowed_by(peer),
             )
-            for peer, progress in core.progress.items()
+            for peer, progress in core.member_statuses().items()
             if peer != core.replica
         ],
     )

@@ -31,7 +31,6 @@ from tenfold.cluster.limits import Limits
 from tenfold.cluster.raft.configuration import Configuration
 from tenfold.cluster.raft.core import RaftCore
 from tenfold.cluster.raft.messages import NOBODY, ConfigurationRefused, NotLeader
-from tenfold.cluster.raft.progress import ProgressState
 from tenfold.cluster.raft.quorum import majority
 from tenfold.cluster.ring.leaders import preferred_voters
 from tenfold.cluster.ring.shard_map import VOTER, staying_replicas
@@ -391,7 +390,7 @@ def _is_ready_to_lead(leader: Replica, target: int, up: Set[str]) -> bool:
     leadership transfer or uncommitted configuration in progress.
     """
     core = leader.core
-    is_sending_snapshot = any(progress.state is ProgressState.SNAPSHOT for progress in core.progress.values())
+    is_sending_snapshot = any(status.is_receiving_snapshot for status in core.member_statuses().values())
     is_target_current = target in _caught_up_replicas(leader, up) and core.answered_lately(target)
     return not is_sending_snapshot and not core.transferring and _can_reconfigure(core) and is_target_current
 
@@ -404,7 +403,7 @@ def _caught_up_replicas(replica: Replica, up: Set[str]) -> set[int]:
     """
     core = replica.core
     last_index = core.log.last_index
-    current = [peer for peer, progress in core.progress.items() if progress.match == last_index or core.caught_up(peer)]
+    current = [peer for peer, match in core.match_indexes().items() if match == last_index or core.caught_up(peer)]
     return {peer for peer in current if replica.node_of.get(peer) in up}
 
 
@@ -418,8 +417,8 @@ def _leader_view(replica: Replica, up: Set[str], successors: Set[str]) -> Leader
     return LeaderView(
         leader_id=core.replica,
         configuration=core.configuration,
-        responding={peer for peer in core.progress if core.answered_lately(peer)},
+        responding={peer for peer in core.configuration.members if core.answered_lately(peer)},
         caught_up=_caught_up_replicas(replica, up),
-        match={peer: progress.match for peer, progress in core.progress.items()},
+        match=core.match_indexes(),
         passed_over={voter for voter in core.configuration.voters if replica.node_of.get(voter) not in successors},
     )

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from tenfold.cluster.raft.progress import ProgressState
 from tenfold.cluster.raft.quorum import majority
 from tenfold.node.replication.replica import Replica
 from tenfold.proto.gen.peer_pb2 import HealthReport
@@ -31,11 +30,11 @@ class StuckLeaders:
         stuck = []
         for replica in leaders:
             core = replica.core
-            if core.commit_index >= core.log.persisted_index or not core.progress:
+            if core.commit_index >= core.log.persisted_index or not (match_indexes := core.match_indexes()):
                 continue
             followers = [voter for voter in core.configuration.voters if voter != core.replica]
             # A minority that gets everything commits nothing, so only growth up to the first missing entry counts.
-            matches = (min(core.progress[voter].match, core.commit_index + 1) for voter in followers)
+            matches = (min(match_indexes[voter], core.commit_index + 1) for voter in followers)
             position = (core.term, core.commit_index, *matches)
             last_position, waited_s = before.get(replica.shard, ((), 0.0))
             if position != last_position:
@@ -51,13 +50,14 @@ class StuckLeaders:
 def _could_commit_without(leader: Replica, followers: list[int], healthy: Mapping[str, HealthReport]) -> bool:
     """Return whether a majority of the voters answers `leader`, needs no snapshot, and is in contact without it."""
     core = leader.core
+    statuses = core.member_statuses()
     ready = [
         leader.node_of[voter]
         for voter in followers
         if leader.node_of.get(voter) in healthy
         and core.answered_lately(voter)
-        and core.progress[voter].state is not ProgressState.SNAPSHOT
-        and core.progress[voter].next > core.log.base_index
+        and not statuses[voter].is_receiving_snapshot
+        and not statuses[voter].is_behind_log
     ]
     most_in_contact = max((len(set(ready) - set(healthy[node].unheard)) for node in ready), default=0)
     return not core.configuration.joint and most_in_contact >= majority(len(core.configuration.voters))

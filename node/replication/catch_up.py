@@ -23,7 +23,7 @@ from dataclasses import dataclass
 
 from tenfold.cluster.limits import KIB, Limits
 from tenfold.cluster.raft.core import RaftCore
-from tenfold.cluster.raft.progress import Progress, ProgressState
+from tenfold.cluster.raft.progress import MemberStatus
 from tenfold.cluster.types import CatchUpPhase
 
 ACKNOWLEDGED_SHARE = 0.5
@@ -50,7 +50,7 @@ class _Bucket:
 
     credit: float
     progress_at: float  # When the follower last made progress, in monotonic seconds.
-    acknowledged_bytes: int  # `Progress.acknowledged_bytes` at that time.
+    acknowledged_bytes: int  # `MemberStatus.acknowledged_bytes` at that time.
     snapshot_bytes: int = 0  # The total size of the snapshot chunks sent to the follower.
     is_stuck: bool = False  # The follower has made no progress for `STUCK_TIMEOUTS` election timeouts.
 
@@ -94,13 +94,13 @@ class CatchUpThrottle:
 
     def phase_of(self, follower: int) -> CatchUpPhase | None:
         """Return how the follower is catching up, or None if it keeps up."""
-        progress = self._core.progress[follower]
+        status = self._core.member_statuses()[follower]
         bucket = self._buckets.get(follower)
         if bucket is not None and bucket.is_stuck:
             return CatchUpPhase.STUCK
-        if progress.state is ProgressState.SNAPSHOT:
+        if status.is_receiving_snapshot:
             return CatchUpPhase.SNAPSHOT
-        if progress.next <= self._core.log.base_index:
+        if status.is_behind_log:
             return CatchUpPhase.WAITING  # Its next entry is compacted away, and no snapshot is being sent yet.
         return CatchUpPhase.LOG if bucket is not None else None
 
@@ -134,27 +134,25 @@ class CatchUpThrottle:
         """
         core = self._core
         buckets: dict[int, _Bucket] = {}
-        for follower, progress in core.progress.items():
-            if not progress.retain_after or progress.retain_after < core.log.base_index:
-                continue  # The follower keeps up, or the entries that it needs are gone already.
+        for follower, status in core.followers_catching_up().items():
             now = self._now()
             bucket = self._buckets.get(follower)
             if bucket is None:
-                bucket = _Bucket(self._limits.log_bytes_held_max, now, progress.acknowledged_bytes)
-            self._refill(bucket, progress, elapsed_s, now)
+                bucket = _Bucket(self._limits.log_bytes_held_max, now, status.acknowledged_bytes)
+            self._refill(bucket, status, elapsed_s, now)
             idle_timeouts = (now - bucket.progress_at) / self._election_timeout_s
             bucket.is_stuck = idle_timeouts >= STUCK_TIMEOUTS
-            if idle_timeouts >= ABANDON_TIMEOUTS and progress.state is not ProgressState.SNAPSHOT:
+            if idle_timeouts >= ABANDON_TIMEOUTS and not status.is_receiving_snapshot:
                 core.stop_retaining(follower)
             else:
                 buckets[follower] = bucket
         self._buckets = buckets
 
-    def _refill(self, bucket: _Bucket, progress: Progress, elapsed_s: float, now: float) -> None:
+    def _refill(self, bucket: _Bucket, status: MemberStatus, elapsed_s: float, now: float) -> None:
         """Add the credit for newly acknowledged entries, and the minimum rate if the bucket is empty."""
-        acknowledged = progress.acknowledged_bytes - bucket.acknowledged_bytes
+        acknowledged = status.acknowledged_bytes - bucket.acknowledged_bytes
         if acknowledged > 0:
-            bucket.acknowledged_bytes = progress.acknowledged_bytes
+            bucket.acknowledged_bytes = status.acknowledged_bytes
             bucket.credit += ACKNOWLEDGED_SHARE * acknowledged
             bucket.progress_at = max(bucket.progress_at, now)
         if bucket.credit <= 0:

@@ -24,8 +24,8 @@ class Observer(ReplicaHook):
         self._now = now
         self._observations: list[Observation] = []
         self._commit_index = core.commit_index
-        reads = core.leadership.reads if core.leadership else None
-        self._read_context = reads[-1][1].context if reads else 0
+        unconfirmed = core.newest_unconfirmed_read()
+        self._read_context = unconfirmed[1].context if unconfirmed else 0
 
     def take(self) -> list[Observation]:
         """Return and forget the observations so far."""
@@ -46,8 +46,8 @@ class Observer(ReplicaHook):
         if ready is not None and ready.entries:
             appended = self._note(Observation.APPENDED, ready.entries[-1].index, core.front)
             appended.first_index = ready.entries[0].index
-        if core.leadership and core.leadership.reads:
-            stamp, read = core.leadership.reads[-1]
+        if unconfirmed := core.newest_unconfirmed_read():
+            stamp, read = unconfirmed
             if read.context != self._read_context:
                 self._read_context = read.context
                 self._note(Observation.READ_INDEX, read.index).stamp = stamp
@@ -63,7 +63,7 @@ class Observer(ReplicaHook):
         core = self._core
         if core.commit_index > self._commit_index:
             self._commit_index = index = core.commit_index
-            holders = [peer for peer, progress in core.progress.items() if progress.match >= index]
+            holders = [peer for peer, match in core.match_indexes().items() if match >= index]
             self._note(Observation.COMMITTED, index, filter(core.configuration.votes, holders))
 
     def _note_message(self, kind: Observation.Kind.ValueType, message: Message, peer: int) -> None:

@@ -46,7 +46,7 @@ def report_replica(replica: Replica, request: InspectRequest, now: float) -> Rep
         durable_index=log.persisted_index,
         commit_index=core.commit_index,
         applied_index=core.applied_index,
-        match_indexes={replica.node_of.get(peer, ""): progress.match for peer, progress in core.progress.items()},
+        match_indexes={replica.node_of.get(peer, ""): match for peer, match in core.match_indexes().items()},
         entries=[LogEntry(index=entry.index, term=entry.term, text=_describe(entry, replica)) for entry in entries],
         elections=replica.elections.records(now) if request.with_elections else None,
         keys=_sample_keys(replica) if request.with_keys else None,

@@ -151,7 +151,7 @@ def drops_while_it_votes(shard_map: ShardMap, shard: int, node: str, local_id: i
 @plant(reconciler, "_caught_up_replicas", faults=MEMBERSHIP_FAULTS)
 def promotes_at_once(replica: Replica, up: Set[str]) -> set[int]:
     """A new replica gets its vote before it has caught up."""
-    return set(replica.core.progress)
+    return set(replica.core.match_indexes())
 
 
 @plant(placement, "meta_size", faults="members")

@@ -86,9 +86,9 @@ def _raft_metrics(node: Node) -> Iterator[Metric]:
     yield gauge("proposals_pending", "Commands that await a result.", lambda replica: replica.proposals.pending_count)
     # Raft knows a member by its replica id: `core.replica` is the local one, and `node_of` maps each id to its node.
     lags = {
-        (str(replica.shard), replica.node_of[replica_id]): max(0, replica.core.commit_index - progress.match)
+        (str(replica.shard), replica.node_of[replica_id]): max(0, replica.core.commit_index - match)
         for replica in node.shards.led_replicas()
-        for replica_id, progress in replica.core.progress.items()
+        for replica_id, match in replica.core.match_indexes().items()
         if replica_id != replica.core.replica and replica_id in replica.node_of
     }
     help_text = "Committed entries that a follower lacks, as its leader sees it."

@@ -248,7 +248,7 @@ def _run_until(cluster, ticks, done):
         if done():
             return
     states = [
-        (replica.replica, replica.core.role.value, replica.core.term, replica.core.quiescent, replica.core.progress)
+        (replica.replica, replica.core.role.value, replica.core.term, replica.core.quiescent, replica.core._progress)
         for replica in cluster.up()
     ]
     raise AssertionError(f"not within {ticks} ticks: {states}")

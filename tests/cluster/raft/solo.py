@@ -106,13 +106,15 @@ class Solo:
         index = index or self.core.log.last_index
         sent = []
         for peer in peers:
-            sent += self.step(MessageKind.APPEND_REPLY, peer, index=index, context=self.core.progress[peer].sent_stamp)
+            sent += self.step(
+                MessageKind.APPEND_REPLY, peer, index=index, context=self.core.leadership.progress[peer].sent_stamp
+            )
         return sent
 
     def answer(self, *peers):
         """Let these followers answer the last message sent to them, unless they have been removed."""
-        for peer in (follower for follower in peers if follower in self.core.progress):
-            self.step(MessageKind.HEARTBEAT_REPLY, peer, context=self.core.progress[peer].sent_stamp)
+        for peer in (follower for follower in peers if follower in self.core._progress):
+            self.step(MessageKind.HEARTBEAT_REPLY, peer, context=self.core.leadership.progress[peer].sent_stamp)
 
     def run(self, ticks, *answering):
         """Run for some ticks, during which no other follower answers."""

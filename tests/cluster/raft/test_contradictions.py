@@ -40,7 +40,7 @@ def test_a_leader_without_the_committed_entries_is_not_followed(compacted, kind,
 def test_an_acknowledgement_beyond_the_log_stops_the_follower_and_not_the_leader():
     leader = leading()
     (heartbeat,) = leader.step(APPEND_REPLY, index=9)
-    assert leader.core.progress[2].match == 1
+    assert leader.core.leadership.progress[2].match == 1
     with pytest.raises(Contradiction, match="acknowledged writes are lost"):
         Solo(1).step(HEARTBEAT, reject=heartbeat.reject)
 

@@ -115,7 +115,7 @@ def test_snapshot_carries_the_applied_configuration():
     assert core.snapshot_point().configuration == OLD
     core.compact(2)
     core.check_invariants()
-    sent = solo.step(MessageKind.APPEND_REPLY, 3, index=1, context=core.progress[3].sent_stamp, reject=True)
+    sent = solo.step(MessageKind.APPEND_REPLY, 3, index=1, context=core.leadership.progress[3].sent_stamp, reject=True)
     (snapshot,) = of(sent, MessageKind.SNAPSHOT, 3)
     assert (snapshot.index, snapshot.configuration) == (2, OLD)
     solo.acknowledge(2, 4, 5, index=3)
@@ -143,7 +143,7 @@ def test_pending_read_completes_when_the_leader_becomes_the_only_voter():
     core = solo.core
     core.propose_configuration(Configuration((1,), (), (1, 2)))
     solo.sync()
-    context = core.progress[2].sent_stamp
+    context = core.leadership.progress[2].sent_stamp
     solo.keep_lease()
     core.tick(core.settings.lease_ticks)
     core.tick()

@@ -30,7 +30,7 @@ def test_a_leader_that_leaves_does_not_count_itself():
     majorities."""
     solo = leaving()
     core = solo.core
-    assert core.role is Role.LEADER and 1 not in core.progress and core.peers == (2, 3, 4)
+    assert core.role is Role.LEADER and 1 not in core._progress and core.peers == (2, 3, 4)
     solo.acknowledge(2)
     assert core.commit_index == 2 and core.role is Role.LEADER, "two of 1, 2, 3 and 4, but one of 2, 3 and 4"
     core.read_index(3)
@@ -47,7 +47,7 @@ def test_removed_leader_steps_down_once_its_removal_commits():
     core.propose([entry(b"not committed")])
     solo.acknowledge(2, index=3)
     core.propose([entry(b"not even sent")])
-    core.step(solo.message(MessageKind.APPEND_REPLY, 4, index=3, context=core.progress[4].sent_stamp))
+    core.step(solo.message(MessageKind.APPEND_REPLY, 4, index=3, context=core.leadership.progress[4].sent_stamp))
     assert core.role is Role.FOLLOWER and core.commit_index == 3 and core.leader == 0
     ready = solo.ready()
     assert [(read.context, read.index) for read in ready.read_states] == [(8, -1)]
@@ -65,7 +65,9 @@ def test_leader_that_stepped_down_sends_nothing_more():
     solo.core.propose([entry(b"one"), entry(b"two")])
     for peer in (2, 4):
         solo.core.step(
-            solo.message(MessageKind.APPEND_REPLY, peer, index=3, context=solo.core.progress[peer].sent_stamp)
+            solo.message(
+                MessageKind.APPEND_REPLY, peer, index=3, context=solo.core.leadership.progress[peer].sent_stamp
+            )
         )
     assert solo.core.role is Role.FOLLOWER
     solo.sync()
@@ -125,7 +127,7 @@ def test_departed_member_gets_no_probe_or_snapshot(probing):
         cluster.settle()
     if probing:
         leader.core.peer_reconnected(learner)
-    assert (leader.core.progress[learner].state is ProgressState.PROBE) is probing
+    assert (leader.core.leadership.progress[learner].state is ProgressState.PROBE) is probing
     leader.compact(leader.core.applied_index)
     cluster.heal()
     sent = []

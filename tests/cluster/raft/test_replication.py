@@ -174,7 +174,7 @@ def test_an_unreachable_follower_gets_one_probe():
         assert not of(solo.sync(), MessageKind.APPEND, 3)
     solo.core.peer_reconnected(3)
     assert len(of(solo.sync(), MessageKind.APPEND, 3)) == 1
-    assert solo.core.progress[3].state is ProgressState.PROBE
+    assert solo.core.leadership.progress[3].state is ProgressState.PROBE
 
 
 def test_acknowledgements_never_go_back():
@@ -185,7 +185,7 @@ def test_acknowledgements_never_go_back():
     for index in (3, 1):
         solo.acknowledge(2, index=index)
     solo.step(MessageKind.APPEND_REPLY, 2, reject=True, index=2, hint_index=1, hint_term=1)
-    progress = solo.core.progress[2]
+    progress = solo.core.leadership.progress[2]
     assert (progress.match, progress.next, progress.state) == (3, 4, ProgressState.REPLICATE)
 
 

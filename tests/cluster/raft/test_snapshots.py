@@ -21,7 +21,7 @@ def test_one_snapshot_at_a_time_and_only_to_a_responsive_follower():
         core.tick()
         assert not of(solo.sync(), MessageKind.SNAPSHOT), "replica 3 never answered"
         solo.answer(2)
-    sent = solo.step(MessageKind.HEARTBEAT_REPLY, 3, context=core.progress[3].sent_stamp)
+    sent = solo.step(MessageKind.HEARTBEAT_REPLY, 3, context=core.leadership.progress[3].sent_stamp)
     (snapshot,) = of(sent, MessageKind.SNAPSHOT, 3)
     assert (snapshot.index, snapshot.log_term) == (7, 2)
     core.propose([entry()])
@@ -142,8 +142,8 @@ def led(**settings):
     solo.acknowledge(2)
     core = solo.core
     core.compact(7)
-    solo.step(MessageKind.APPEND_REPLY, 3, index=6, reject=True, context=core.progress[3].sent_stamp)
-    assert core.progress[3].state is ProgressState.SNAPSHOT
+    solo.step(MessageKind.APPEND_REPLY, 3, index=6, reject=True, context=core.leadership.progress[3].sent_stamp)
+    assert core.leadership.progress[3].state is ProgressState.SNAPSHOT
 
     def load(count):
         for _ in range(count):
@@ -165,9 +165,9 @@ def test_entries_after_a_snapshot_are_kept_until_the_follower_catches_up():
     assert load(20) == 7
     appends = solo.acknowledge(3, index=7)
     assert of(appends, MessageKind.APPEND, 3) and not of(appends, MessageKind.SNAPSHOT)
-    while core.progress[3].match < core.log.last_index - 2:
-        solo.acknowledge(3, index=core.progress[3].match + 2)
-        assert load(1) <= core.progress[3].match
+    while core.leadership.progress[3].match < core.log.last_index - 2:
+        solo.acknowledge(3, index=core.leadership.progress[3].match + 2)
+        assert load(1) <= core.leadership.progress[3].match
     assert load(4) > core.log.last_index - 6
 
 
@@ -204,7 +204,7 @@ def test_entries_are_kept_for_a_follower_that_answers_but_lags():
     core = solo.core
     core.snapshot_finished(3, 7, True)
     solo.acknowledge(3, index=7)
-    assert not core.progress[3].retain_after
+    assert not core.leadership.progress[3].retain_after
     load(4)
     solo.acknowledge(3, index=8)
     assert load(20) == 8

@@ -69,7 +69,7 @@ def test_races_go_to_all_followers():
         [3]
     ] and solo.core.leadership.race_index == race
     solo.acknowledge(2, index=race)
-    assert solo.core.leadership.race_index == 0 and solo.core.progress[3].races_lost == 1
+    assert solo.core.leadership.race_index == 0 and solo.core.leadership.progress[3].races_lost == 1
 
 
 def test_slow_follower_moves_to_the_end():

@@ -109,4 +109,4 @@ class Transcript:
             if core.configuration != self.cluster.configuration:
                 line += f" {core.configuration}"
             self.trace.append(line)
-            self.trace += [f"    {peer}: {core.progress[peer]!r}" for peer in core.peers if core.progress]
+            self.trace += [f"    {peer}: {core.leadership.progress[peer]!r}" for peer in core.peers if core._progress]

@@ -125,10 +125,12 @@ async def test_a_non_urgent_response_starts_no_round(world):
     replica = first_replica(leader)
     core, peer = replica.core, replica.core.peers[0]
     await world.until(
-        lambda: core.progress[peer].match == core.log.last_index and not (replica.dirty or replica._inbox),
+        lambda: core.leadership.progress[peer].match == core.log.last_index and not (replica.dirty or replica._inbox),
         "replicated",
     )
-    response = Message(MessageKind.HEARTBEAT_REPLY, peer, core.replica, core.term, context=core.progress[peer].acked)
+    response = Message(
+        MessageKind.HEARTBEAT_REPLY, peer, core.replica, core.term, context=core.leadership.progress[peer].acked
+    )
     replica.receive(response)
     assert replica._inbox == [response] and not replica.dirty
     await world.until(lambda: not replica._inbox, "taken by the next tick")

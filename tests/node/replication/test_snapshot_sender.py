@@ -62,7 +62,7 @@ async def test_the_frozen_state_is_released_when_the_transfer_ends(world, how):
             world.depose()
             await world.wait_for_leader(excluding=world.sender.config.node)
         await world.crash(world.lagging_node, keep=True)
-        world.leader_replica.core.progress.pop(world.lagging_id, None)
+        world.leader_replica.core._progress.pop(world.lagging_id, None)
         await world.until(lambda: world.frozen.open == 0, "let go")
     assert world.frozen.open == 0
 
@@ -114,7 +114,7 @@ async def test_entries_written_during_a_transfer_stay_in_the_log(world):
     """Otherwise the follower would need one snapshot after another."""
     await world.start_lagging_node({7: never}, received=7)
     core = world.leader_replica.core
-    frozen_at = core.progress[world.lagging_id].snapshot
+    frozen_at = core.leadership.progress[world.lagging_id].snapshot
     await world.fill(5 * SHORT_LOGS.log_entries_kept_max)
     assert core.log.base_index <= frozen_at
 

@@ -74,7 +74,7 @@ def _learner_with_entries(leader: Replica) -> ChangeId | None:
     """Identify the leader's first learner that holds entries, or return None if there is none."""
     core = leader.core
     for learner in core.configuration.learners:
-        if core.progress[learner].match > 0:
+        if core.match_indexes()[learner] > 0:
             return ChangeId(leader.shard, learner=learner)
     return None
 
