@@ -27,7 +27,7 @@ from tenfold.node.engines.cache.transactions.locks import retry_until_served
 from tenfold.node.protocols.redis.connection import Connection
 
 # From its lowest bits to its highest, a SCAN cursor holds a shard, a position in a list of that shard's keys, and the
-# id of that list (`shard_operations.SCAN_ID_BITS`). Together they have 53 bits, so that the cursor is exact in a client
+# id of that list (`memory.listing.SCAN_ID_BITS`). Together they have 53 bits, so that the cursor is exact in a client
 # that parses it as a double.
 SHARD_BITS = 11
 POSITION_BITS = 24

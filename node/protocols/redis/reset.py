@@ -15,7 +15,6 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.values import pack
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import Context
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.engines.cache.sharding.settings import SettingsWatch
@@ -96,10 +95,9 @@ class RedisReset(ResetHook):
         for state in filter(None, engine.handover.shard_states):
             keys = saved.keys[state.replica.shard] = []
             for db, space in state.spaces.items():
-                if not isinstance(space, PersistedKeyspace):
-                    keys += _export_keys(space, lifetime, engine.env.clock())
-                elif space.uncommitted_keys():
+                if space.uncommitted_keys():
                     raise NotRestorable(f"the Redis database {db} has writes that are not committed yet")
+                keys += _export_keys(space, lifetime, engine.env.clock())
         return saved
 
 
@@ -110,7 +108,7 @@ async def _empty_client_caches(engine: CacheEngine) -> None:
 
 
 def _export_keys(space: Keyspace, lifetime: Lifetime, now_ms: int) -> Iterator[ExportedKey]:
-    for key in space.keys():  # noqa: SIM118  # It is not a dict.
+    for key in space.volatile_keys():
         if (value := space.find(key)) is None:
             continue
         expiry_ms = space.expiry_ms(key)

@@ -280,7 +280,7 @@ class Executor:
             keyword(words[0], b"SYNC", b"ASYNC")
         for key in [key for key in self._watched if self.space.exists(key)]:
             self._watched.pop(key, None)
-        self.space.flush()
+        self.space.delete_all()
         self._changes.record_everything()
         return OK
 

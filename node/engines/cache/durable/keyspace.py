@@ -220,7 +220,7 @@ class DurableKeyspace(Keyspace):
         self.memory.add_usage(self, self.eviction_queue.set_size(key, size))
         return True
 
-    def flush(self) -> None:
+    def delete_all(self) -> None:
         """Delete all keys, in constant time on disk.
 
         The keys are not visited: the database starts a new generation, and the old one's records become garbage.

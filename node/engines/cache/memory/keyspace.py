@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import islice
-from typing import TypeVar, cast, overload
+from typing import Protocol, TypeVar, cast, overload
 
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.pieces import Pieces
@@ -41,6 +41,8 @@ from tenfold.node.engines.cache.memory.values import (
     is_empty,
     unpack,
 )
+from tenfold.node.engines.cache.reply import PendingReply
+from tenfold.node.replication.slices import TimeSlices
 
 V = TypeVar("V", bound=Value)
 C = TypeVar("C", bound=Container)
@@ -62,6 +64,13 @@ RANDOM_KEY_ATTEMPTS = 16
 """RANDOMKEY lists all keys only after it has drawn this many that are gone."""
 
 
+class Commit(Protocol):
+    """Writes that are on their way to the key-value store."""
+
+    def hold_reply(self, reply: bytes, turn: int) -> PendingReply:
+        """Return a pending reply that is set to `reply` after the commit. `turn` is the executor's."""
+
+
 class Keyspace:
     """The keys of one shard in one database. This class keeps them only in memory, and subclasses add persistence.
 
@@ -75,6 +84,8 @@ class Keyspace:
     """True while no command may be served, because a commit has failed and others are still in flight."""
     whole_database = False
     """Whether it holds every key of its database, so that a command may read keys that it does not name."""
+    uses_rows = False
+    """Whether it stores large containers as rows of the key-value store, which must be swept once they are orphaned."""
     string_bytes_max = 32 * MIB
 
     def __init__(self, db: int, clock: Callable[[], int], memory: NodeMemory, on_change: ChangeListener) -> None:
@@ -288,6 +299,11 @@ class Keyspace:
         self.unload(key)
         self.mark_modified(key, replaced=True)
 
+    def delete_all(self) -> PendingReply | None:
+        """Delete all keys, and return the commit that the reply must wait for, if any. It need not call `on_change`."""
+        self.unload_all()
+        return None
+
     def set_tags(self, key: bytes, tags: tuple[bytes, ...]) -> None:
         """Replace the tags by which CACHE DROP TAG finds a key."""
         self.tags[key] = tags
@@ -500,6 +516,43 @@ class Keyspace:
             evicted += sum(map(self.evict, filter(matches, keys[start : start + REMOVALS_PER_PIECE])))
         self.pool.removals["invalidated"] += evicted
         return evicted
+
+    # Storage. Callers use these methods on the keyspace of any shard, and need not know whether it stores its keys.
+
+    def needs_preload(self, key: bytes) -> bool:
+        """Return whether a stored value is so large that a command should wait for `preload`."""
+        return False
+
+    async def preload(self, key: bytes, slices: TimeSlices) -> None:
+        """Load a large stored value in time slices."""
+
+    def check_store_limits(self, command_name: str, keys: list[bytes], args: list[bytes]) -> None:
+        """Raise RedisError if the result of a write command could not be stored. Call this once for each command."""
+
+    def flush_to_wait_for(self, keys: Collection[bytes]) -> Commit | None:
+        """Return what must be committed before a command on these keys is answered, if anything."""
+
+    def pending_commit(self, keys: Collection[bytes]) -> PendingReply | None:
+        """Return a pending reply that arrives with the commit of `flush_to_wait_for`, or None if there is none."""
+
+    def acknowledge(self, pending: PendingReply, reply: bytes) -> None:
+        """Set the reply to the write that was just made, as soon as that write may be acknowledged."""
+        pending.set_reply(reply)
+
+    def flush(self) -> None:
+        """Start to commit the writes that are only buffered so far."""
+
+    def uncommitted_keys(self) -> set[bytes]:
+        """Return the keys whose writes or deletions have yet to reach the key-value store."""
+        return set()
+
+    def volatile_keys(self) -> list[bytes]:
+        """Return the keys that are meant to exist only in memory, without those that have expired."""
+        return self.keys()
+
+    def has_rows(self, prefix: bytes) -> bool:
+        """Return whether the rows under `prefix` belong to a container in memory."""
+        return False
 
     # Handing keys to the next leader
 

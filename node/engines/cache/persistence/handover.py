@@ -49,8 +49,10 @@ class InheritedWrites:
         self._keys: dict[bytes, None] = {}
         """The keys that are not adopted or discarded yet. Those without a value were deleted. An ordered set."""
 
-    def add(self, key: bytes, expiry_ms: int | None, packed_value: bytes | None) -> None:
+    def add(self, key: bytes, expiry_ms: int | None, packed_value: bytes | None, tags: list[bytes]) -> None:
         """Collect a value, a further part of a large container, or a deletion if `packed_value` is None."""
+        if not self._space.is_write_back:  # The previous leader had other settings, so its keys are outdated.
+            return
         self._keys[key] = None
         if packed_value is not None:
             self.values.import_key(key, expiry_ms, packed_value, tags=[])
@@ -61,7 +63,8 @@ class InheritedWrites:
 
     def abandon(self) -> None:
         """Drop all writes, and report them as lost."""
-        self._space.report_unwritten(len(self._keys))
+        if self._keys:
+            self._space.report_unwritten(len(self._keys))
         self._keys.clear()
 
     async def adopt(self, source_term: int) -> None:

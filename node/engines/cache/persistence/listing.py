@@ -9,22 +9,33 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections.abc import Iterator
 from typing import cast
 
 from tenfold.node.engines.cache.memory.keyspace import RANDOM_KEY_ATTEMPTS
+from tenfold.node.engines.cache.memory.listing import ScanPage, as_scan_id
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.persistence.rows import DATA, decode_record, prefix_end
 from tenfold.node.engines.kv.machine import KvMachine
 from tenfold.node.replication.replica import Replica
 
+SCANS_MAX = 16
+"""A shard remembers this many scans of persisted databases. An older scan restarts at the shard's first key."""
 KEYS_PER_TURN = 2000
 """A count yields to the event loop after reading this many keys."""
 
 
 class PersistedListing:
-    """The keys of a persisted keyspace, for the duration of one command."""
+    """The keys of a persisted keyspace, for the duration of one command.
 
-    def __init__(self, space: PersistedKeyspace, replica: Replica) -> None:
+    `scans` holds the shard's open scans between commands, and `tokens` yields unique numbers for their ids.
+    """
+
+    def __init__(
+        self, space: PersistedKeyspace, replica: Replica, scans: dict[int, list[bytes]], tokens: Iterator[int]
+    ) -> None:
+        self._scans = scans
+        self._tokens = tokens
         self._space = space
         self._view = replica.state.view("kv")
         self._store = cast("KvMachine", replica.applier.machines["kv"])
@@ -69,6 +80,9 @@ class PersistedListing:
         existing = sum(self._exists(key, uncommitted) for key in uncertain_keys)
         return self._count_stored() - counted_by_store + existing
 
+    def estimate_counts(self) -> None:
+        """Give no estimate, because the store does not count the keys that have a TTL."""
+
     def random_key(self) -> bytes | None:
         """Return a random key, or None if there is none."""
         uncommitted = self._space.uncommitted_keys()
@@ -109,3 +123,24 @@ class PersistedListing:
                 keys.append(key)
         in_range = (key for key in uncommitted if first_key <= key and (next_key is None or key < next_key))
         return [*keys, *filter(space.is_live_in_memory, in_range)], next_key
+
+    def scan(self, scan_id: int, position: int, limit: int) -> ScanPage:
+        """Read a page of a persisted database.
+
+        A cursor cannot hold a key. So `scans` keeps a list for each scan, with the first key of each of its pages so
+        far, and `position` is an index into that list. If the list is unknown, a scan with a new id starts.
+        """
+        if position >= len(self._scans.get(scan_id, ())):  # This is the first page, or the list is gone.
+            scan_id = as_scan_id(next(self._tokens))
+            position = 0
+            self._scans[scan_id] = [b""]
+            while len(self._scans) > SCANS_MAX:
+                del self._scans[next(iter(self._scans))]
+        first_keys = self._scans[scan_id]
+        page, next_key = self.page(first_keys[position], limit)
+        if next_key is None:
+            del self._scans[scan_id]
+            return ScanPage(scan_id, 0, page)
+        # The position is always a new one, so that a repeated request does not change a cursor's meaning.
+        first_keys.append(next_key)
+        return ScanPage(scan_id, len(first_keys) - 1, page)

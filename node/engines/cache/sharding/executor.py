@@ -22,7 +22,6 @@ from tenfold.node.engines.cache.environment import DEADLINE_S, Environment
 from tenfold.node.engines.cache.errors import RedisError
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import MultiShardKeyspace, copy_back
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import Context, PendingReply, Reply, reply_after_all
 from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Raw, Result, encode, encode_in_slices, is_long
 from tenfold.node.engines.cache.scripting.runner import ScriptRunner
@@ -32,8 +31,7 @@ from tenfold.node.engines.cache.sharding.shard_state import ShardState
 
 LocalKeys = dict[bytes, ShardState]
 """Keys that this node serves, each with the state of its shard."""
-PersistedKeys = dict[PersistedKeyspace, list[bytes]]
-"""The keys of a command in a persisted database, grouped by keyspace. It is empty in any other database."""
+KeysBySpace = dict[Keyspace, list[bytes]]
 
 
 def find_conflict(context: Context, local_keys: LocalKeys, *, write: bool = False) -> ShardState | None:
@@ -50,13 +48,12 @@ def find_conflict(context: Context, local_keys: LocalKeys, *, write: bool = Fals
     return None
 
 
-def _group_persisted_keys(spaces: dict[bytes, Keyspace]) -> PersistedKeys:
-    """Group the keys that are persisted by their keyspace. `spaces` gives the keyspace of each key."""
-    persisted_keys: PersistedKeys = {}
+def _group_keys(spaces: dict[bytes, Keyspace]) -> KeysBySpace:
+    """Group a command's keys by their keyspace. `spaces` gives the keyspace of each key."""
+    keys_by_space: KeysBySpace = {}
     for key, space in spaces.items():
-        if isinstance(space, PersistedKeyspace):
-            persisted_keys.setdefault(space, []).append(key)
-    return persisted_keys
+        keys_by_space.setdefault(space, []).append(key)
+    return keys_by_space
 
 
 def _as_one_keyspace(spaces: dict[bytes, Keyspace]) -> Keyspace:
@@ -71,9 +68,9 @@ def _finish_writes(spaces: dict[bytes, Keyspace], written_words: Sequence[bytes]
         space.finish_write(key, written_words)
 
 
-def _pending_commits(persisted_keys: PersistedKeys) -> list[PendingReply]:
+def _pending_commits(keys_by_space: KeysBySpace) -> list[PendingReply]:
     """Return the commits that the reply to a command on these keys must wait for."""
-    return [commit for space, keys in persisted_keys.items() if (commit := space.pending_commit(keys)) is not None]
+    return [commit for space, keys in keys_by_space.items() if (commit := space.pending_commit(keys)) is not None]
 
 
 class LocalExecutor:
@@ -108,19 +105,19 @@ class LocalExecutor:
         pending if it waits for a commit or for invalidations, or is so long that it is encoded in slices.
         """
         spaces = {key: state.space(context.db) for key, state in local_keys.items()}
-        persisted_keys = _group_persisted_keys(spaces)
+        keys_by_space = _group_keys(spaces)
         try:
-            self._check_allowed(command, persisted_keys, args)
+            self._check_allowed(command, keys_by_space, args)
             result = self._call(command, function or command.function, _as_one_keyspace(spaces), context, args)
         except RedisError as error:
             _finish_writes(spaces)
             error_reply = encode(error, RESP2)
-            commits = _pending_commits(persisted_keys)  # An error such as WRONGTYPE reveals what a key holds.
+            commits = _pending_commits(keys_by_space)  # An error such as WRONGTYPE reveals what a key holds.
             return reply_after_all(commits, error_reply) if commits else error_reply
         if command.write:
             # A command such as LMOVE stores the element that it returns, so that counts towards the size.
             _finish_writes(spaces, [*args, result] if type(result) is bytes else args)
-        commits = _pending_commits(persisted_keys)
+        commits = _pending_commits(keys_by_space)
         if self._env.memory.over_limit:
             self._env.memory.evict()
         if self._env.changes.followers and command.write and context.db != MEMCACHED_DATABASE:
@@ -129,13 +126,13 @@ class LocalExecutor:
             return reply_after_all(commits, encode(result, context.proto))
         return self._encode_result(result, context.proto)
 
-    def _check_allowed(self, command: Command, persisted_keys: PersistedKeys, args: list[bytes]) -> None:
+    def _check_allowed(self, command: Command, keys_by_space: KeysBySpace, args: list[bytes]) -> None:
         """Raise RedisError if a rolling upgrade forbids the command, or if it writes more than the store accepts."""
         if command.needs_upgrade:
             self._env.require_upgraded_nodes(command.name, command.needs_upgrade)
         if command.write:
-            for space, keys in persisted_keys.items():
-                space.check_store_limits(command, keys, args)
+            for space, keys in keys_by_space.items():
+                space.check_store_limits(command.name, keys, args)
 
     def _call(
         self, command: Command, function: Callable[..., Result], space: Keyspace, context: Context, args: list[bytes]
@@ -163,19 +160,18 @@ class LocalExecutor:
         write = command.write
         if space.suspended or (write and key in space.busy_keys):
             return None
-        persisted = space if isinstance(space, PersistedKeyspace) else None
         try:
-            if write and persisted is not None:
-                persisted.check_store_limits(command, [key], args)
+            if write:
+                space.check_store_limits(command.name, [key], args)
             result = command.function(space, *args[1:])
         except RedisError as error:
             space.finish_write(key)
             error_reply = encode(error, RESP2)
-            flush = None if persisted is None else persisted.flush_to_wait_for([key])
+            flush = space.flush_to_wait_for([key])
             return error_reply if flush is None else flush.hold_reply(error_reply, self.turn)
         if write:
             space.finish_write(key, args)
-        flush = None if persisted is None else persisted.flush_to_wait_for([key])
+        flush = space.flush_to_wait_for([key])
         if self._env.memory.over_limit:
             self._env.memory.evict()
         if flush is not None:
@@ -190,10 +186,7 @@ class LocalExecutor:
         `pending` is set to OK at once, or in a persisted database when the next flush is committed.
         """
         space.put_strings(pairs)
-        if isinstance(space, PersistedKeyspace):
-            space.next_flush.held_replies.append((pending, OK_REPLY))
-        else:
-            pending.set_reply(OK_REPLY)
+        space.acknowledge(pending, OK_REPLY)
         if self._env.memory.over_limit:
             self._env.memory.evict()
 

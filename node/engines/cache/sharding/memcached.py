@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
+from typing import cast
 
 from msgspec import msgpack
 
@@ -66,8 +67,8 @@ async def on_flush(engine: CacheEngine, context: Context, shard: bytes, deadline
     space = state.spaces.get(MEMCACHED_DATABASE)
     if int(deadline_ms) == AT_ONCE:
         state.reset_database(MEMCACHED_DATABASE)
-    elif isinstance(space, MemcachedKeyspace):
-        space.expire_all_by(int(deadline_ms))
+    elif space is not None:
+        cast("MemcachedKeyspace", space).expire_all_by(int(deadline_ms))
     return OK_REPLY
 
 

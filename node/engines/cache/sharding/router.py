@@ -33,7 +33,6 @@ from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S, En
 from tenfold.node.engines.cache.errors import RedisError, unknown_command
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.memory.scratch import scratch_keyspace, snapshot_if_large
-from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.reply import NOT_LEADER, Context, PendingReply, Reply, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, RESP3, SLICE_ELEMENTS, Result, decode, encode
 from tenfold.node.engines.cache.sharding.executor import LocalExecutor, LocalKeys, find_conflict
@@ -77,10 +76,6 @@ class SetBatch(RoutedCommand):
         self.pairs = {key: value}
         self.busy_keys = busy_keys
         """Keys that cannot join the batch, because a write to them has to wait."""
-
-
-def _needs_preload(space: Keyspace, key: bytes) -> bool:
-    return isinstance(space, PersistedKeyspace) and space.needs_preload(key)
 
 
 class Router:
@@ -275,7 +270,7 @@ class Router:
             shard = state.replica.shard
             batches[shard] = SetBatch(self, shard, context, state, args, space.busy_keys)
             return batches[shard]
-        elif command is not GET and command is not SET and _needs_preload(space, key):  # That check reads the store.
+        elif command is not GET and command is not SET and space.needs_preload(key):  # That check reads the store.
             return None
         return self._executor.run_on_key(command, space, context, args) if set(map(type, args)) == ONLY_BYTES else None
 
@@ -439,7 +434,7 @@ class Router:
                 )
             if retry_of is None or not retry_of.is_preloaded:  # Only once, because one value may evict another.
                 for key, state in local_keys.items():
-                    if _needs_preload(state.space(context.db), key):
+                    if state.space(context.db).needs_preload(key):
                         routed = retry_of or RoutedCommand(
                             self, key_shards[key], context, args, command, forwarded=forwarded
                         )
@@ -485,7 +480,7 @@ class Router:
     async def _preload(self, db: int, local_keys: LocalKeys, shard: int) -> None:
         """Load a command's large containers. The shard's later commands are parked too, which keeps them in order."""
         for key, state in local_keys.items():
-            if isinstance(space := state.spaces.get(db), PersistedKeyspace):
+            if (space := state.spaces.get(db)) is not None:
                 try:
                     await space.preload(key, self._env.slices)
                 except Exception as failure:  # Only this command fails, and the queue goes on.

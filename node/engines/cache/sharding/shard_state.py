@@ -11,8 +11,9 @@ acknowledged before it is committed to the store, so the next leader inherits th
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from msgspec import msgpack
@@ -22,7 +23,9 @@ from tenfold.client.cache.settings import MEMCACHED_DATABASE
 from tenfold.cluster.limits import MIB, Limits
 from tenfold.cluster.pieces import Pieces
 from tenfold.node.engines.cache.change_feed import ChangeFeed
+from tenfold.node.engines.cache.memory.incoming import DirectImport, IncomingKeys
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.listing import Listing, MemoryListing
 from tenfold.node.engines.cache.memory.memcached import MemcachedKeyspace, MemcachedState, cas_tokens
 from tenfold.node.engines.cache.memory.parts import PART_ELEMENTS, pack_in_parts
 from tenfold.node.engines.cache.memory.stream import Stream
@@ -30,6 +33,7 @@ from tenfold.node.engines.cache.memory.usage import NodeMemory
 from tenfold.node.engines.cache.persistence.flush import PROPOSAL_OPS_MAX, build_proposal
 from tenfold.node.engines.cache.persistence.handover import InheritedWrites
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
+from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tenfold.node.engines.cache.persistence.rows import OrphanSweeper, shard_rows_prefix
 from tenfold.node.engines.cache.reply import PendingReply
 from tenfold.node.engines.cache.resp import NULL_REPLY, RESP2, encode
@@ -104,6 +108,13 @@ class KeyCount(NamedTuple):
     valid_until_s: float
 
 
+class _Companions(NamedTuple):
+    """Creates the objects that go with one keyspace and depend on its kind."""
+
+    new_listing: Callable[[], Listing]
+    new_incoming_keys: Callable[[], IncomingKeys]
+
+
 class BlockedClient(PendingReply):
     """A client that waits for a key. `waiting_since` is the time at which it began to wait, in nanoseconds.
 
@@ -167,8 +178,9 @@ class ShardState:
         self._wake_timers: dict[DatabaseKey, asyncio.TimerHandle] = {}
         self._exports: dict[int, Iterator[ExportedKey]] = {}
         """The keys that each export has yet to send, by its cursor."""
-        self._inherited_writes: dict[int, InheritedWrites] = {}
-        """By write-back database, the previous leader's uncommitted writes that have arrived so far."""
+        self._companions: dict[int, _Companions] = {}
+        self._incoming: dict[int, IncomingKeys] = {}
+        """By database, what has arrived from the previous leader so far."""
         self._reset_databases: set[int] = set()
         """The previous leader's keys of these databases are outdated."""
         self._last_imported: DatabaseKey | None = None
@@ -178,15 +190,31 @@ class ShardState:
         """Return the keyspace of a database, and create it on first use."""
         space = self.spaces.get(db)
         if space is None:
-            host = self.host
-            if db == MEMCACHED_DATABASE:
-                space = MemcachedKeyspace(host.clock, host.memory, self.key_changed, host.memcached, self._cas_tokens)
-            elif host.settings[db].write in PERSISTED_MODES:
-                space = PersistedKeyspace(db, host, self)
-            else:
-                space = Keyspace(db, host.clock, host.memory, self.key_changed)
+            space, self._companions[db] = self._create_space(db)
             self.spaces[db] = space
         return space
+
+    def _create_space(self, db: int) -> tuple[Keyspace, _Companions]:
+        """Create the kind of keyspace that a database's settings ask for. No other code distinguishes the kinds."""
+        host = self.host
+        space: Keyspace
+        if db == MEMCACHED_DATABASE:
+            space = MemcachedKeyspace(host.clock, host.memory, self.key_changed, host.memcached, self._cas_tokens)
+        elif host.settings[db].write in PERSISTED_MODES:
+            space = PersistedKeyspace(db, host, self)
+            new_listing = partial(PersistedListing, space, self.replica, self.scans, host.tokens)
+            return space, _Companions(new_listing, partial(InheritedWrites, space, self.replica))
+        else:
+            space = Keyspace(db, host.clock, host.memory, self.key_changed)
+        return space, _Companions(partial(MemoryListing, space, self.term), partial(DirectImport, space))
+
+    def _companions_of(self, db: int) -> _Companions:
+        self.space(db)
+        return self._companions[db]
+
+    def listing(self, db: int) -> Listing:
+        """Return the means to count and list a database's keys, for one command."""
+        return self._companions_of(db).new_listing()
 
     def reset_database(self, db: int) -> None:
         """Discard a database's memory. The acknowledged writes of a persisted one are flushed first.
@@ -194,14 +222,14 @@ class ShardState:
         Every watched or awaited key of the database counts as changed, and all scans in `scans` start again.
         """
         space = self.spaces.pop(db, None)
+        self._companions.pop(db, None)
         self._reset_databases.add(db)
-        if (inherited := self._inherited_writes.pop(db, None)) is not None:
-            inherited.abandon()
+        if (incoming := self._incoming.pop(db, None)) is not None:
+            incoming.abandon()
         self.key_counts.pop(db, None)
         self.scans.clear()  # What their lists mean depends on the persistence.
-        if isinstance(space, PersistedKeyspace):
-            space.flush()
         if space is not None:
+            space.flush()
             space.close()
         for key_db, key in dict.fromkeys((*self.watched, *self.blocked_clients)):
             if key_db == db:
@@ -234,7 +262,7 @@ class ShardState:
     def _sweep_orphaned_rows(self) -> None:
         """Propose to delete some orphaned rows, if a database is persisted and the pause since the last try is over."""
         now_s = self.host.monotonic()
-        if now_s < self.next_sweep_s or not any(isinstance(space, PersistedKeyspace) for space in self.spaces.values()):
+        if now_s < self.next_sweep_s or not any(space.uses_rows for space in self.spaces.values()):
             return
         orphans = self._sweeper.find_orphans(PROPOSAL_OPS_MAX)
         if orphans is None:  # The pass over all containers is complete.
@@ -246,8 +274,7 @@ class ShardState:
 
     def _has_rows_in_memory(self, prefix: bytes) -> bool:
         """Return whether the rows under `prefix` belong to a container in memory, whose head may be uncommitted."""
-        persisted = (space for space in self.spaces.values() if isinstance(space, PersistedKeyspace))
-        return any(rows.prefix == prefix for space in persisted for rows in space.rows.values())
+        return any(space.has_rows(prefix) for space in self.spaces.values())
 
     @property
     def needs_slow_path(self) -> bool:
@@ -285,13 +312,14 @@ class ShardState:
                 del self.watched[key_db, key]
         return (yield from self.space(db).invalidate(selector, name))
 
-    def flush_memory(self, db: int) -> None:
-        """Delete all keys of a database that is only in memory, and break the watches on those that existed."""
+    def delete_all_keys(self, db: int) -> PendingReply | None:
+        """Delete a database's keys and break the watches on them. Return the commit to wait for, if there is one."""
+        self.key_counts.pop(db, None)
         space = self.space(db)
         for key_db, key in list(self.watched):
             if key_db == db and key in space.data:
                 del self.watched[db, key]
-        space.unload_all()
+        return space.delete_all()
 
     def key_changed(self, db: int, key: bytes) -> None:
         """Break the watch on a key, wake a client that waits for it, and tell those that cache it."""
@@ -362,8 +390,7 @@ class ShardState:
         if self._expiry_task is not None:  # The keys must not change while they are handed over.
             self._expiry_task.cancel()
         for space in self.spaces.values():
-            if isinstance(space, PersistedKeyspace):
-                space.flush()
+            space.flush()
         self.wake_lock_waiters()
         blocked_clients = self.blocked_clients
         self.blocked_clients = {}
@@ -374,10 +401,7 @@ class ShardState:
     @property
     def has_keys_to_hand_over(self) -> bool:
         """Whether memory holds any key, or a deletion that is not committed yet."""
-        return any(
-            space.data or (isinstance(space, PersistedKeyspace) and space.uncommitted_keys())
-            for space in self.spaces.values()
-        )
+        return any(space.data or space.uncommitted_keys() for space in self.spaces.values())
 
     def export_page(self, cursor: int, *, splits_all_types: bool) -> bytes:
         """Encode a page of keys for the next leader, as a MessagePack array of a cursor and the keys' entries.
@@ -403,6 +427,7 @@ class ShardState:
     def _export_keys(self, splits_all_types: bool) -> Iterator[ExportedKey]:
         """Yield the keys of all databases for the next leader."""
         for db, space in list(self.spaces.items()):
+            uncommitted = space.uncommitted_keys()
             for key in space.start_handover():
                 if self.spaces.get(db) is not space:  # It was reset between two pages. Its keys were not deleted.
                     break
@@ -412,7 +437,7 @@ class ShardState:
                 if value is not None:
                     for part in pack_in_parts(value, splits_all_types=splits_all_types):
                         yield ExportedKey(db, key, expiry_ms, part, tags)
-                elif isinstance(space, PersistedKeyspace):  # The next leader must write the deletion back.
+                elif key in uncommitted:  # The next leader must write the deletion back.
                     yield ExportedKey(db, key, expiry_ms, None, tags)
 
     def import_page(self, page: bytes) -> int:
@@ -426,15 +451,12 @@ class ShardState:
                 continue
             is_later_part = self._last_imported == (db, key)
             self._last_imported = db, key
-            space = self.space(db)
-            if not isinstance(space, PersistedKeyspace):
-                has_lost_first_parts = is_later_part and key not in space.data  # They were evicted.
-                if packed_value is not None and not has_lost_first_parts:
-                    space.import_key(key, expiry_ms, packed_value, tags)
-            elif space.is_write_back:
-                if db not in self._inherited_writes:
-                    self._inherited_writes[db] = InheritedWrites(space, self.replica)
-                self._inherited_writes[db].add(key, expiry_ms, packed_value)
+            if db not in self._incoming:
+                self._incoming[db] = self._companions_of(db).new_incoming_keys()
+            incoming = self._incoming[db]
+            has_lost_first_parts = is_later_part and key not in incoming.values.data  # They were evicted.
+            if not has_lost_first_parts:
+                incoming.add(key, expiry_ms, packed_value, tags)
         self.host.memory.evict()
         return int(cursor)
 
@@ -443,24 +465,20 @@ class ShardState:
         if self._last_imported is None:
             return
         db, key = self._last_imported
-        inherited = self._inherited_writes.get(db)
-        space = self.space(db) if inherited is None else inherited.values
-        value = space.peek(key)
+        if (incoming := self._incoming.get(db)) is None:  # The database was reset.
+            return
+        value = incoming.values.peek(key)
         if value is None or isinstance(value, bytes):
             return
         has_last_part = len(value) % PART_ELEMENTS != 0  # All other parts have exactly PART_ELEMENTS.
-        if has_last_part:
-            return
-        if inherited is None:
-            space.unload(key)
-        else:
-            inherited.discard(key)
+        if not has_last_part:
+            incoming.discard(key)
 
     async def adopt_inherited_writes(self, source_term: int) -> None:
         """Start to write back what the leader of `source_term` has not committed. Call it after the last page."""
-        while self._inherited_writes:
-            _db, writes = self._inherited_writes.popitem()
-            await writes.adopt(source_term)
+        while self._incoming:
+            _db, incoming = self._incoming.popitem()
+            await incoming.adopt(source_term)
 
     def close(self) -> None:
         """Free the memory of all keyspaces."""

@@ -7,7 +7,6 @@ import pytest
 
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
-from tenfold.node.engines.cache.persistence.listing import PersistedListing
 from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_world import World
 
@@ -59,7 +58,7 @@ async def test_a_listing_includes_what_is_not_in_the_store_yet():
         space.put(b"added", b"1")
         space.find(b"expired")
         space.expiries[b"expired"] = 1
-        listing = PersistedListing(space, database.state.replica)
+        listing = database.state.listing(space.db)
         assert listing.size() == 2
         assert {listing.random_key() for _ in range(100)} == {b"added", b"kept"}
         assert listing.page(b"", 2) == ([b"added"], b"kept")
