@@ -54,10 +54,10 @@ def start(connection: Connection, command: Command, args: list[bytes]) -> Pendin
 
         Only the task of `run` leads to this call, so `pending` is assigned by then.
         """
-        if connection.ended or connection.transport.is_closing():
+        if connection.stream.ended or connection.stream.transport.is_closing():
             return False
         pending.set_reply(reply)
-        connection.flush()
+        connection.stream.flush()
         return True
 
     async def run() -> bytes:
@@ -135,7 +135,7 @@ async def _pop_any(
     """
     assert command.blocking is not None
     for key in dict.fromkeys(command.blocking.keys(args)):
-        if connection.ended:  # Nobody would receive the element.
+        if connection.stream.ended:  # Nobody would receive the element.
             raise ConnectionError
         try:
             if (reply := await _pop(connection, command, args, key)) is not None:
@@ -202,7 +202,7 @@ async def _read_groups(connection: Connection, request: ReadRequest) -> tuple[by
         prefix.append(b"NOACK")
     replies: list[bytes] = []
     for key, after in zip(request.keys, request.ids, strict=True):
-        if connection.ended:  # The entries would be pending for a consumer that never saw them.
+        if connection.stream.ended:  # The entries would be pending for a consumer that never saw them.
             raise ConnectionError
         reply = await connection.engine.router.execute(connection.context, [*prefix, b"STREAMS", key, after])
         if reply.startswith(b"-") and not replies:

@@ -77,10 +77,10 @@ def _flags(connection: Connection) -> bytes:
 def _fields(connection: Connection) -> dict[bytes, bytes]:
     """Return the fields that CLIENT LIST prints and that its filters compare."""
     kinds = [kind for kind, _ in connection.channels.subscriptions_of(connection)]
-    sock = connection.transport.get_extra_info("socket")
-    unsent_bytes = connection.transport.get_write_buffer_size()
+    sock = connection.stream.transport.get_extra_info("socket")
+    unsent_bytes = connection.stream.transport.get_write_buffer_size()
     queued_bytes = sum(len(word) for args in connection.queued or () for word in args)
-    command = b"|".join(word for word in connection.last_command if COMMAND_WORD.fullmatch(word))
+    command = b"|".join(word for word in connection.stream.last_command if COMMAND_WORD.fullmatch(word))
     return {
         b"id": b"%d" % connection.id,
         b"addr": connection.address("peername"),
@@ -88,7 +88,7 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"fd": b"%d" % (sock.fileno() if sock else -1),
         b"name": connection.name,
         b"age": b"%d" % (connection.engine.env.monotonic() - connection.connected_at),
-        b"idle": b"%d" % (connection.engine.env.monotonic() - connection.last_input_at),
+        b"idle": b"%d" % (connection.engine.env.monotonic() - connection.stream.last_input_at),
         b"flags": _flags(connection),
         b"db": b"%d" % connection.context.db,
         b"sub": b"%d" % kinds.count(CHANNEL),
@@ -96,12 +96,12 @@ def _fields(connection: Connection) -> dict[bytes, bytes]:
         b"ssub": b"%d" % kinds.count(SHARD_CHANNEL),
         b"multi": b"%d" % (-1 if connection.queued is None else len(connection.queued)),
         b"watch": b"%d" % sum(map(len, connection.watched.values())),
-        b"qbuf": b"%d" % connection.buffered_bytes,
+        b"qbuf": b"%d" % connection.stream.buffered_bytes,
         b"multi-mem": b"%d" % queued_bytes,
         **dict.fromkeys((b"qbuf-free", b"argv-mem", b"rbs", b"rbp", b"obl"), b"0"),  # Only Redis has these buffers.
-        b"oll": b"%d" % len(connection.replies),
+        b"oll": b"%d" % len(connection.stream.replies),
         b"omem": b"%d" % unsent_bytes,
-        b"tot-mem": b"%d" % (connection.buffered_bytes + queued_bytes + unsent_bytes),
+        b"tot-mem": b"%d" % (connection.stream.buffered_bytes + queued_bytes + unsent_bytes),
         b"events": b"rw" if unsent_bytes else b"r",
         b"cmd": command.lower() or b"NULL",
         b"user": connection.credential.name.encode() if connection.credential else b"default",
@@ -262,7 +262,7 @@ async def MONITOR(connection: Connection) -> bytes:
 
 async def _send_monitored(connection: Connection, poll: list[bytes]) -> None:
     """Send a monitor the lines of all nodes, each round in the order of time. Disconnect it if it has missed some."""
-    while not connection.ended:
+    while not connection.stream.ended:
         await asyncio.sleep(monitors.POLL_S)
         by_node = list(map(decode, await broadcast(connection.engine.links, Context(), poll)))
         if None in by_node:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping
-from typing import ClassVar
+from functools import cached_property
 
 from tenfold.cluster.access.credential import Credential
 from tenfold.cluster.limits import DEFAULT, MIB
@@ -23,6 +23,7 @@ from tenfold.node.engines.cache.reply import Context, PendingReply
 from tenfold.node.engines.cache.resp import RESP3, Result, array, decode, encode
 from tenfold.node.engines.cache.scripting.cache import ScriptCache
 from tenfold.node.faults.hook import RequestHook
+from tenfold.node.faults.ticket import Origin
 from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.errors import wrong_password
 from tenfold.node.protocols.redis.monitors import Monitors
@@ -70,14 +71,22 @@ class Clients:
         return self._last_serial * DEFAULT.nodes_max + member_index
 
 
-class Connection(RespStream):
-    """One client, as the functions of commands see it. `dispatch.py` adds the handling of its requests."""
+class Connection:
+    """One client, as the functions of commands see it. `stream` carries its requests and replies."""
 
-    commands: ClassVar[Mapping[bytes, Command]]
-    """The commands that are implemented on the connection instead of in the engine, by name. The subclass sets this."""
-
-    def __init__(self, engine: CacheEngine, clients: Clients, channels: Channels, scripts: ScriptCache) -> None:
-        super().__init__(engine, clients.hook, clients.tally)
+    def __init__(
+        self,
+        engine: CacheEngine,
+        clients: Clients,
+        channels: Channels,
+        scripts: ScriptCache,
+        commands: Mapping[bytes, Command],
+    ) -> None:
+        self.stream = RespStream(engine, clients.hook, clients.tally)
+        self.engine = engine
+        self.hook = clients.hook
+        self.commands = commands
+        """The commands that are implemented on the connection instead of in the engine, by name."""
         self.clients = clients
         self.channels = channels
         self.scripts = scripts
@@ -108,7 +117,7 @@ class Connection(RespStream):
         """Set while CLIENT REPLY turns replies off."""
         self.is_running_kill = False
         """True while this client's CLIENT KILL runs, which may match the client itself."""
-        self._quitting = False
+        self.is_quitting = False
         """Set by `close_after_reply`. Further commands are then ignored."""
         self._blocking_reply: PendingReply | None = None
 
@@ -122,48 +131,45 @@ class Connection(RespStream):
         """Whether the client is waiting in a blocking command."""
         return self._blocking_reply is not None and self._blocking_reply.reply is None
 
+    @cached_property
+    def origin(self) -> Origin:
+        """Who the client is, for fault rules and traces."""
+        return Origin.of(self.stream.transport)
+
     def address(self, side: str) -> bytes:
         """Return HOST:PORT of the client if `side` is "peername", or of this node if it is "sockname"."""
-        host, port = (self.transport.get_extra_info(side) or ("", 0))[:2]  # An IPv6 address has two more fields.
+        host, port = (self.stream.transport.get_extra_info(side) or ("", 0))[:2]  # An IPv6 address has two more fields.
         return f"{host}:{port}".encode()
 
     def totals(self) -> dict[str, int]:
         """Return what this connection adds to the counters of INFO."""
         return {
             "total_connections_received": 1,
-            "total_commands_processed": self.command_count,
-            "total_net_input_bytes": self.received_bytes,
-            "total_net_output_bytes": self.sent_bytes,
+            "total_commands_processed": self.stream.command_count,
+            "total_net_input_bytes": self.stream.received_bytes,
+            "total_net_output_bytes": self.stream.sent_bytes,
         }
 
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        super().connection_made(transport)
+    def on_connected(self) -> None:
         self.clients.connections[self.id] = self
 
-    def eof_received(self) -> bool:
-        """Return True to stay open for the remaining replies, unless the client is blocked and may be gone."""
-        return not self.blocked and super().eof_received()
-
-    def connection_lost(self, error: Exception | None) -> None:
-        """Unregister the client, count its last commands, and end its subscriptions and its session."""
-        self.ended = True
+    def on_disconnected(self) -> None:
+        """Unregister the client, add up its counters, and end its subscriptions and its session."""
         self.clients.connections.pop(self.id, None)
         self.stop_tracking()
         self.clients.closed_totals.update(self.totals())
         self._revocation.follow(None)
-        self.end_sample()
         self.channels.unsubscribe_all(self)
         self.session.disconnected()
 
     def close(self) -> None:
         """Close the connection without waiting for the replies to running commands."""
-        self.ended = True
-        self.transport.close()
+        self.stream.close()
 
     def close_after_reply(self) -> None:
         """Ignore further commands, and close the connection once the earlier ones are answered."""
-        self._quitting = True
-        self.closing = True
+        self.is_quitting = True
+        self.stream.closing = True
 
     def reset(self) -> None:
         """Put the connection back into the state of a new one. It keeps its id and the attributes from SETINFO."""
@@ -188,7 +194,7 @@ class Connection(RespStream):
     def begin_blocking(self, reply: PendingReply) -> None:
         """Record that the client is blocked until `reply` arrives. If it has stopped sending, disconnect it."""
         self._blocking_reply = reply
-        if self.closing:  # The client may be gone, and then an element must not be popped for it.
+        if self.stream.closing:  # The client may be gone, and then an element must not be popped for it.
             self.session.disconnected()
             asyncio.get_running_loop().call_soon(self.close)
 
@@ -224,9 +230,9 @@ class Connection(RespStream):
 
     async def wait_for_earlier_replies(self) -> None:
         """Wait until the replies to the commands before the current one have arrived, or the connection has ended."""
-        while not self.ended:
+        while not self.stream.ended:
             # The last pending reply is that of the current command. Pushed messages may follow it.
-            earlier = [reply for reply in self.replies if isinstance(reply, PendingReply)][:-1]
+            earlier = [reply for reply in self.stream.replies if isinstance(reply, PendingReply)][:-1]
             if all(reply.reply is not None for reply in earlier):
                 return
             await asyncio.sleep(EARLIER_REPLIES_POLL_S)
@@ -244,9 +250,9 @@ class Connection(RespStream):
 
         It follows the outstanding replies, unless it is urgent.
         """
-        if self.transport.get_write_buffer_size() > UNSENT_MESSAGE_BYTES_MAX:
+        if self.stream.transport.get_write_buffer_size() > UNSENT_MESSAGE_BYTES_MAX:
             log.warning("closed the connection of a subscriber that does not read", bytes=UNSENT_MESSAGE_BYTES_MAX)
-            self.transport.abort()
+            self.stream.transport.abort()
             return
-        (self.replies.appendleft if is_urgent else self.replies.append)(message)
-        self.schedule_flush()
+        (self.stream.replies.appendleft if is_urgent else self.stream.replies.append)(message)
+        self.stream.schedule_flush()

@@ -33,8 +33,8 @@ from tenfold.node.protocols.endpoints.registry import Endpoints
 from tenfold.node.protocols.endpoints.tls import REQUIRES_TLS
 from tenfold.node.protocols.redis import client_commands, keyspace_commands
 from tenfold.node.protocols.redis.channels import Channels
-from tenfold.node.protocols.redis.connection import Clients
-from tenfold.node.protocols.redis.dispatch import DispatchingConnection
+from tenfold.node.protocols.redis.connection import Clients, Connection
+from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS, Dispatcher
 from tenfold.node.protocols.redis.invalidations import INVALIDATE, LOCATE, Invalidations
 from tenfold.node.protocols.redis.reset import RedisReset
 
@@ -118,9 +118,15 @@ class RedisServer:
         engine.env.host.parts.add(self._invalidations)
         engine.env.host.reset_hooks["redis"] = RedisReset(engine, self._scripts, self._settings_watch)
 
-    def accept(self) -> DispatchingConnection:
+    def new_connection(self) -> Connection:
+        """Create the state of a new client, whose stream has yet to be connected."""
+        connection = Connection(self.engine, self.clients, self.channels, self._scripts, CONNECTION_COMMANDS)
+        connection.stream.attach(connection, Dispatcher(connection))
+        return connection
+
+    def accept(self) -> asyncio.Protocol:
         """Create the protocol of a new connection."""
-        return DispatchingConnection(self.engine, self.clients, self.channels, self._scripts)
+        return self.new_connection().stream
 
     def close(self) -> None:
         """Stop the engine at once."""
@@ -161,7 +167,7 @@ async def _drain_clients(clients: Clients) -> None:
     deadline_s = loop.time() + DRAIN_S
     while clients.connections and loop.time() < deadline_s:
         for connection in list(clients.connections.values()):
-            if not connection.replies:
+            if not connection.stream.replies:
                 connection.close()
         await asyncio.sleep(RETRY_PAUSE_S)
 

@@ -126,7 +126,9 @@ def _push(connection: Connection, invalidations: list[Invalidation]) -> None:
     """
     words = (b"invalidate",) if connection.context.proto == RESP3 else (b"message", CHANNEL)
     messages = b"".join(connection.encode_push(*words, keys) for keys in invalidations)
-    unanswered = [reply for reply in connection.replies if isinstance(reply, PendingReply) and reply.reply is None]
+    unanswered = [
+        reply for reply in connection.stream.replies if isinstance(reply, PendingReply) and reply.reply is None
+    ]
     connection.send_unasked(messages)
 
     def overtake() -> None:

@@ -2,7 +2,7 @@
 
 A reply is either encoded bytes or a `PendingReply`, which arrives later, for example from another node. The *fast path*
 is `Router.serve_pipeline`, which takes consecutive single-key commands straight from the parser. Every other
-command goes to `handle_command`. During a *pause*, no command starts: the connection is waiting for a pending reply, or
+command goes to a `RequestHandler`. During a *pause*, no command starts: the connection waits for a pending reply, or
 for its send buffer to drain.
 
 For the metrics, only some commands are timed; see `tally.py`. A *timed batch*, or sample, consists of the commands that
@@ -21,7 +21,7 @@ import asyncio
 import re
 from collections import deque
 from collections.abc import Sequence
-from typing import cast
+from typing import Protocol, cast
 
 import structlog
 from hiredis import HiredisError, Reader
@@ -105,13 +105,39 @@ def announces_oversized_string(data: bytes) -> bool:
     return False
 
 
+class RequestHandler(Protocol):
+    """Gives a stream's requests their meaning."""
+
+    def handle_command(self, args: list[bytes]) -> Reply | None:
+        """Start a command that the fast path has not served. Returns None if it has no reply."""
+
+    def fast_path_context(self) -> Context | None:
+        """Return the context in which the engine may serve commands without `handle_command`, or None if it may not."""
+
+
+class StreamOwner(Protocol):
+    """The client whose state begins and ends with a stream."""
+
+    @property
+    def blocked(self) -> bool:
+        """Whether the client is waiting in a blocking command."""
+
+    def on_connected(self) -> None:
+        """Handle the start of the connection."""
+
+    def on_disconnected(self) -> None:
+        """Handle the end of the connection."""
+
+
 class RespStream(asyncio.Protocol):
-    """Parses a client's requests and sends its replies. A subclass implements `handle_command`.
+    """Parses a client's requests and sends its replies. `attach` must be called before it is connected.
 
     `engine` serves the fast path, `hook` has the error counters, and `tally` counts the commands of all connections.
     """
 
     transport: asyncio.Transport
+    _owner: StreamOwner
+    _handler: RequestHandler
 
     def __init__(self, engine: CacheEngine, hook: RequestHook, tally: CommandTally) -> None:
         self.engine = engine
@@ -155,15 +181,15 @@ class RespStream(asyncio.Protocol):
         """The current limit on unsent replies; see READ_AHEAD_MIN."""
         self._flush_scheduled = False
 
-    def handle_command(self, args: list[bytes]) -> Reply | None:
-        """Start a command that the fast path has not served. Returns None if it has no reply."""
-        raise NotImplementedError
+    def attach(self, owner: StreamOwner, handler: RequestHandler) -> None:
+        """Name the receivers of this stream's events. They are created after it, because they use it."""
+        self._owner = owner
+        self._handler = handler
 
-    def fast_path_context(self) -> Context | None:
-        """Return the context in which the engine may serve commands without `handle_command`, or None if it may not.
-
-        It never may, unless a subclass overrides this.
-        """
+    def close(self) -> None:
+        """Close the connection without waiting for the replies to running commands."""
+        self.ended = True
+        self.transport.close()
 
     @property
     def buffered_bytes(self) -> int:
@@ -186,6 +212,12 @@ class RespStream(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.Transport", transport)
         self.transport.set_write_buffer_limits(UNSENT_BYTES_MAX)
+        self._owner.on_connected()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        self.ended = True
+        self.end_sample()
+        self._owner.on_disconnected()
 
     def data_received(self, data: bytes) -> None:
         """Execute the input, or buffer it during a pause.
@@ -209,8 +241,10 @@ class RespStream(asyncio.Protocol):
         """Arrange to close the connection once everything that the client has sent is answered.
 
         Returns True, which makes asyncio keep the sending side open for the replies. With TLS, which has no such
-        half-close, it returns False.
+        half-close, it returns False, and also if the client is blocked and may be gone.
         """
+        if self._owner.blocked:
+            return False
         self.closing = True
         self.schedule_flush()
         return self.transport.get_extra_info("ssl_object") is None
@@ -344,7 +378,7 @@ class RespStream(asyncio.Protocol):
         if self.tally.wants_sample:
             self.begin_sample()
         while True:
-            context = self.fast_path_context()
+            context = self._handler.fast_path_context()
             replies_before = len(replies)
             next_request = self.next_command if self.backlog else self.reader.gets
             args = None
@@ -364,7 +398,7 @@ class RespStream(asyncio.Protocol):
                 if args not in (None, []):  # Redis ignores an empty array.
                     if type(args) is not list or set(map(type, args)) != ONLY_BYTES:
                         raise HiredisError  # Valid RESP that is not a command ends the connection like invalid RESP.
-                    if (reply := self.handle_command(args)) is not None:
+                    if (reply := self._handler.handle_command(args)) is not None:
                         replies.append(reply)
             except HiredisError:
                 self.flush()  # The earlier commands get their replies before the error.
@@ -458,8 +492,7 @@ class RespStream(asyncio.Protocol):
                 if reply.startswith(FAILURES):
                     self._count_failure()
                 if reply == OUTCOME_UNKNOWN:  # Redis has no reply for that, but clients handle a server that dies.
-                    self.ended = True
-                    self.transport.close()
+                    self.close()
                     return
                 # Forward more reads at once while replies are small, but buffer at most about twice the send limit.
                 replies_that_fit = 1 + 2 * UNSENT_BYTES_MAX // (len(reply) or 1)  # A muted reply is empty.

@@ -50,7 +50,7 @@ async def set_tracking(connection: Connection, switch: bytes, words: Sequence[by
     tracker.skips_own_writes = options.skips_own_writes
     tracker.redirect = options.redirect
     tracker.is_redirect_broken = False
-    if not connection.ended:
+    if not connection.stream.ended:
         connection.tracker = connection.clients.trackers[connection] = tracker
     return OK_REPLY
 

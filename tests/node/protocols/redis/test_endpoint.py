@@ -20,8 +20,8 @@ from tenfold.node.engines.cache.sharding.shard_state import BlockedClient
 from tenfold.node.engines.cache.transactions.locks import LOCK_TTL_S, KeyLocks
 from tenfold.node.placement.leadership_transfer import start_transfer
 from tenfold.node.protocols.redis import stream as wire
-from tenfold.node.protocols.redis.stream import RespStream
 from tests.node.protocols.redis.redis_world import World
+from tests.node.protocols.redis.streams import stream_to
 
 
 @pytest.mark.long
@@ -279,8 +279,7 @@ async def test_a_protocol_error_ends_the_connection(sent, message, monkeypatch):
 )
 def test_commands_are_parsed_however_the_input_is_split(pieces, commands):
     parsed = []
-    stream = RespStream(Mock(executor=Mock(turn=0)), Mock(), Mock(wants_sample=False))
-    stream.handle_command = parsed.append
+    stream = stream_to(parsed.append)
     stream.connection_made(Mock(is_closing=lambda: False))
     for piece in pieces:
         stream.data_received(piece)

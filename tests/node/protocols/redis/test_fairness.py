@@ -14,9 +14,9 @@ from tenfold.node.engines.cache.resp import SLICE_ELEMENTS, decode
 from tenfold.node.engines.cache.scripting import runner
 from tenfold.node.engines.cache.transactions.isolation import evaluate_here
 from tenfold.node.engines.cache.wire import LARGE_BYTES, UNSENT_BYTES_MAX, pack_in_pieces, write_pieces
-from tenfold.node.protocols.redis.stream import RespStream
 from tests.node.protocols.redis.keyspaces import last_reply, new_keyspace
 from tests.node.protocols.redis.redis_world import World
+from tests.node.protocols.redis.streams import stream_to
 
 
 async def count_turns(work):
@@ -105,8 +105,7 @@ def test_a_huge_value_is_forwarded_without_a_copy():
 
 
 def new_stream(served, transport):
-    stream = RespStream(Mock(executor=Mock(turn=0)), Mock(is_active=False), Mock(wants_sample=False))
-    stream.handle_command = lambda args: served.append(args) or b"x" * (UNSENT_BYTES_MAX // 2)
+    stream = stream_to(lambda args: served.append(args) or b"x" * (UNSENT_BYTES_MAX // 2))
     stream.connection_made(transport)
     return stream
 

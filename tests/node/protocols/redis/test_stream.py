@@ -1,18 +1,13 @@
 """The size limit of a RESP request holds wherever the network cuts it."""
 
-from unittest.mock import MagicMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
-from tenfold.node.protocols.redis.stream import RespStream
+from tests.node.protocols.redis.streams import stream_to
 
 START = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n"
 HUGE = b"$4000000000\r\n"
-
-
-class Acknowledging(RespStream):
-    def handle_command(self, args):
-        return b"+OK\r\n"
 
 
 @pytest.mark.parametrize(
@@ -26,7 +21,7 @@ class Acknowledging(RespStream):
     ],
 )
 async def test_a_string_over_the_limit_is_refused_by_its_header(packets, is_refused):
-    stream = Acknowledging(Mock(executor=Mock(turn=0)), MagicMock(is_active=False), Mock(wants_sample=False))
+    stream = stream_to(lambda args: b"+OK\r\n")
     stream.connection_made(Mock(is_closing=lambda: False))
     for packet in packets:
         stream.data_received(packet)
