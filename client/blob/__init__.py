@@ -12,24 +12,28 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import AsyncGenerator, AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from io import BufferedReader, TextIOWrapper
+from tempfile import SpooledTemporaryFile
 from typing import IO, Any, Literal, TypeVar, overload
 
 from tenfold.client.blob.bodies import single_block
 from tenfold.client.blob.file_objects import (
     READ_BUFFER_BYTES,
+    SPOOL_BYTES_MAX,
     BlockingReader,
     BlockingWriter,
     Reader,
     Writer,
     open_object,
+    open_reader,
 )
 from tenfold.client.blob.files import FileTransfers
 from tenfold.client.blob.locations import StoredFile, locate_files
-from tenfold.client.blob.operations import Fields, Pieces
+from tenfold.client.blob.operations import Fields
+from tenfold.client.blob.sources import Data, as_pieces, copy_to_file, is_blocking_source, is_seekable
 from tenfold.client.blob.state import (
     Bucket,
     Object,
@@ -37,14 +41,16 @@ from tenfold.client.blob.state import (
     Texts,
     build_description,
     object_from_record,
+    s3_error_name,
     to_datetime,
     to_pairs,
     validate_key,
 )
 from tenfold.client.core.arguments import as_bytes, as_int, as_text, to_milliseconds
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_iterator
 from tenfold.client.stream.topics import Topics
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.sigv4 import presign_url
 from tenfold.proto.gen.blob_pb2 import BlobNotice, BlobOp, BlobQuery, BlobRule, BlobSettings
 
@@ -81,27 +87,48 @@ class Blob(FileTransfers):
 
     Writes are atomic: an object becomes visible only after all of its data is durably replicated. After UnknownOutcome,
     a write may or may not have been applied. Errors that S3 also defines have the code CONDITION_FAILED and a message
-    that starts with the S3 name, such as NoSuchBucket.
+    that starts with the S3 name, such as NoSuchBucket. Those about something missing are NotFound.
+
+    `deadline_s` limits a call, in seconds. For `scan` and for transfers of data, it limits each request and each block.
     """
 
     # -- buckets -------------------------------------------------------------------------------------------------------
 
-    async def create(self, bucket: str, *, versions: bool = False, encrypted: bool = False, coding: str = "") -> None:
+    async def create(
+        self,
+        bucket: str,
+        *,
+        versions: bool = False,
+        encrypted: bool = False,
+        coding: str = "",
+        exist_ok: bool | None = None,
+        deadline_s: float | None = None,
+    ) -> None:
         """Create a bucket. An existing bucket is left unchanged.
 
         `versions` keeps overwritten and deleted objects as older versions. `encrypted` encrypts the data at rest.
         `coding` stores large objects with erasure coding instead of full replicas: 2+1 writes three fragments, of which
         any two restore the object.
+
+        If `exist_ok` is false and the bucket exists, the call fails with the code ALREADY_EXISTS.
         """
         if not BUCKET_NAME.fullmatch(as_text(bucket, "bucket")):
             raise invalid("bucket", f"{bucket!r}, must have 3 to 63 characters: a-z, 0-9, hyphens and dots")
         self.bodies.check_coding(coding)
         settings = {"versioning": "Enabled" if versions else "", "encrypted": encrypted, "coding": coding}
-        await self.execute(BlobOp.CREATE_BUCKET, bucket, settings=settings)
+        must_be_new = exist_ok is not None and not exist_ok
+        try:
+            with self.context.within(deadline_s):
+                await self.execute(BlobOp.CREATE_BUCKET, bucket, settings=settings, if_absent=must_be_new)
+        except TenfoldError as error:
+            if s3_error_name(error) == "BucketAlreadyOwnedByYou":
+                raise TenfoldError(Code.ALREADY_EXISTS, f"bucket {bucket!r} already exists") from None
+            raise
 
-    async def settings(self, bucket: str) -> Settings:
+    async def settings(self, bucket: str, *, deadline_s: float | None = None) -> Settings:
         """Return the settings of a bucket."""
-        stored = await self._read_settings(bucket)
+        with self.context.within(deadline_s):
+            stored = await self._read_settings(bucket)
         return Settings(stored.versioning == "Enabled", stored.encrypted, stored.coding, stored.rules, stored.notices)
 
     async def expire(
@@ -112,6 +139,7 @@ class Blob(FileTransfers):
         after: float | None = None,
         older: float | None = None,
         unfinished: float | None = None,
+        deadline_s: float | None = None,
     ) -> None:
         """Set the lifecycle expiration rule for the keys that start with `prefix`.
 
@@ -138,7 +166,8 @@ class Blob(FileTransfers):
             return other.prefix == prefix and other.id in (rule_id, prefix)
 
         has_any_time = any((after, older, unfinished))
-        await self._replace_rules(bucket, "rules", is_replaced, [rule] if has_any_time else [])
+        with self.context.within(deadline_s):
+            await self._replace_rules(bucket, "rules", is_replaced, [rule] if has_any_time else [])
 
     async def _replace_rules(
         self, bucket: str, field: str, is_replaced: Callable[[Rule], bool], new_rules: Sequence[Fields]
@@ -168,6 +197,7 @@ class Blob(FileTransfers):
         prefix: str = "",
         suffix: str = "",
         off: bool = False,
+        deadline_s: float | None = None,
     ) -> None:
         """Send event notifications for a bucket to a queue or a stream.
 
@@ -182,33 +212,34 @@ class Blob(FileTransfers):
         events = events or list(EVENTS)
         if unknown := [event for event in events if event not in EVENTS]:
             raise invalid("events", f"{unknown[0]!r}, must be one of {', '.join(EVENTS)}")
-        partition_count = 0
-        if stream and not off:
-            catalog_entry = await Topics(self.context).get_catalog_entry(stream)
-            partition_count = catalog_entry.partition  # In the catalog, this field holds the number of partitions.
-        rule = {
+        rule: dict[str, object] = {
             "id": f"{queue or stream} {prefix}*{suffix}",
             "queue": queue,
             "topic": stream,
             "prefix": prefix,
             "suffix": suffix,
             "events": [s3_event for event in events for s3_event in EVENTS[event]],
-            "partitions": partition_count,
         }
 
         def is_replaced(other: BlobNotice) -> bool:
             same_destination = (other.queue, other.topic) == (queue, stream)
             return same_destination and (off or other.id == rule["id"])
 
-        await self._replace_rules(bucket, "notices", is_replaced, [] if off else [rule])
+        with self.context.within(deadline_s):
+            if stream and not off:
+                catalog_entry = await Topics(self.context).get_catalog_entry(stream)
+                rule["partitions"] = catalog_entry.partition  # In the catalog, this is the number of partitions.
+            await self._replace_rules(bucket, "notices", is_replaced, [] if off else [rule])
 
-    async def buckets(self) -> Sequence[Bucket]:
+    async def buckets(self, *, deadline_s: float | None = None) -> Sequence[Bucket]:
         """Return all buckets, sorted by name."""
-        return [Bucket(row.name, to_datetime(row.made_ms)) for row in await self.bucket_rows()]
+        with self.context.within(deadline_s):
+            return [Bucket(row.name, to_datetime(row.made_ms)) for row in await self.bucket_rows()]
 
-    async def drop(self, bucket: str) -> None:
+    async def drop(self, bucket: str, *, deadline_s: float | None = None) -> None:
         """Delete an empty bucket."""
-        await self.execute(BlobOp.DELETE_BUCKET, bucket)
+        with self.context.within(deadline_s):
+            await self.execute(BlobOp.DELETE_BUCKET, bucket)
 
     # -- objects -------------------------------------------------------------------------------------------------------
 
@@ -216,17 +247,18 @@ class Blob(FileTransfers):
         self,
         bucket: str,
         key: str,
-        data: str | bytes | Pieces,
+        data: Data,
         *,
         content_type: str = "",
         meta: Texts = None,
         if_absent: bool = False,
         if_etag: str = "",
+        deadline_s: float | None = None,
     ) -> Object:
         """Store an object, replacing any object with the same key, and return its metadata.
 
-        `data` is a str, bytes, or an async iterable of chunks. To allow retries of a streamed upload, pass a function
-        that returns the iterable. `meta` is user metadata.
+        `data` is a str, bytes, a binary file, which is read from its position, or an iterable of chunks, which may be
+        async. To allow retries with an iterable, pass a function that returns it. `meta` is user metadata.
 
         Fails with the code CONDITION_FAILED if `if_absent` is set and the object exists, or if `if_etag` does not
         match.
@@ -236,36 +268,48 @@ class Blob(FileTransfers):
         upload = partial(
             self.upload_and_commit, bucket, key, about=description, if_absent=if_absent, if_etag=if_etag.strip('"')
         )
-        if isinstance(data, AsyncIterable) or callable(data):
-            return await upload(data)  # It takes no slot, because its source may be waiting for another transfer.
+        if (pieces := as_pieces(data)) is not None:
+            with self.context.each_request_within(deadline_s):
+                return await upload(pieces)  # It takes no slot, because its source may be waiting for another transfer.
         content = as_bytes(data, "data")
-        async with self._transfer_slots:
+        async with self._transfer_slots.slot(deadline_s):
             return await upload(partial(single_block, content))
 
-    async def stat(self, bucket: str, key: str, *, version: str = "") -> Object | None:
+    async def stat(self, bucket: str, key: str, *, version: str = "", deadline_s: float | None = None) -> Object | None:
         """Return an object's metadata, or None if it does not exist.
 
         `version` selects a version of the object, by default the latest.
         """
-        record = await self._find_if_exists(bucket, key, version, brief=True)
+        with self.context.within(deadline_s):
+            record = await self._find_if_exists(bucket, key, version, brief=True)
         return object_from_record(record) if record is not None else None
 
-    async def locate(self, bucket: str, key: str, *, version: str = "") -> Sequence[StoredFile] | None:
+    async def locate(
+        self, bucket: str, key: str, *, version: str = "", deadline_s: float | None = None
+    ) -> Sequence[StoredFile] | None:
         """Return the files that hold an object's data and the nodes that have them, or None if it does not exist."""
-        record = await self._find_if_exists(bucket, key, version)
-        return await locate_files(self.bodies.stores, record.bodies) if record is not None else None
+        with self.context.within(deadline_s):
+            record = await self._find_if_exists(bucket, key, version)
+            return await locate_files(self.bodies.stores, record.bodies) if record is not None else None
 
-    async def get(self, bucket: str, key: str, *, version: str = "") -> bytes | None:
+    async def get(self, bucket: str, key: str, *, version: str = "", deadline_s: float | None = None) -> bytes | None:
         """Return an object's content, or None if it does not exist. Use `open` to stream a large object.
 
         `version` selects a version of the object, by default the latest.
         """
-        async with self._transfer_slots:
+        async with self._transfer_slots.slot(deadline_s):
             record = await self._find_if_exists(bucket, key, version)
             return await Reader(self, record).read() if record is not None else None
 
     async def update_metadata(
-        self, bucket: str, key: str, *, meta: Texts = None, tags: Texts = None, version: str = ""
+        self,
+        bucket: str,
+        key: str,
+        *,
+        meta: Texts = None,
+        tags: Texts = None,
+        version: str = "",
+        deadline_s: float | None = None,
     ) -> None:
         """Replace an object's user metadata (`meta`), its `tags`, or both. The content is unchanged.
 
@@ -276,16 +320,28 @@ class Blob(FileTransfers):
             changes["meta"] = to_pairs(meta)
         if tags is not None:
             changes["tags"] = to_pairs(tags)
-        if not changes:
-            # An operation that names no field would replace them all, so only check that the object exists.
-            await self.find(bucket, key, version=version, brief=True)
-            return
-        await self.execute(
-            BlobOp.SET_DESCRIPTION, bucket, key=validate_key(key), version=version, about=changes, fields=list(changes)
-        )
+        with self.context.within(deadline_s):
+            if not changes:
+                # An operation that names no field would replace them all, so only check that the object exists.
+                await self.find(bucket, key, version=version, brief=True)
+                return
+            await self.execute(
+                BlobOp.SET_DESCRIPTION,
+                bucket,
+                key=validate_key(key),
+                version=version,
+                about=changes,
+                fields=list(changes),
+            )
 
     async def delete(
-        self, bucket: str, key: str | Iterable[str | Object], *, version: str = "", if_etag: str = ""
+        self,
+        bucket: str,
+        key: str | Iterable[str | Object],
+        *,
+        version: str = "",
+        if_etag: str = "",
+        deadline_s: float | None = None,
     ) -> None:
         """Delete one object or several. A missing object is not an error.
 
@@ -302,10 +358,11 @@ class Blob(FileTransfers):
                 targets.append({"key": validate_key(target), "version": version, "etag": if_etag.strip('"')})
             else:
                 targets.append({"key": target.key, "version": target.version})
-        for start in range(0, len(targets), DELETE_BATCH_SIZE):
-            await self.execute(BlobOp.DELETE, bucket, targets=targets[start : start + DELETE_BATCH_SIZE])
+        with self.context.within(deadline_s):
+            for start in range(0, len(targets), DELETE_BATCH_SIZE):
+                await self.execute(BlobOp.DELETE, bucket, targets=targets[start : start + DELETE_BATCH_SIZE])
 
-    async def scan(
+    def scan(
         self,
         bucket: str,
         prefix: str = "",
@@ -314,6 +371,7 @@ class Blob(FileTransfers):
         after: str = "",
         versions: bool = False,
         limit: int | None = None,
+        deadline_s: float | None = None,
     ) -> AsyncGenerator[Object, None]:
         """Yield the objects whose keys start with `prefix`, in key order.
 
@@ -324,6 +382,11 @@ class Blob(FileTransfers):
         returned as one entry whose `size` is None. With `versions`, all versions of each key are returned, newest
         first.
         """
+        return Iteration(self.context, self._scan(bucket, prefix, delimiter, after, versions, limit), deadline_s)
+
+    async def _scan(
+        self, bucket: str, prefix: str, delimiter: str, after: str, versions: bool, limit: int | None
+    ) -> AsyncGenerator[Object, None]:
         filters = {"prefix": prefix, "delimiter": delimiter, "versions": versions}
         after_age = 0  # An `age` orders the versions of one key. With `after`, it is the cursor of the listing.
         remaining = limit
@@ -342,39 +405,78 @@ class Blob(FileTransfers):
                 remaining -= len(page.objects)
 
     async def list(
-        self, bucket: str, prefix: str = "", *, delimiter: str = "", after: str = "", limit: int = PAGE_SIZE
+        self,
+        bucket: str,
+        prefix: str = "",
+        *,
+        delimiter: str = "",
+        after: str = "",
+        limit: int = PAGE_SIZE,
+        deadline_s: float | None = None,
     ) -> Sequence[Object]:
         """Return up to `limit` objects whose keys start with `prefix`, in key order.
 
         `after` starts the listing after that key. With `delimiter`, keys that share a prefix up to the delimiter are
         returned as one entry whose `size` is None.
         """
-        return [entry async for entry in self.scan(bucket, prefix, delimiter=delimiter, after=after, limit=limit)]
+        with self.context.within(deadline_s):
+            return [entry async for entry in self._scan(bucket, prefix, delimiter, after, versions=False, limit=limit)]
 
-    async def copy(self, bucket: str, key: str, to_bucket: str, to_key: str) -> Object:
+    async def copy(
+        self, bucket: str, key: str, to_bucket: str, to_key: str, *, deadline_s: float | None = None
+    ) -> Object:
         """Copy an object with its metadata, and return the metadata of the copy.
 
         If the source is overwritten during the call, the copy is one of the two versions.
         """
-        record = await self.find(bucket, key)
-        return await self.copy_record({"bucket": bucket, "key": key}, record, to_bucket, validate_key(to_key))
+        with self.context.each_request_within(deadline_s):
+            record = await self.find(bucket, key)
+            return await self.copy_record({"bucket": bucket, "key": key}, record, to_bucket, validate_key(to_key))
 
     # -- file objects and URLs -----------------------------------------------------------------------------------------
 
     @overload
     def open(
-        self, bucket: str, key: str, mode: Literal["rb"] = "rb", *, content_type: str = "", version: str = ""
+        self,
+        bucket: str,
+        key: str,
+        mode: Literal["rb"] = "rb",
+        *,
+        content_type: str = "",
+        version: str = "",
+        deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[Reader]: ...
     @overload
     def open(
-        self, bucket: str, key: str, mode: Literal["wb"], *, content_type: str = "", version: str = ""
+        self,
+        bucket: str,
+        key: str,
+        mode: Literal["wb"],
+        *,
+        content_type: str = "",
+        version: str = "",
+        deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[Writer]: ...
     @overload
     def open(
-        self, bucket: str, key: str, mode: str, *, content_type: str = "", version: str = ""
+        self,
+        bucket: str,
+        key: str,
+        mode: str,
+        *,
+        content_type: str = "",
+        version: str = "",
+        deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[Reader | Writer]: ...
     def open(
-        self, bucket: str, key: str, mode: str = "rb", *, content_type: str = "", version: str = ""
+        self,
+        bucket: str,
+        key: str,
+        mode: str = "rb",
+        *,
+        content_type: str = "",
+        version: str = "",
+        deadline_s: float | None = None,
     ) -> AbstractAsyncContextManager[Reader | Writer]:
         """Open an object as an async file, in mode "rb" or "wb".
 
@@ -387,7 +489,8 @@ class Blob(FileTransfers):
         """
         if mode not in ("rb", "wb"):
             raise invalid("mode", f"{mode!r}, must be rb or wb; text modes are available only in SyncClient")
-        return open_object(self, bucket, validate_key(key), mode, content_type, version)
+        self.context.check_deadline(deadline_s)
+        return open_object(self, bucket, validate_key(key), mode, content_type, version, deadline_s)
 
     async def presign(
         self, bucket: str, key: str, *, method: str = "GET", expires: int = 3600, edge: bool = False
@@ -420,7 +523,6 @@ class SyncBlob(SyncWrapper[Blob]):
     settings = blocking(Blob.settings)
     expire = blocking(Blob.expire)
     notify = blocking(Blob.notify)
-    put = blocking(Blob.put)
     get = blocking(Blob.get)
     stat = blocking(Blob.stat)
     locate = blocking(Blob.locate)
@@ -433,6 +535,32 @@ class SyncBlob(SyncWrapper[Blob]):
     download_file = blocking(Blob.download_file)
     presign = blocking(Blob.presign)
 
+    def put(
+        self,
+        bucket: str,
+        key: str,
+        data: Data,
+        *,
+        content_type: str = "",
+        meta: Texts = None,
+        if_absent: bool = False,
+        if_etag: str = "",
+        deadline_s: float | None = None,
+    ) -> Object:
+        """Store an object and return its metadata. See `Blob.put`.
+
+        An iterable, or a file that cannot seek, is first copied to a temporary file. That happens in the calling
+        thread, so a generator may use this client or the thread's database connection.
+        """
+        put = partial(self._facade.put, content_type=content_type, meta=meta, if_absent=if_absent, if_etag=if_etag)
+        if not is_blocking_source(data) or is_seekable(data):
+            return self._run(put(bucket, key, data, deadline_s=deadline_s))
+        validate_key(key)
+        with SpooledTemporaryFile[bytes](SPOOL_BYTES_MAX) as file:
+            copy_to_file(data, file)
+            file.seek(0)
+            return self._run(put(bucket, key, file, deadline_s=deadline_s))
+
     def open(
         self,
         bucket: str,
@@ -442,13 +570,16 @@ class SyncBlob(SyncWrapper[Blob]):
         encoding: str = "utf-8",
         content_type: str = "",
         version: str = "",
+        deadline_s: float | None = None,
     ) -> IO[Any]:
         """Open an object as an ordinary Python file, in mode "r", "w", "rb" or "wb".
 
             with client.blob.open("logs", "today", "w") as file:
                 json.dump(entries, file)
 
-        A written object is stored when the file is closed. If the `with` block raises an exception, nothing is stored.
+        A written object is stored when the file is closed. If the `with` block raises an exception, nothing is stored,
+        even if a wrapper such as TextIOWrapper closes the file on the way out.
+
         `version` applies only to reading, `content_type` only to writing, and `encoding` only to text modes.
         """
         if mode not in READ_MODES + WRITE_MODES:
@@ -457,9 +588,11 @@ class SyncBlob(SyncWrapper[Blob]):
         blob = self._facade
         text_encoding = None if "b" in mode else encoding
         if mode in WRITE_MODES:
-            return BlockingWriter(partial(blob.put, bucket, key, content_type=content_type), self._loop, text_encoding)
-        record = self._loop.run(blob.find(bucket, key, version=version))
-        reader = BufferedReader(BlockingReader(Reader(blob, record), self._loop), READ_BUFFER_BYTES)
+            blob.context.check_deadline(deadline_s)
+            put = partial(blob.put, bucket, key, content_type=content_type, deadline_s=deadline_s)
+            return BlockingWriter(put, self._loop, text_encoding)
+        async_reader = self._run(open_reader(blob, bucket, key, version, deadline_s))
+        reader = BufferedReader(BlockingReader(async_reader, self._loop), READ_BUFFER_BYTES)
         return TextIOWrapper(reader, text_encoding) if text_encoding else reader
 
     # Deprecated alias: the name that this member had in the first release.

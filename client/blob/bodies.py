@@ -10,6 +10,7 @@ Invariant: `store` returns only when, for every chunk, a majority of its replica
 
 from __future__ import annotations
 
+import asyncio
 import math
 from collections.abc import AsyncIterable, AsyncIterator, Collection, Iterable
 from functools import partial
@@ -18,6 +19,7 @@ from tenfold.client.blob.chunk_download import ChunkDownload
 from tenfold.client.blob.chunk_stores import ChunkStores, UploadProgress
 from tenfold.client.blob.chunk_upload import ChunkUpload, TooFewNodes
 from tenfold.client.blob.coding import ErasureCode, apply_cipher
+from tenfold.client.blob.sources import byte_view
 from tenfold.client.core.context import ClientContext
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import (
@@ -76,11 +78,14 @@ class Bodies:
         An empty request creates a key. A body stores its key sealed, that is, encrypted with a master key of the nodes.
         """
         last_failure = ""
-        for node in self.stores.nodes():
+        nodes = self.stores.nodes()
+        limit_s = self.stores.request_limit_s
+        for node in nodes:
             try:
-                return await self.stores.for_node(node).unseal(request)
+                async with asyncio.timeout(None if limit_s is None else limit_s / len(nodes)):
+                    return await self.stores.for_node(node).unseal(request)
             except (ChannelBroken, TimeoutError) as error:
-                last_failure = f"{node}: {error}"
+                last_failure = f"{node}: {str(error) or 'no response within the deadline'}"
         raise TenfoldError(Code.UNAVAILABLE, f"no node could provide the object's encryption key: {last_failure}")
 
     # -- writing -------------------------------------------------------------------------------------------------------
@@ -107,7 +112,8 @@ class Bodies:
             return None
         body = self._new_body(shard, key)
         if len(first) <= INLINE_BYTES_MAX:
-            await anext(blocks, b"")  # the source may verify a checksum at its end, and raise
+            if await anext(blocks, b""):  # The source may also verify a checksum at its end, and raise.
+                raise invalid("data", f"a block has {len(first)} bytes; all but the last must have {BLOCK_BYTES}")
             body.small = first  # the inline data
             body.size = len(first)
             return body
@@ -202,7 +208,7 @@ class Bodies:
             await self.stores.for_node(node, progress).write_file(name, blocks)
 
         writers = [(node, partial(write_file, node, name)) for node, name in targets]
-        return ChunkUpload(writers, self._context.tasks, code, previous, avoided)
+        return ChunkUpload(writers, self._context.tasks, code, previous, avoided, self.stores.request_limit_s)
 
     def _avoid_failed_nodes(self, uploads: Iterable[ChunkUpload]) -> None:
         """Mark the nodes whose transfers have failed, so that the next chunks avoid them."""
@@ -309,18 +315,18 @@ async def split_into_blocks(pieces: AsyncIterable[bytes], size: int = BLOCK_BYTE
     """Yield the same bytes in blocks of `size`. Only the last block may be shorter."""
     partial_block = bytearray()
     async for piece in pieces:
-        view = memoryview(piece)
-        offset = 0
-        if partial_block:
-            offset = size - len(partial_block)  # the number of bytes that complete the block
-            partial_block += view[:offset]
-            if len(partial_block) < size:
-                continue
-            yield bytes(partial_block)
-            partial_block.clear()
-        while len(view) - offset >= size:
-            yield bytes(view[offset : offset + size])
-            offset += size
-        partial_block += view[offset:]
+        with byte_view(piece) as view:  # The source may resize its buffer once the view is released.
+            offset = 0
+            if partial_block:
+                offset = size - len(partial_block)  # the number of bytes that complete the block
+                partial_block += view[:offset]
+                if len(partial_block) < size:
+                    continue
+                yield bytes(partial_block)
+                partial_block.clear()
+            while len(view) - offset >= size:
+                yield bytes(view[offset : offset + size])
+                offset += size
+            partial_block += view[offset:]
     if partial_block:
         yield bytes(partial_block)

@@ -90,7 +90,12 @@ class ChunkDownload:
         """
         untried = self._sources()
         while True:
-            blocks = await self._read_next_blocks(untried)
+            try:
+                async with asyncio.timeout(self._stores.request_limit_s):
+                    blocks = await self._read_next_blocks(untried)
+            except TimeoutError:
+                message = f"no node sent the next block of {self._names[0]} within the deadline; run `tenfold status`"
+                raise TenfoldError(Code.DEADLINE_PASSED, message) from None
             if not all(blocks):
                 return
             yield blocks

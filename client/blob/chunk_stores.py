@@ -156,6 +156,7 @@ class ChunkStores:
     """The chunk stores of all nodes, and which of them have failed recently."""
 
     def __init__(self, context: ClientContext) -> None:
+        self._context = context
         self._router = context.router
         self._clock = context.clock
         self.local: dict[str, ChunkStore] = {}
@@ -166,6 +167,14 @@ class ChunkStores:
     def epoch(self) -> int:
         """The version of the shard map from which the placement follows."""
         return self._router.placement.epoch
+
+    @property
+    def request_limit_s(self) -> float | None:
+        """How long the current call lets a block or another request to a store take, if it has a `deadline_s`.
+
+        The client's default does not apply, because one block may take longer on a slow link.
+        """
+        return None if self._context.tasks.time_limits.current() is None else self._context.request_s
 
     def nodes(self) -> list[str]:
         """Return all nodes, the local one first."""

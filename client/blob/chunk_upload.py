@@ -17,7 +17,7 @@ from contextlib import suppress
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, UploadProgress
 from tenfold.client.blob.coding import ErasureCode
 from tenfold.client.core.tasks import Tasks
-from tenfold.cluster.errors import Code, PermissionDenied, TenfoldError, Unauthenticated
+from tenfold.cluster.errors import Code, InvalidArgument, PermissionDenied, TenfoldError, Unauthenticated
 
 QUEUED_BLOCKS_MAX = 8
 GRACE_S = 5.0
@@ -53,7 +53,7 @@ class FileUpload:
         self.failure = ""
         """Why the transfer has failed, or "" if it has not."""
         self.refusal: TenfoldError | None = None
-        """The node's error if the client lacks a right, which no retry would change."""
+        """The node's error if the data is invalid or the client lacks a right, which no retry would change."""
         self.receipts = UploadProgress(progress.set)
         self._write_file = write_file
         self._progress = progress
@@ -67,7 +67,7 @@ class FileUpload:
             self.is_durable = True
         except CHUNK_STORE_ERRORS as error:
             self.failure = str(error) or type(error).__name__
-            if isinstance(error, PermissionDenied | Unauthenticated):
+            if isinstance(error, InvalidArgument | PermissionDenied | Unauthenticated):
                 self.refusal = error
         finally:
             if not self.is_durable and not self.failure:  # The task was cancelled, or raised another error.
@@ -110,7 +110,8 @@ class ChunkUpload:
     """The transfers of all files of one chunk: its replicas, or its fragments if there is a `code`.
 
     `writers` has a node and its write function for each file. `previous` is the body's preceding chunk, whose unused
-    grace period carries over. The `avoided` nodes have failed recently, and get no grace period.
+    grace period carries over. The `avoided` nodes have failed recently, and get no grace period. `timeout_s` replaces
+    PROGRESS_TIMEOUT_S.
     """
 
     def __init__(
@@ -120,7 +121,9 @@ class ChunkUpload:
         code: ErasureCode | None,
         previous: ChunkUpload | None,
         avoided: Container[str] = (),
+        timeout_s: float | None = None,
     ) -> None:
+        self._timeout_s = PROGRESS_TIMEOUT_S if timeout_s is None else timeout_s
         self.size = 0
         """The number of bytes written so far, before any erasure coding."""
         self._code = code
@@ -186,7 +189,7 @@ class ChunkUpload:
             pending = [file for file in alive if not is_done(file)]
             has_quorum = len(alive) - len(pending) >= self._quorum
             if not has_quorum:
-                stalls_at = max(file.receipts.blocks.stalls_at(PROGRESS_TIMEOUT_S, began_at) for file in pending)
+                stalls_at = max(file.receipts.blocks.stalls_at(self._timeout_s, began_at) for file in pending)
                 await self._wait_for_quorum_progress(stalls_at - clock())
             elif pending and wait_for_all:
                 if quorum_reached_at is None:
@@ -202,7 +205,7 @@ class ChunkUpload:
     async def _wait_for_quorum_progress(self, remaining_s: float) -> None:
         """Wait for any progress while too few files are done. Raises TooFewNodes if no time remains."""
         if remaining_s <= 0:
-            problem = f"too few nodes stored the data within {PROGRESS_TIMEOUT_S:g} s"
+            problem = f"too few nodes stored the data within {self._timeout_s:.3g} s"
             raise TooFewNodes(Code.UNAVAILABLE, f"{problem}; run `tenfold status` and retry")
         await self._wait_for_progress(remaining_s)
 
@@ -217,7 +220,7 @@ class ChunkUpload:
     def _alive_files(self) -> list[FileUpload]:
         """Return the transfers that have not failed.
 
-        If they are too few, raises a node's refusal of the client's credential if there is one, and otherwise
+        If they are too few, raises a node's refusal of the data or the credential if there is one, and otherwise
         TooFewNodes.
         """
         alive = [file for file in self.files if not file.failure]

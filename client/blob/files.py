@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import contextmanager, suppress
 from decimal import Decimal
 from functools import partial
+from inspect import iscoroutine
 from io import FileIO
 from mimetypes import guess_type
 from pathlib import Path
@@ -28,6 +29,7 @@ from xxhash import xxh3_64_hexdigest, xxh3_128
 
 from tenfold.client.blob.bodies import split_into_blocks
 from tenfold.client.blob.operations import BlobOperations
+from tenfold.client.blob.sources import IO_BYTES
 from tenfold.client.blob.state import (
     Object,
     Texts,
@@ -39,9 +41,8 @@ from tenfold.client.blob.state import (
     validate_key,
 )
 from tenfold.client.core.pipes import read_pipe
-from tenfold.client.core.tasks import map_concurrently
+from tenfold.client.core.tasks import Tasks, map_concurrently
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.proto.gen.blob_pb2 import BlobAbout, BlobObject, BlobOp, BlobPart, BlobQuery
 
 PART_BYTES = 16 * 1024 * 1024
@@ -50,8 +51,6 @@ PARTS_MAX = 10_000
 CONCURRENT_PARTS = 4
 UPLOADS_SEARCHED_MAX = 1000
 """How many incomplete uploads are searched for one to resume."""
-IO_BYTES = 8 * BLOCK_BYTES
-"""How much a thread reads or writes at once. Waking a thread costs more than copying one block."""
 MTIME = "mtime"
 """The user metadata that holds a file's modification time in seconds since 1970. rclone uses the same."""
 
@@ -61,6 +60,28 @@ Progress = Callable[[int, int], object]
 
 def ignore_progress(done: int, total: int) -> None:
     """Ignore a progress report."""
+
+
+class ProgressReporter:
+    """Counts the bytes of a transfer, and calls the program's callback where it may use the client."""
+
+    def __init__(self, callback: Progress, total_bytes: int, tasks: Tasks) -> None:
+        self._callback = callback
+        self._total_bytes = total_bytes
+        self._tasks = tasks
+        self._done_bytes = 0
+        self._turn = asyncio.Lock()  # Parts finish concurrently, but their reports must not overlap.
+
+    async def add(self, size: int) -> None:
+        """Report that `size` more bytes are done. Raises what the callback raises."""
+        if self._callback is ignore_progress:
+            return
+        async with self._turn:
+            self._done_bytes += size
+            result = await self._tasks.call_user(self._callback, self._done_bytes, self._total_bytes)
+            if iscoroutine(result):
+                with self._tasks.time_limits.suspended():
+                    await result
 
 
 class SourceFile(FileIO):
@@ -111,6 +132,7 @@ class FileTransfers(BlobOperations):
         meta: Texts = None,
         if_changed: bool = False,
         progress: Progress = ignore_progress,
+        deadline_s: float | None = None,
     ) -> Object:
         """Upload a file as an object and return the object's metadata.
 
@@ -125,7 +147,7 @@ class FileTransfers(BlobOperations):
         modification time is added as "mtime".
         """
         content_type = content_type or guess_type(str(path))[0] or ""
-        with SourceFile(path) as source:
+        with self.context.each_request_within(deadline_s), SourceFile(path) as source:
             validate_key(key)
             if not S_ISREG(source.stat.st_mode):  # a pipe
                 return await self.upload_and_commit(
@@ -153,7 +175,7 @@ class FileTransfers(BlobOperations):
         """Send a file in a single upload, and report the progress once at the end."""
         size = source.stat.st_size
         created = await self.upload_and_commit(bucket, key, partial(source.read_range, 0, size), about=description)
-        progress(size, size)
+        await ProgressReporter(progress, size, self.context.tasks).add(size)
         return created
 
     async def _upload_large_file(
@@ -180,11 +202,10 @@ class FileTransfers(BlobOperations):
         size = source.stat.st_size
         part_bytes = max(PART_BYTES, math.ceil(size / PARTS_MAX))
         upload_id, stored_parts = await self._resume_or_begin_upload(bucket, key, description)
-        uploaded_bytes = 0
+        reporter = ProgressReporter(progress, size, self.context.tasks)
 
         async def upload_part(start: int) -> BlobPart:
             """Upload the part that begins at the offset `start`, unless an identical one is already stored."""
-            nonlocal uploaded_bytes
             number = start // part_bytes + 1
             end = min(size, start + part_bytes)
             stored = stored_parts.get(number)
@@ -194,8 +215,7 @@ class FileTransfers(BlobOperations):
                 pieces = partial(source.read_range, start, end)
                 part = await self.upload_and_commit(bucket, key, pieces, part={"number": number}, upload=upload_id)
                 etag = part.etag
-            uploaded_bytes += end - start
-            progress(uploaded_bytes, size)
+            await reporter.add(end - start)
             return BlobPart(number=number, etag=etag)
 
         parts = await map_concurrently(upload_part, range(0, size, part_bytes), CONCURRENT_PARTS)
@@ -227,6 +247,7 @@ class FileTransfers(BlobOperations):
         version: str = "",
         if_changed: bool = False,
         progress: Progress = ignore_progress,
+        deadline_s: float | None = None,
     ) -> Object:
         """Download an object to a file and return the object's metadata.
 
@@ -235,23 +256,31 @@ class FileTransfers(BlobOperations):
         download is skipped if the file already has the right size and modification time. `progress` is called with the
         bytes downloaded so far and the total.
 
-        Fails with the code CONDITION_FAILED if the object does not exist or another download is writing to `path`.
+        Raises NotFound if the object does not exist. Fails with the code CONDITION_FAILED if another download is
+        writing to `path`.
         """
-        record = await self.find(bucket, key, version=version)
-        if if_changed and _is_up_to_date(Path(path), record):
-            return object_from_record(record)
-        with _open_download_target(Path(path), record) as file:
-            offset = file.tell() if file.seekable() else 0  # the size of what an earlier attempt has written
-            progress(offset, record.size)
-            try:
-                async for piece in split_into_blocks(self.read_blocks(record, offset), IO_BYTES):
-                    await asyncio.to_thread(file.write, piece)
-                    offset += len(piece)
-                    progress(offset, record.size)
-                file.flush()
-            except OSError as error:  # add the path to an error such as a full disk
-                raise OSError(error.errno, error.strerror, str(path)) from None
+        with self.context.each_request_within(deadline_s), self.context.tasks.until_closed():
+            record = await self.find(bucket, key, version=version)
+            if not (if_changed and _is_up_to_date(Path(path), record)):
+                await self._download(record, path, ProgressReporter(progress, record.size, self.context.tasks))
         return object_from_record(record)
+
+    async def _download(self, record: BlobObject, path: str | Path, reporter: ProgressReporter) -> None:
+        """Write an object to `path`, continuing after what an earlier attempt has written."""
+        with _open_download_target(Path(path), record) as file:
+            offset = file.tell() if file.seekable() else 0
+            await reporter.add(offset)
+            async for piece in split_into_blocks(self.read_blocks(record, offset), IO_BYTES):
+                await asyncio.to_thread(_write_piece, file, piece, path)
+                await reporter.add(len(piece))
+
+
+def _write_piece(file: IO[bytes], piece: bytes, path: str | Path) -> None:
+    try:
+        file.write(piece)
+        file.flush()
+    except OSError as error:  # add the path to an error such as a full disk
+        raise OSError(error.errno, error.strerror, str(path)) from None
 
 
 def _matches_file(record: BlobObject, size: int, mtime: str) -> bool:

@@ -63,7 +63,8 @@ async def _names_on(stores: ChunkStores, node: str, names: list[str]) -> set[str
     try:
         for start in range(0, len(names), NAMES_PER_REQUEST):
             request = ListChunks(chunks=names[start : start + NAMES_PER_REQUEST], spreads_chunks=True)
-            reply = await stores.for_node(node).list(request)
+            async with asyncio.timeout(stores.request_limit_s):
+                reply = await stores.for_node(node).list(request)
             present.update(reply.chunks)
     except CHUNK_STORE_ERRORS:
         return set()

@@ -11,7 +11,7 @@ deleted, so the shard refuses to commit them, with the error SlowDown.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -20,12 +20,14 @@ from xxhash import xxh3_128
 
 from tenfold.client.blob.bodies import Bodies, split_into_blocks
 from tenfold.client.blob.coding import apply_cipher, customer_body_key
+from tenfold.client.blob.sources import Pieces
 from tenfold.client.blob.state import Object, object_from_result, s3_error_name, validate_key
+from tenfold.client.blob.transfer_slots import TransferSlots
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.proto.gen.blob_pb2 import (
     BlobAbout,
     BlobAnswer,
@@ -40,16 +42,11 @@ from tenfold.proto.gen.blob_pb2 import (
 
 Fields = Mapping[str, Any]
 """The fields of a protobuf message, by name."""
-Pieces = AsyncIterable[bytes] | Callable[[], AsyncIterable[bytes]]
-"""The data of an object in pieces of any size, or a function that returns it from the start on each call."""
 
-RETRY_PAUSE_S = 0.2
-"""The pause before an upload is repeated."""
-TRANSFERS_MAX = 32
-"""How many whole objects a client puts or gets at once. The others wait in order. Without a limit, an overloaded
-cluster would advance all transfers together and finish few of them."""
 SETTINGS_CACHE_S = 5.0
 """How long a client caches the settings of a bucket."""
+ERROR_MARGIN_S = 0.1
+"""Lets a request that has reached its deadline report the cause."""
 NOT_MD5_SUFFIX = "-1"
 """Makes an ETag look like that of a multipart upload, so that no S3 client takes it for an MD5 digest.
 
@@ -67,7 +64,7 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         super().__init__(transactions)
         self.bodies = Bodies(context)
         self.context = context
-        self._transfer_slots = asyncio.Semaphore(TRANSFERS_MAX)
+        self._transfer_slots = TransferSlots(context)
         self.now_ms = context.clock.wall_ms
         self._key_parameter = "bucket"  # what the base class's error messages call the key that selects the shard
         self._settings_cache = MetadataCache(self._read_settings, SETTINGS_CACHE_S, context.tasks)
@@ -75,7 +72,14 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
 
     async def cached_settings(self, bucket: str) -> BlobSettings:
         """Return the settings of a bucket, which may be a few seconds old."""
-        return await self._settings_cache.get(bucket)
+        if (settings := self._settings_cache.peek(bucket)) is not None:
+            return settings
+        # Concurrent callers take turns to read them, and their deadlines must not add up.
+        limit_s = self.context.request_s
+        with suppress(TimeoutError), self.context.within(limit_s):
+            async with asyncio.timeout(limit_s + ERROR_MARGIN_S):
+                return await self._settings_cache.get(bucket)
+        raise TenfoldError(Code.DEADLINE_PASSED, f"bucket {bucket!r} did not answer in time; run `tenfold status`")
 
     async def execute(
         self, kind: BlobOp.Kind.ValueType, /, bucket: str, *, token: bytes = b"", **fields: Any
@@ -131,7 +135,7 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         return await self.ask(self.query(bucket, kind=kind, bucket=bucket, **fields))
 
     async def find(self, bucket: str, key: str, **fields: Any) -> BlobObject:
-        """Return the record of an object. Fails with the code CONDITION_FAILED if the object does not exist.
+        """Return the record of an object. Raises NotFound if the object does not exist.
 
         `fields` are further fields of `BlobQuery`. `version` selects a version other than the latest, and `brief` asks
         for a smaller record that has the metadata but is not sufficient to read the data.
@@ -209,33 +213,36 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         """Upload data, commit it as the object `key` or as a part of a multipart upload, and return its metadata.
 
         `pieces` is the data: an async iterable of bytes, or a function that returns one. If it is a function, temporary
-        failures are retried until the client's deadline. `etag` defaults to a digest of the data. `encrypted` encrypts
+        failures are retried until the deadline. `etag` defaults to a digest of the data. `encrypted` encrypts
         the data even if the bucket does not require it.
 
         `part` is given only for a part, and has the fields of a `BlobPart`, at least its `number`. `fields` are further
         fields of `BlobOp`: for example the object's headers and metadata (`about`), the conditions `if_absent` and
         `if_etag`, or the ID of the multipart `upload`.
         """
-        clock = self.context.clock.monotonic
+        context = self.context
         # A plain iterable cannot be read twice, so it gets no time for retries.
-        retry_until_s = clock() + (self.context.deadline_s if callable(pieces) else 0)
+        retry_until = context.clock.monotonic() + (context.request_s if callable(pieces) else 0)
+        retries = context.retries(retry_until)
         etag_suffix = NOT_MD5_SUFFIX if part is None else ""  # the ETag of a part must be hexadecimal
         while True:
             digest = xxh3_128()
             is_uploaded = False
             try:
                 blocks = _update_digest(split_into_blocks(pieces() if callable(pieces) else pieces), digest)
-                body = await self.upload_body(bucket, blocks, encrypted=encrypted)
+                with context.tasks.until_closed():
+                    body = await self.upload_body(bucket, blocks, encrypted=encrypted)
                 is_uploaded = True
                 final_etag = etag or f"{digest.hexdigest()}{etag_suffix}"
                 return await self.commit(bucket, key, body, final_etag, part, **fields)
             except TenfoldError as error:
                 # A commit is repeated only if it was certainly refused. Storing data again is always harmless.
                 commit_was_refused = s3_error_name(error) == "SlowDown"
-                upload_failed_temporarily = error.retriable and not is_uploaded
-                if not (commit_was_refused or upload_failed_temporarily) or clock() >= retry_until_s:
+                upload_failed_temporarily = error.retriable and not is_uploaded and not context.tasks.is_closing
+                if not (commit_was_refused or upload_failed_temporarily) or not await retries.pause():
                     raise
-            await asyncio.sleep(RETRY_PAUSE_S)
+            with context.within(retry_until - context.clock.monotonic()):
+                await self.cached_settings(bucket)  # If they have expired, reading them must not start a new deadline.
 
     async def copy_record(
         self, source: Fields, found: BlobObject, bucket: str, key: str, *, encrypted: bool = False, **fields: Any

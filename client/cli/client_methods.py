@@ -8,6 +8,7 @@ The method's signature decides the command line:
 | with a default | an option |
 | of type `bytes` | text, or `-` for standard input |
 | `deadline_s` | nothing: every command that has a client already has `--deadline` |
+| `exist_ok` | nothing: a flag cannot express its three values |
 | of a type that cannot be typed in a shell | nothing; the method gets its default |
 
 The method's return value is printed by `Output.print_value`.
@@ -91,7 +92,7 @@ def _command_parameters(method: ClientMethod, service: str, helps: Mapping[str, 
     parameters = []
     unsupported = []
     for parameter in method_parameters:
-        if parameter.name == "deadline_s" or parameter.name in old_names:
+        if parameter.name in ("deadline_s", "exist_ok") or parameter.name in old_names:
             continue
         annotation = _typer_annotation(parameter, helps.get(parameter.name))
         if annotation is not None:

@@ -86,6 +86,7 @@ async def download_over(*links, start=0):
         holders=lambda _: nodes,
         nodes=lambda: nodes,
         avoid=avoided.add,
+        request_limit_s=None,
         is_avoided=avoided.__contains__,
     )
     began_at = asyncio.get_running_loop().time()

@@ -36,6 +36,7 @@ ADAPTERS = (
     "node/storage/disk.py",
     "node/storage/threads.py",
     "client/blob/files.py",
+    "client/blob/sources.py",
     "client/blob/file_objects.py",
     "client/cache/",
     "client/cli/",

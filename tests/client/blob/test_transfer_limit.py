@@ -3,7 +3,7 @@
 import asyncio
 
 from tenfold import Client
-from tenfold.client.blob.operations import TRANSFERS_MAX
+from tenfold.client.blob.transfer_slots import TRANSFERS_MAX
 
 
 async def test_whole_objects_wait_in_order_for_a_slot_and_a_streamed_upload_does_not():
