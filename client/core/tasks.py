@@ -22,7 +22,6 @@ from typing import Any, Protocol, TypeVar
 
 from tenfold.client.core.time_limits import TimeLimits
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.wire.engine import FORK_EARLIER
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -61,6 +60,11 @@ class Tasks:
         """Make every service drop what it has cached, because the cluster was reset."""
         for hook in self.reset_hooks:
             hook()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this process was forked from the one that owns the tasks."""
+        return self.owner_loop is not None and self._owner_pid != os.getpid()
 
     def require_loop(self) -> asyncio.AbstractEventLoop:
         """Return the running loop. The first call makes that loop the owner of this object.
@@ -248,9 +252,8 @@ def closed_error() -> TenfoldError:
 def wrong_loop_error(owner_pid: int) -> TenfoldError:
     """Build the error for a client that is used outside the process or event loop that started it."""
     if os.getpid() != owner_pid:
-        return invalid(
-            "client", f"started before this process was forked, so it works only in the parent; {FORK_EARLIER}"
-        )
+        advice = "create a new client in this process"
+        return invalid("client", f"started before this process was forked, so it works only in the parent; {advice}")
     return invalid("client", "started in another event loop; create a separate client in each loop")
 
 
