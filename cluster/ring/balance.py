@@ -9,7 +9,7 @@ between equally good moves across zones do the greatest node names win.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from itertools import islice
 from typing import NamedTuple
 
@@ -79,10 +79,16 @@ class Assignment:
 
     `holders` maps shard to node to replica id, in preference order. `eligible` lists the members that may hold
     replicas, in the order in which they joined. `avoided` lists those to which moves have failed, the latest last.
+    `silent_leavers` has the leaving members that are not heard, which their state does not show.
     """
 
     def __init__(
-        self, shard_map: ShardMap, eligible: Sequence[str], preference: RingPreference, avoided: Sequence[str] = ()
+        self,
+        shard_map: ShardMap,
+        eligible: Sequence[str],
+        preference: RingPreference,
+        avoided: Sequence[str] = (),
+        silent_leavers: Collection[str] = (),
     ) -> None:
         self.eligible = list(eligible)
         self.holders: dict[int, dict[str, int]] = {}
@@ -95,6 +101,7 @@ class Assignment:
         self._zone = {member.node: failure_domain(member.node, zones) for member in shard_map.members}
         self._up = {member.node for member in shard_map.members if state_of(member) is MemberState.UP}
         self._down = {member.node for member in shard_map.members if state_of(member) is MemberState.DOWN}
+        self._down.update(silent_leavers)
         self._avoidance = {node: rank for rank, node in enumerate(avoided, start=1)}
         self._max_load = load_bound(max(1, len(self.eligible)), len(self.data_shards), shard_map.replication_factor)
         self._join_order = {node: position for position, node in enumerate(self.eligible)}
@@ -158,14 +165,20 @@ class Assignment:
             default="",
         )
 
-    def rank_target(self, node: str, source: str, zone_crowding: int) -> tuple[int, int]:
+    def rank_target(self, node: str, source: str, zone_crowding: int) -> tuple[int, ...]:
         """Return a sort key for a node that could take over from `source`. Lower is better.
 
         A copy in a crowded zone is better than a missing one, but must not replace a working copy in a better zone.
+        The replacement of a lost copy does not wait for a suspect node, which may have failed with the whole zone.
         """
         avoidance = self._avoidance.get(node, 0)
-        is_copy_missing = not source or source in self._down
-        return (avoidance, zone_crowding) if is_copy_missing else (zone_crowding, avoidance)
+        if self.is_down(source):
+            return avoidance, node not in self._up, zone_crowding
+        return (zone_crowding, avoidance) if source else (avoidance, zone_crowding)
+
+    def is_down(self, node: str) -> bool:
+        """Return whether the replicas on `node` count as missing."""
+        return node in self._down
 
     def zone_gain(self, shard: int, source: str, to: str) -> int:
         """Return how many more of the shard's other replicas are in the zone of `source` than in the zone of `to`.

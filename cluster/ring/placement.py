@@ -122,23 +122,30 @@ class Planner:
         *,
         rebalance: bool | None = None,
         avoided: Sequence[str] = (),
+        silent_leavers: Collection[str] = (),
     ) -> Plan:
         """Return the remaining work, assuming that the moves in progress succeed.
 
         `rebalance` overrides the map's `rebalancing` flag. Repairs and drains choose the `avoided` nodes last.
+        `silent_leavers` has the leaving members that are not heard.
         """
         should_rebalance = shard_map.rebalancing if rebalance is None else rebalance
-        return self._builder(shard_map, quarantined, avoided).run(rebalance=should_rebalance)
+        return self._builder(shard_map, quarantined, avoided, silent_leavers).run(rebalance=should_rebalance)
 
     def _builder(
-        self, shard_map: ShardMap, quarantined: Collection[ReplicaKey], avoided: Sequence[str] = ()
+        self,
+        shard_map: ShardMap,
+        quarantined: Collection[ReplicaKey],
+        avoided: Sequence[str],
+        silent_leavers: Collection[str],
     ) -> _PlanBuilder:
         """Return a builder for one plan, reusing the cached ring if possible."""
         eligible = [member.node for member in shard_map.members if state_of(member) in ELIGIBLE_STATES]
         key = (eligible, data_shards(shard_map), shard_map.replication_factor)
         if self._preference is None or self._preference.cache_key != key:
             self._preference = RingPreference(*key, virtual_nodes=self._virtual_nodes)
-        return _PlanBuilder(shard_map, quarantined, Assignment(shard_map, eligible, self._preference, avoided))
+        assignment = Assignment(shard_map, eligible, self._preference, avoided, silent_leavers)
+        return _PlanBuilder(shard_map, quarantined, assignment)
 
 
 def moves_in_progress(shard_map: ShardMap) -> list[Move]:
@@ -211,10 +218,22 @@ class _PlanBuilder:
             node = self._meta_removal_order(holders)[0]
             self._move_replica(META_SHARD, node, to="", reason=self._removal_reason(node, MoveReason.META))
         self._evacuate(META_SHARD, MemberState.DOWN, MoveReason.REPAIR)
+        self._release_dead_meta_holders()
         self._evacuate(META_SHARD, MemberState.LEAVING, MoveReason.DRAIN)
         while len(holders) < min(size, eligible_count):
             self._add_replica(META_SHARD, self._next_meta_holder(), MoveReason.META)
         self._spread_meta()
+
+    def _release_dead_meta_holders(self) -> None:
+        """Remove the metadata replica of a silent, leaving member at once if only a suspect member could take it.
+
+        The shard survives no fewer failures without that voter. It gets another when a member is available.
+        """
+        holders = self.assignment.holders[META_SHARD]
+        for node in filter(self.assignment.is_down, self._nodes_in_state(holders, MemberState.LEAVING)):
+            successor = self._next_meta_holder(node)
+            if len(holders) > META_REPLICAS_SMALL and self._states.get(successor) is MemberState.SUSPECT:
+                self._move_replica(META_SHARD, node, to="", reason=MoveReason.DRAIN)
 
     def _spread_meta(self) -> None:
         """Move metadata replicas out of crowded zones. This needs no rebalance, since the first map ignores zones."""

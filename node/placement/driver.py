@@ -45,7 +45,7 @@ log = structlog.get_logger("driver")
 class _CachedPlan(NamedTuple):
     """The latest plan, and the inputs that it was computed from."""
 
-    inputs: object  # The map's epoch, whether to rebalance, the quarantined replicas and the avoided nodes.
+    inputs: object  # The map's epoch, whether to rebalance, the quarantined replicas, the avoided and silent nodes.
     plan: Plan
 
 
@@ -104,10 +104,16 @@ class PlacementDriver:
         `rebalance` overrides the map's `rebalancing` flag.
         """
         should_rebalance = shard_map.rebalancing if rebalance is None else rebalance
-        inputs = (shard_map.epoch, should_rebalance, self._quarantined, self._stalled.avoided)
+        leavers = (member.node for member in shard_map.members if member.state == meta_pb2.Member.LEAVING)
+        silent_leavers = [node for node in leavers if node != self._shards.node and not self._is_heard(node)]
+        inputs = (shard_map.epoch, should_rebalance, self._quarantined, self._stalled.avoided, silent_leavers)
         if self._cached_plan is None or self._cached_plan.inputs != inputs:
             plan = self._planner.plan(
-                shard_map, self._quarantined, rebalance=should_rebalance, avoided=self._stalled.avoided
+                shard_map,
+                self._quarantined,
+                rebalance=should_rebalance,
+                avoided=self._stalled.avoided,
+                silent_leavers=silent_leavers,
             )
             self._cached_plan = _CachedPlan(inputs, plan)
         return self._cached_plan.plan

@@ -127,6 +127,7 @@ async def _drain_with_progress(
     cluster: ClusterHandle, node: str, allow_loss: bool, on_report: ReportCallback | None = None
 ) -> int:
     """Drain a node while showing the plan and then a progress bar. Return the number of replicas moved."""
+    from tenfold.client.cli.cluster.status_view import zones_text
     from tenfold.client.cli.progress import Progress
 
     has_begun = False
@@ -138,11 +139,14 @@ async def _drain_with_progress(
 
     try:
         with Progress(f"drain {node}") as progress:
-            return await cluster.drain(node, progress.update_moves, begin, allow_loss=allow_loss, on_report=on_report)
+            moved = await cluster.drain(node, progress.update_moves, begin, allow_loss=allow_loss, on_report=on_report)
     except TenfoldError as error:
         if error.code is Code.UNAVAILABLE and has_begun:
             note(f"to cancel the drain, run `tenfold node drain {node} --undo`")
         raise
+    for line in zones_text(await cluster.shard_map()):
+        note(line)
+    return moved
 
 
 @command(app, interrupted=MOVES_INTERRUPTED)

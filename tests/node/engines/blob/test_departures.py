@@ -198,3 +198,22 @@ async def test_a_move_to_a_full_disk_ends_with_its_reason_and_can_be_repeated(st
         world.disks[target].capacity = None
         await world.operator.drain(source)
         assert not shards_on(world.map(), source)
+
+
+@pytest.mark.long
+async def test_the_drain_of_a_dead_node_does_not_wait_for_its_dead_zone(stored):
+    async with stored("", nodes=6, shards=2, zones="abcabc") as (world, client):
+        await world.crash("n3", "n6")
+        for node in "n3", "n6":
+            assert len(shards_on(world.map(), node)) == (2 if node == "n3" else 1), "only n3 has the metadata"
+            await world.operator.drain(node)
+            await world.operator.remove(node, allow_loss=False)
+        assert await client.blob.get("files", "k0") == CONTENT
+
+
+@pytest.mark.long
+async def test_a_working_replica_waits_for_a_suspect_node_of_its_zone(stored):
+    async with stored("", count=0, nodes=6, shards=2, zones="abcabc") as (world, _):
+        await world.crash("n6")
+        with refused(Code.UNAVAILABLE, "2 replicas are left to move: n6 does not respond"):
+            await world.operator.drain("n3")
