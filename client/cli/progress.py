@@ -60,6 +60,13 @@ class Progress:
         """Report the progress of replica moves."""
         self.update(completed, total, f"{completed} of {total} replicas moved", current_move)
 
+    def update_wait(self, reason: str) -> None:
+        """Report a wait that has no measure of progress."""
+        if self._bar is not None:
+            self._bar.describe(reason)
+        elif time.monotonic() - self._printed_at >= LINE_INTERVAL_S:
+            self._print_line(f"{self._title}: {reason}")
+
     def _print_line(self, line: str) -> None:
         """Print a line, unless there is a bar or the line repeats the previous one."""
         if self._bar is None and line != self._printed_line:
@@ -89,6 +96,9 @@ class _Bar:
 
     def update(self, completed: int, total: int, text: str) -> None:
         self._display.update(self._task_id, completed=completed, total=total, text=text)
+
+    def describe(self, text: str) -> None:
+        self._display.update(self._task_id, text=text)
 
     def stop(self) -> None:
         self._display.stop()

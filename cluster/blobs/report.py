@@ -38,6 +38,8 @@ class BlobReport:
     """The objects that are readable without `node` but have reduced redundancy, each with the reason."""
     missing_copies: Counter[ObjectName] = field(default_factory=Counter)
     """How many files each replicated object lacks, unless it is certain that there is nothing to copy them from."""
+    files_on_node: int = 0
+    """How many referenced files `node` has reported."""
     silent_nodes: list[str] = field(default_factory=list)
     unreadable_shards: list[int] = field(default_factory=list)
     """The shards whose objects are unknown."""
@@ -94,6 +96,7 @@ class _ReportBuilder:
 
     def add(self, located: LocatedChunk) -> None:
         (name, files), layout = located
+        self._report.files_on_node += sum(self._node in holders for holders in layout.values())
         remaining = redundancy_of(without(layout, self._node), self._zones)
         may_be_readable = (
             remaining.is_readable or bool(self._inventory.silent) or redundancy_of(layout, self._zones).is_readable

@@ -229,8 +229,8 @@ class Launcher:
             reused = [entry for entry in never_joined if entry.node not in alive][:count]
             created = cluster.join(free_ports(count - len(reused), cluster.ports), zones)
             for entry in created:
-                if self.layout.has_content(entry.node):
-                    raise invalid("dir", f"{self.layout.node_directory(entry.node)} is not empty; move or delete it")
+                if self.layout.has_content(entry.node) and not self.layout.has_only_settings(entry.node):
+                    raise invalid("dir", f"{self.layout.node_directory(entry.node)} is not empty; move it elsewhere")
             for position, entry in enumerate([*reused, *created]):
                 entry.zone = zone_for(position, zones)
             enlisted = [entry.node for entry in (*reused, *created)]

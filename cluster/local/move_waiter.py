@@ -8,7 +8,8 @@ nodes are asked about the last, and about their trouble, only while the remainin
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import NamedTuple
 
 from tenfold.cluster.blobs.report import describe_silence
@@ -27,6 +28,21 @@ STUCK_S = 30.0
 """The wait fails after this long without progress."""
 MOVING_STUCK_S = 90.0
 """The same during a move whose target reports no trouble. By default, the driver replaces a dead target sooner."""
+SLOW_STEP_S = 3.0
+AWAITING_REPORTS = "waiting for the shards and the nodes to report on their data"
+
+WaitCallback = Callable[[str], None]
+"""Receives what an operation is waiting for, when that is not a move of replicas."""
+
+
+@contextmanager
+def announced_if_slow(on_wait: WaitCallback | None, text: str = AWAITING_REPORTS) -> Iterator[None]:
+    """Call `on_wait(text)` if the block is still running after SLOW_STEP_S."""
+    timer = asyncio.get_running_loop().call_later(SLOW_STEP_S, on_wait or (lambda _: None), text)
+    try:
+        yield
+    finally:
+        timer.cancel()
 
 
 class RemainingWork(NamedTuple):
@@ -43,7 +59,10 @@ class RemainingWork(NamedTuple):
 class MoveWaiter:
     """One wait. `poll` returns the work that remains."""
 
-    def __init__(self, node_client: NodeClient, poll: Callable[[], Awaitable[RemainingWork]]) -> None:
+    def __init__(
+        self, node_client: NodeClient, poll: Callable[[], Awaitable[RemainingWork]], on_wait: WaitCallback | None = None
+    ) -> None:
+        self._on_wait = on_wait
         self._node_client = node_client
         self._poll = poll
         self._now = asyncio.get_running_loop().time
@@ -65,16 +84,19 @@ class MoveWaiter:
         """
         finished = 0
         while True:
-            work = await self._poll()
+            with announced_if_slow(self._on_wait):
+                work = await self._poll()
             is_done = not (work.replicas or work.remainder.files)
             if not is_done:
                 await self._observe(work)
             # A failing member adds work, but reported progress must not go backwards.
             finished = max(finished, work.finished)
-            if progress is not None and (work.total or not is_done):
+            if progress is not None and work.total:
                 progress(finished, max(finished, work.total), "" if is_done else self._describe(work))
             if is_done:
                 return
+            if self._on_wait is not None and not work.total:
+                self._on_wait(self._describe(work))
             if self._now() - self._progress_at > self._patience_s:
                 if work.replicas or give_up is None:
                     raise self._stuck_error(work)
@@ -89,6 +111,7 @@ class MoveWaiter:
         self._amounts.add(amount)
         if has_shrunk or not targets <= self._tried_targets:
             self._tried_targets |= targets
+            self._node_problems = []
             self._asked_at = self._now()
             self._note_progress()
         elif self._now() - self._asked_at >= ASK_NODES_EVERY_S:

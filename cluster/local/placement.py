@@ -15,7 +15,7 @@ from functools import partial
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.admin import TIMEOUT_S as ADMIN_TIMEOUT_S
 from tenfold.cluster.local.admin import AdminClient
-from tenfold.cluster.local.move_waiter import POLL_S, MoveWaiter, RemainingWork
+from tenfold.cluster.local.move_waiter import POLL_S, MoveWaiter, RemainingWork, WaitCallback, announced_if_slow
 from tenfold.cluster.local.moves import (
     MoveTracker,
     PlanCallback,
@@ -72,6 +72,7 @@ class PlacementOperations:
         *,
         allow_loss: bool = False,
         on_report: ReportCallback | None = None,
+        on_wait: WaitCallback | None = None,
     ) -> int:
         """Move all replicas and blob data off `node`, which may be down. Return how many replicas it held.
 
@@ -80,14 +81,16 @@ class PlacementOperations:
 
         It also raises Unavailable, and names the objects, if some cannot be read without `node`. With `allow_loss`, it
         succeeds once it has saved what it can. `on_report` is called at the end with a report, whose `lost` has those
-        objects, and whose `warnings()` also describe any reduced redundancy.
+        objects, and whose `warnings()` also describe any reduced redundancy. `on_wait` is called with a description
+        of any other wait than that for replicas.
         """
         self._check_node_name(node)
         before = await self.fetch_shard_map()
         initial_count = len(shards_on(before, node))
         files = DepartingFiles(self._node_client, self.fetch_shard_map, node)
         if not allow_loss:
-            await files.refuse_hopeless_drain(before)
+            with announced_if_slow(on_wait):
+                await files.refuse_hopeless_drain(before)
         epoch = (await self._admin.call("Drain", node_pb2.DrainRequest(node=node))).epoch
         if begin is not None:
             status = await self.driver_status()
@@ -104,7 +107,7 @@ class PlacementOperations:
             remainder = Remainder() if replicas_left else await files.count(shard_map, allow_loss=allow_loss)
             return RemainingWork(status, shard_map, replicas_left, total - replicas_left, total, remainder)
 
-        await MoveWaiter(self._node_client, poll).wait(progress, partial(files.give_up, allow_loss=allow_loss))
+        await MoveWaiter(self._node_client, poll, on_wait).wait(progress, partial(files.give_up, allow_loss=allow_loss))
         if on_report is not None:
             on_report(files.reporter.latest)
         return initial_count
@@ -117,6 +120,8 @@ class PlacementOperations:
         files = DepartingFiles(self._node_client, self.fetch_shard_map, node)
         if node in member_addresses(shard_map):
             await files.refuse_unsafe_removal(shard_map, allow_loss=allow_loss)
+        if on_report is not None:  # This comes first, so that a loss is named even if the caller is then killed.
+            on_report(files.reporter.latest)
         # The metadata leader refuses to remove a node that has only just stopped, until it notices the silence.
         is_gone = files.status is None and not shards_on(shard_map, node)
         now = asyncio.get_running_loop().time
@@ -124,13 +129,11 @@ class PlacementOperations:
         while True:
             try:
                 await self._admin.call("Remove", node_pb2.RemoveRequest(node=node, allow_loss=bool(allow_loss)))
-                break
+                return
             except TenfoldError as error:
                 if error.code is not Code.MEMBER_BUSY or not is_gone or now() >= retry_until:
                     raise
             await asyncio.sleep(POLL_S)
-        if on_report is not None:
-            on_report(files.reporter.latest)
 
     async def keep(self, node: str) -> bool:
         """Cancel the drain of `node` and return whether it was draining.
@@ -187,10 +190,11 @@ class PlacementOperations:
         *,
         wait: bool = True,
         on_report: ReportCallback | None = None,
+        on_wait: WaitCallback | None = None,
     ) -> None:
         """Change the replication factor and, with `wait`, return when the shards and blob files have that many copies.
 
-        `progress` and `on_report` are called as in `drain`. Raises InvalidArgument if there are too few nodes,
+        The callbacks are called as in `drain`. Raises InvalidArgument if there are too few nodes,
         Unavailable if the moves stall, and MAP_CHANGED if another call changes the factor meanwhile.
         """
         before = await self.fetch_shard_map()
@@ -211,7 +215,7 @@ class PlacementOperations:
             return RemainingWork(status, shard_map, changes, total - changes, total, remainder)
 
         if wait:
-            await MoveWaiter(self._node_client, poll).wait(progress)
+            await MoveWaiter(self._node_client, poll, on_wait).wait(progress)
             if on_report is not None:
                 on_report(copies.reporter.latest)
 

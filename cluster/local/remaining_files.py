@@ -26,7 +26,7 @@ REPORT_PAUSE_MIN_S = 1.0
 STATUS_TIMEOUT_S = 3.0
 
 ReportCallback = Callable[[BlobReport], None]
-"""Receives the final report of an operation that succeeds."""
+"""Receives the report on which an operation has based its last decision."""
 
 
 class Remainder(NamedTuple):
@@ -78,13 +78,12 @@ class DepartingFiles:
         is_empty = self.status is not None and not self.status.files
         if not report.lost and (is_empty or not report.unreadable_shards):
             return ""
-        is_node_missing = report.silent_nodes or report.unreadable_shards
-        remedy = "bring the missing nodes back and try again" if is_node_missing else "try again later"
+        remedy = "bring the missing nodes back and try again"
         return f"{report.describe_risk()}; {remedy}, or pass --allow-loss if the data is gone for good"
 
     async def refuse_hopeless_drain(self, shard_map: ShardMap) -> None:
         """Raise Unavailable if the node may be needed and is silent, so that it cannot hand its files over."""
-        if await self.ask_node(shard_map) is None and (risk := await self.find_risk()) and not self._can_hand_over():
+        if await self.ask_node(shard_map) is None and (risk := await self.find_risk()) and not self._served_files():
             raise TenfoldError(Code.UNAVAILABLE, f"{self._node} cannot be drained: {risk}")
 
     async def refuse_unsafe_removal(self, shard_map: ShardMap, *, allow_loss: bool | None) -> None:
@@ -97,19 +96,18 @@ class DepartingFiles:
         if status is not None and (replicas := len(shards_on(shard_map, node))):
             state = next(state_of(member) for member in shard_map.members if member.node == node)
             raise holds_replicas_error(node, state, replicas)
-        if status is not None and status.files and not allow_loss:
-            message = f"{status.files} files of {node} are still moving to other nodes; try again later"
+        files = 0 if status is None else status.files
+        risk = await self.find_risk() if allow_loss or not files else ""
+        if (files := files or self._served_files()) and not allow_loss:
+            message = f"{files} files of {node} are still moving to other nodes; try again later"
             raise TenfoldError(Code.MEMBER_BUSY, message)
-        risk = await self.find_risk()
-        if allow_loss is None:
-            allow_loss = not self._can_hand_over()
-        if risk and not allow_loss:
+        if risk and allow_loss is False:
             raise TenfoldError(Code.UNAVAILABLE, f"{node} was not removed: {risk}")
 
-    def _can_hand_over(self) -> bool:
-        """Return whether the latest report shows that the node has needed files, and still serves them."""
+    def _served_files(self) -> int:
+        """Return how many files the node can still hand over, by the latest report. Its status may have been late."""
         report = self.reporter.latest
-        return bool(report.lost) and self._node not in report.silent_nodes
+        return 0 if self._node in report.silent_nodes else report.files_on_node
 
     async def give_up(self, stuck: TenfoldError, *, allow_loss: bool) -> None:
         """End a drain whose files are stuck. Unless `allow_loss` is set, raise that error with the objects at risk."""
@@ -124,14 +122,16 @@ class DepartingFiles:
         node = self._node
         if node not in member_addresses(shard_map):  # It has been removed meanwhile.
             return Remainder()
+        not_copied = f"the files of {node} have not been copied to other nodes yet"
         if (status := await self.ask_node(shard_map)) is not None:
             if status.files:
-                obstacle = f"the files of {node} have not been copied to other nodes yet"
-                return Remainder(status.files + len(status.behind), obstacle)
+                return Remainder(status.files + len(status.behind), not_copied)
             if status.behind:
                 return Remainder(len(status.behind), f"{node} is still needed for {', '.join(status.behind)}")
         risk = await self.find_risk()
-        if not risk or (allow_loss and not self._can_hand_over()):
+        if files := self._served_files():
+            return Remainder(files, not_copied)
+        if not risk or allow_loss:
             return Remainder()
         return Remainder(max(1, len(self.reporter.latest.lost)), risk)
 

@@ -45,7 +45,9 @@ async def replicas(
         if count < previous:
             note(f"using the cluster {cluster.location}")
         with Progress("replicas") as progress:
-            await cluster.set_replicas(count, progress.update_moves, on_report=warn_about_objects)
+            await cluster.set_replicas(
+                count, progress.update_moves, on_report=warn_about_objects, on_wait=progress.update_wait
+            )
         shard_map = await cluster.fetch_shard_map()
     factor = shard_map.replication_factor
     lines = [f"the replication factor is {factor}", *redundancy_text(factor), *zones_text(shard_map)]

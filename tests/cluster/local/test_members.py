@@ -126,3 +126,14 @@ async def test_a_slow_cluster_gets_more_time_and_a_stopped_one_gets_no_new_node(
         with refused(Code.UNAVAILABLE, "no node of the cluster .*`tenfold up`"):
             await call
     assert launcher.cluster_file.names == ["n1", "n2", "n3"] and not (tmp_path / "n4").exists()
+
+
+async def test_an_add_that_was_killed_before_it_wrote_cluster_json_can_be_repeated(tmp_path):
+    launcher = FakeLauncher(tmp_path)
+    before = launcher.layout.cluster_path.read_bytes()
+    await launcher.enlist(2, [], launcher.up)
+    launcher.layout.cluster_path.write_bytes(before)
+    assert await launcher.members().add() == ["n4"]
+    (tmp_path / "n5" / "log").mkdir()
+    with refused(Code.INVALID_ARGUMENT, "n5 is not empty"):
+        await launcher.members().add()

@@ -56,8 +56,10 @@ async def add(
 ) -> None:
     """Add nodes to the cluster and move replicas to them."""
     from tenfold.client.cli.cluster.status_view import redundancy_text
+    from tenfold.cluster.local.move_waiter import announced_if_slow
 
-    added = await cluster.add(count, parse_zones(zones))
+    with announced_if_slow(note, "waiting for the cluster to admit the new nodes"):
+        added = await cluster.add(count, parse_zones(zones))
     note(f"{', '.join(added)} joined")
     moved: int | None = None
     outcome = "run `tenfold rebalance` to move replicas there"
@@ -139,7 +141,14 @@ async def _drain_with_progress(
 
     try:
         with Progress(f"drain {node}") as progress:
-            moved = await cluster.drain(node, progress.update_moves, begin, allow_loss=allow_loss, on_report=on_report)
+            moved = await cluster.drain(
+                node,
+                progress.update_moves,
+                begin,
+                allow_loss=allow_loss,
+                on_report=on_report,
+                on_wait=progress.update_wait,
+            )
     except TenfoldError as error:
         if error.code is Code.UNAVAILABLE and has_begun:
             note(f"to cancel the drain, run `tenfold node drain {node} --undo`")
@@ -167,11 +176,13 @@ async def remove(
     With --drain, the command fails instead of losing an object. Without it, the blob files of a stopped node are given
     up, and the command names the objects that are lost.
     """
+    from tenfold.cluster.local.move_waiter import announced_if_slow
+
     report_location(directory)
     reports: list[BlobReport] = []
 
     def on_report(report: BlobReport) -> None:
-        warn_about_objects(report)  # This comes before the node's directory is deleted, which may fail.
+        warn_about_objects(report)
         reports.append(report)
 
     moved = 0
@@ -179,7 +190,8 @@ async def remove(
         # After an interrupted removal or addition, the node has a directory but is not a member.
         if drain and any(member.node == node for member in (await cluster.fetch_shard_map()).members):
             moved = await _drain_with_progress(cluster, node, allow_loss)
-        await cluster.remove(node, allow_loss=allow_loss if drain or allow_loss else None, on_report=on_report)
+        with announced_if_slow(note, f"checking that no object needs {node}, and then stopping it"):
+            await cluster.remove(node, allow_loss=allow_loss if drain or allow_loss else None, on_report=on_report)
     except TenfoldError as error:
         if error.code is not Code.MEMBER_BUSY:
             raise

@@ -134,8 +134,10 @@ async def test_a_shard_that_cannot_be_read_is_named(stored):
     async with stored("", replicas=1) as (world, _):
         spare = world.spares()[0]
         await world.crash(spare, world.row(1).replicas[0].node)
+        waits = []
         with refused(Code.UNAVAILABLE, "shard 1 cannot be read"):
-            await world.operator.drain(spare)
+            await world.operator.drain(spare, on_wait=waits.append)
+        assert waits == [move_waiter.AWAITING_REPORTS]
         assert (await report_of(world.operator.drain, spare, allow_loss=True)).unreadable_shards == [1]
 
 
@@ -156,8 +158,10 @@ async def test_files_that_cannot_leave_a_running_node_are_given_up_only_on_reque
         world.tasks[holder].chunks.read_range = unreadable
         with refused(Code.UNAVAILABLE, "3 files are left to move.*files/k0"):
             await world.operator.drain(holder)
-        with refused(Code.MEMBER_BUSY, "3 files"):
-            await world.operator.remove(holder)
+        for count in 0, 3:  # A node that has just started does not count its files yet.
+            world.nodes[holder].reports.count_files = lambda count=count: count
+            with refused(Code.MEMBER_BUSY, "3 files"):
+                await world.operator.remove(holder)
         assert len((await report_of(world.operator.drain, holder, allow_loss=True)).lost) == 3
         assert len((await report_of(world.operator.remove, holder, allow_loss=True)).lost) == 3
 
