@@ -34,7 +34,6 @@ JSON: TypeAlias = Any
 """None, a bool, a number, a string, or a list or dict of these."""
 
 TIMEOUT_S = 30.0
-RETRY_PAUSE_S = 0.01
 
 BROWSED_SERVICES = {
     "mongodb": "protocols.mongodb",
@@ -86,10 +85,11 @@ async def dump(client: Client, *, with_generated: bool = False) -> list[Record]:
     Raises InvalidArgument if a node has too much data, and DeadlineExceeded if some data stays out of reach.
     """
     decode = msgspec.json.Decoder(Record).decode
+    retries = client._context.retries()
     try:
         async with asyncio.timeout(TIMEOUT_S):
             while (replies := await _try_to_read(client, with_generated)) is None:
-                await asyncio.sleep(RETRY_PAUSE_S)
+                await retries.pause()
     except TimeoutError:
         reason = "a node hangs, a shard has no leader, Postgres has no primary, or clients are still writing"
         raise TenfoldError(Code.DEADLINE_EXCEEDED, f"the dump did not finish in {TIMEOUT_S:g} s: {reason}") from None

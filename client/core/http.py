@@ -10,13 +10,13 @@ raised at once.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 import msgspec
 
 from tenfold.client.core.context import ClientContext
+from tenfold.client.core.tasks import closed_error
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.protocols import INTERNAL_HEADER, INTERNAL_PRINCIPAL_PREFIX
 
@@ -29,7 +29,6 @@ Json: TypeAlias = Any
 """An arbitrary JSON value."""
 
 USER_AGENT = "tenfold"
-RETRY_PAUSE_S = 0.1
 TIMEOUT_S_MIN = 0.001  # For aiohttp, a timeout of zero means no timeout.
 FIRST_ATTEMPT_TIMEOUT_S = 5.0  # It doubles with each retry.
 
@@ -61,9 +60,11 @@ class JsonHttpClient:
         deadline = self._context.deadline(deadline_s)
         encoded_body = _encode_body(body)
         url = self._base_url() + path
-        reported_error = TenfoldError(Code.UNREACHABLE)
+        retries = self._context.retries(deadline)
         attempt_timeout_s = FIRST_ATTEMPT_TIMEOUT_S
         while True:
+            if self._context.batcher.closed or (self._session is not None and self._session.closed):
+                await retries.after(closed_error())
             try:
                 timeout_s = min(deadline - clock.monotonic(), attempt_timeout_s)
                 status, response = await self._send_once(method, url, encoded_body, timeout_s)
@@ -74,12 +75,8 @@ class JsonHttpClient:
                 error = parse_error
             if not error.retriable:
                 raise error
-            if reported_error.definite:  # Once an outcome is unknown, no later failure may replace it.
-                reported_error = error
             attempt_timeout_s *= 2
-            if clock.monotonic() + RETRY_PAUSE_S > deadline:
-                raise reported_error
-            await asyncio.sleep(RETRY_PAUSE_S)
+            await retries.after(error)
 
     def _base_url(self) -> str:
         return self.url or self._context.environment(self._endpoint, self._protocol, [self._url_variable])[0]
@@ -123,7 +120,7 @@ class JsonHttpClient:
             headers[INTERNAL_HEADER] = "1"  # Tenfold's own requests are not counted, nor hit by injected faults.
         connector = TCPConnector(ssl=self._context.tls_for(url) or True)  # True selects aiohttp's default.
         session = ClientSession(headers=headers, connector=connector)
-        self._context.tasks.close_hooks[session.close] = None  # The dict is an ordered set.
+        self._context.tasks.on_close(session.close)
         return session
 
 

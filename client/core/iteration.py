@@ -80,7 +80,7 @@ class Deliveries(AsyncGenerator[T, None]):
         self, context: ClientContext, start: Callable[[], AsyncGenerator[T, None]], deadline_s: float | None = None
     ) -> None:
         self._tasks = context.tasks
-        self._start = lambda: Iteration(context, start(), deadline_s)
+        self._start: Callable[[], Iteration[T]] = lambda: Iteration(context, start(), deadline_s)
         self._items = self._start()
         self._holder: object = None  # identifies the loop that has the current item; None after a plain `anext`
         self._is_abandoned = False

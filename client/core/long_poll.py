@@ -1,4 +1,4 @@
-"""Requests that may take a long time: long polls, slow queries, and retries without a deadline.
+"""Requests that may take a long time: long polls and slow queries.
 
 The batcher normally combines concurrent requests into one RPC. These queries bypass it, because every other request in
 that RPC would have to wait for them. An error is called definite if the request certainly had no effect.
@@ -7,38 +7,16 @@ that RPC would have to wait for them. An error is called definite if the request
 from __future__ import annotations
 
 import asyncio
-import math
-from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
 
 from tenfold.client.core.batch import REPLY_GRACE_S, TIMER_RESOLUTION_S, attempt_timeout_s
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.request import RequestKind
-from tenfold.client.core.retry import FailureHistory, backoff_s, deadline_error, error_from_reply, should_retry
+from tenfold.client.core.retry import FailureHistory, deadline_error, error_from_reply, should_retry
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen import node_pb2
 
 OVERLOADED_PAUSE_S = 1.0  # the polling interval while a node cannot accept more long polls
-RETRY_PAUSE_S = 0.2
-
-P = ParamSpec("P")
-R = TypeVar("R")
-
-
-async def retry_forever(call: Callable[P, Awaitable[R]], *args: P.args, **kwargs: P.kwargs) -> R:
-    """Repeat `call(*args, **kwargs)` through outages and unknown outcomes until it succeeds.
-
-    The call must be safe to repeat. Raises a definite error that is not retriable, and SHUTTING_DOWN once the client is
-    closed.
-    """
-    while True:
-        try:
-            return await call(*args, **kwargs)
-        except TenfoldError as error:
-            if error.code is Code.SHUTTING_DOWN or (error.definite and not should_retry(error, math.inf)):
-                raise
-        await asyncio.sleep(RETRY_PAUSE_S)
 
 
 async def poll_leader(context: ClientContext, shard: int, service: str, body: bytes, wait_s: float) -> bytes | None:
@@ -48,7 +26,10 @@ async def poll_leader(context: ClientContext, shard: int, service: str, body: by
     should then read the state again, because it may have changed. Other errors are raised.
     """
     transfer_s = wait_s + context.limits.deadline_ms_max / 1000  # Asking again would only start the same reply again.
-    result = await query_once(context, shard, RequestKind(service, node_pb2.QUERY), body, wait_s, transfer_s=transfer_s)
+    with context.tasks.until_closed():
+        result = await query_once(
+            context, shard, RequestKind(service, node_pb2.QUERY), body, wait_s, transfer_s=transfer_s
+        )
     if not isinstance(result, TenfoldError):
         return result.body
     if not result.retriable:
@@ -68,23 +49,21 @@ async def query_unbatched(
     """
     clock = context.clock
     started_at = clock.monotonic()
-    attempt = 0
+    retries = context.retries(deadline)
     while True:
-        attempt += 1
         remaining_s = max(TIMER_RESOLUTION_S, deadline - clock.monotonic())
-        timeout_s = min(remaining_s, attempt_timeout_s(attempt, context.limits))
-        result = await query_once(context, shard, kind, body, timeout_s, transfer_s=remaining_s)
+        timeout_s = min(remaining_s, attempt_timeout_s(retries.failures + 1, context.limits))
+        with context.tasks.until_closed():
+            result = await query_once(context, shard, kind, body, timeout_s, transfer_s=remaining_s)
         if not isinstance(result, TenfoldError):
             return result
-        pause_s = backoff_s(attempt, context.limits, context.random)
         now = clock.monotonic()
         if not should_retry(result, deadline - now):
             raise result
-        if now + pause_s > deadline:
+        if not await retries.pause():
             raise deadline_error(
                 in_doubt=False, last_error=result, shard=shard, history=FailureHistory(started_at), now=now
             )
-        await asyncio.sleep(pause_s)
 
 
 async def query_once(

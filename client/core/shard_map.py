@@ -19,7 +19,7 @@ import math
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
 
-from tenfold.client.core.retry import backoff_s, classify_failure, describe_error
+from tenfold.client.core.retry import Retries, classify_failure, describe_error
 from tenfold.client.core.tasks import ClientClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -183,10 +183,10 @@ class MapFollower:
 
         It ends only during start-up, once every seed has failed and one of them has refused the token.
         """
-        failures = 0
+        retries = Retries(self._tasks, self._clock, self._random, self._limits)
         while True:
             started_at = self._clock.monotonic()
-            address = self._next_address(failures)
+            address = self._next_address(retries.failures)
             try:
                 await self._choose_cluster_if_due()
                 await self._watch_node(address)
@@ -203,9 +203,8 @@ class MapFollower:
                         self._startup_ended.set()
                         return
             if self._clock.monotonic() - started_at >= STABLE_WATCH_S:
-                failures = 0
-            failures += 1
-            await asyncio.sleep(backoff_s(failures, self._limits, self._random))
+                retries.reset()
+            await retries.pause()
 
     async def _choose_cluster_if_due(self) -> None:
         """Choose again after every seed has failed, because hosts may have started or joined since."""

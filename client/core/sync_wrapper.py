@@ -58,9 +58,9 @@ class Loop:
         if not self.in_owner_process:
             work.close()  # Otherwise Python warns that the coroutine was never awaited.
             raise wrong_loop_error(self._owner_pid)
-        if asyncio._get_running_loop() is self._loop:  # Waiting here would freeze the client.
+        if asyncio._get_running_loop() is self._loop:
             work.close()
-            raise invalid("client", "an async callback cannot make blocking calls; pass a plain function instead")
+            raise _would_freeze_error()
         with self._close_lock:
             if self._loop.is_closed():
                 work.close()
@@ -84,6 +84,8 @@ class Loop:
 
     def stop(self) -> None:
         """Stop the loop, wait for its thread to exit, and fail the calls that other threads wait for. Idempotent."""
+        if asyncio._get_running_loop() is self._loop:
+            raise _would_freeze_error()
         with self._close_lock:
             if self._loop.is_closed():
                 return
@@ -95,6 +97,10 @@ class Loop:
         for future in self._pending.copy():
             with suppress(InvalidStateError):  # It has just finished or been cancelled.
                 future.set_exception(TenfoldError(Code.UNKNOWN_OUTCOME, message))
+
+
+def _would_freeze_error() -> TenfoldError:
+    return invalid("client", "an async callback cannot make blocking calls; pass a plain function instead")
 
 
 class SyncWrapper(Generic[F]):
@@ -112,9 +118,12 @@ class SyncWrapper(Generic[F]):
         """Run a coroutine on the loop and wait for its result. For `blocking` and for subclasses."""
         return self._loop.run(work)
 
-    def _iterate(self, items: AsyncIterator[R]) -> Iterator[R]:
-        """Return a blocking iterator over `items`. For subclasses."""
-        return blocking_iterator(items, self._loop)
+
+class _Turn(asyncio.Lock):
+    """Lets one task at a time use an iterator, so that an interrupted wait ends before the next one begins."""
+
+    waiter: asyncio.Task[Any] | None = None  # the task that waits for an item
+    is_closed = False
 
 
 class BlockingIterator(Iterator[R]):
@@ -127,7 +136,7 @@ class BlockingIterator(Iterator[R]):
         self._items = items if isinstance(items, AsyncIterator) else aiter(items)
         self._loop = loop
         self._unclaimed: deque[R] = deque()  # An item stays here if its caller is interrupted as it arrives.
-        self._turn = asyncio.Lock()  # An interrupted wait ends before the next one begins.
+        self._turn = _Turn()
 
     def __iter__(self) -> Iterator[R]:
         items = aiter(self._items)
@@ -152,18 +161,30 @@ class BlockingIterator(Iterator[R]):
 
     async def _fetch(self, unclaimed: deque[R]) -> bool:
         """Make sure that `unclaimed` has an item. Return False at the end."""
-        async with self._turn:
-            if not unclaimed:
-                with suppress(StopAsyncIteration):
+        turn = self._turn
+        async with turn:
+            if not unclaimed and not turn.is_closed:
+                turn.waiter = asyncio.current_task()
+                try:
                     unclaimed.append(await anext(self._items))
+                except StopAsyncIteration:
+                    pass
+                except asyncio.CancelledError:
+                    if not turn.is_closed:
+                        raise
+                finally:
+                    turn.waiter = None
             return bool(unclaimed)
 
     def close(self) -> None:
-        """End the iteration. As after `break`, a consumer's current item does not count as processed."""
+        """End the iteration, also in another thread. As after `break`, the current item counts as unprocessed."""
         with suppress(TenfoldError):  # A closed client has released everything.
             self._loop.run(self._close())
 
     async def _close(self) -> None:
+        self._turn.is_closed = True
+        if self._turn.waiter is not None:
+            self._turn.waiter.cancel()
         async with self._turn:
             self._unclaimed.clear()
             if isinstance(self._items, AsyncGenerator):

@@ -8,12 +8,13 @@ values of the keys. A partition, which is all items with the same partition key,
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from itertools import chain
 from typing import Any, Protocol
 
 from tenfold.client.core.arguments import as_int
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.merge import merge_sorted
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.request import raise_if_error
@@ -286,7 +287,7 @@ class Table:
         if errors:
             raise errors[0]
 
-    async def query(
+    def query(
         self,
         partition: Any,
         /,
@@ -310,19 +311,23 @@ class Table:
         `reverse` yields the items in descending order. The keyword arguments `values` define the placeholders of
         `when`.
         """
-        schema = await self._schema_for_range_read(index)
-        conditions = _key_conditions(*schema.key_parts(index), partition, low, high, begins)
-        partition_key, start, end = schema.range(conditions, index)
-        rows = _row_range(schema, index, when, values)
-        rows = replace(rows, partition=partition_key, low=start, high=end, reverse=reverse)
-        remaining = _resolve_limit(limit)
-        async for row in self._read_rows(SHARD_OF_KEY, rows, remaining):
-            yield decode_item(row.document)
-            remaining -= 1
-            if not remaining:
-                return
 
-    async def scan(
+        async def read_items() -> AsyncGenerator[Item, None]:
+            schema = await self._schema_for_range_read(index)
+            conditions = _key_conditions(*schema.key_parts(index), partition, low, high, begins)
+            partition_key, start, end = schema.range(conditions, index)
+            rows = _row_range(schema, index, when, values)
+            rows = replace(rows, partition=partition_key, low=start, high=end, reverse=reverse)
+            remaining = _resolve_limit(limit)
+            async for row in self._read_rows(SHARD_OF_KEY, rows, remaining):
+                yield decode_item(row.document)
+                remaining -= 1
+                if not remaining:
+                    return
+
+        return Iteration(self._items.transactions.context, read_items())
+
+    def scan(
         self, /, *, index: str = "", limit: int | None = None, when: str = "", **values: Any
     ) -> AsyncIterator[Item]:
         """Yield all items of the table or of `index`, in key order.
@@ -332,15 +337,19 @@ class Table:
 
         The keyword arguments `values` define the placeholders of `when`: `least=5` defines `:least`.
         """
-        schema = await self._schema_for_range_read(index)
-        rows = replace(_row_range(schema, index, when, values), all_partitions=True)
-        remaining = _resolve_limit(limit)
-        readers = [self._read_rows(shard, rows, remaining) for shard in self._items.shards]
-        async for row in merge_sorted(readers, lambda row: (row.partition, row.sort)):
-            yield decode_item(row.document)
-            remaining -= 1
-            if not remaining:
-                return
+
+        async def read_items() -> AsyncGenerator[Item, None]:
+            schema = await self._schema_for_range_read(index)
+            rows = replace(_row_range(schema, index, when, values), all_partitions=True)
+            remaining = _resolve_limit(limit)
+            readers = [self._read_rows(shard, rows, remaining) for shard in self._items.shards]
+            async for row in merge_sorted(readers, lambda row: (row.partition, row.sort)):
+                yield decode_item(row.document)
+                remaining -= 1
+                if not remaining:
+                    return
+
+        return Iteration(self._items.transactions.context, read_items())
 
     async def page(self, limit: int = 100, *, cursor: str | None = None) -> ItemPage:
         """Return up to `limit` items. Pass the `cursor` of a page to get the next one.

@@ -393,9 +393,17 @@ class Kv:
             ShardPager(self._context, shard, query, level, deadline_s, fence=fence)
             for shard in query.shards(self._router)
         ]
-        return await fill_buffers(pagers)  # These pagers have no page size, so they only count.
+        with self._context.within(deadline_s):
+            return await fill_buffers(pagers)  # These pagers have no page size, so they only count.
 
-    def watch(self, key: Key | None = None, *, prefix: Key | None = None, token: str | None = None) -> Watch:
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        token: str | None = None,
+        deadline_s: float | None = None,
+    ) -> Watch:
         """Watch one key, or all keys that start with `prefix`, for changes. An empty prefix matches every key.
 
             async with client.kv.watch(prefix="config/") as watch:
@@ -408,15 +416,17 @@ class Kv:
         Pass the `token` of an event to resume after that event. A token from another watch or cluster fails with the
         code INVALID_CURSOR. If the history since the token has been discarded, the watch raises Compacted, and
         `error.details["oldest_token"]` is the earliest position that is still available.
+
+        `deadline_s` limits the start. After that, the watch reconnects for as long as it takes.
         """
         if (key is None) == (prefix is None):
             raise invalid("key", "pass exactly one of `key` and `prefix`")
         if key is not None:
             raw_key = self._builder.check_key(key)
             next_key = raw_key + b"\0"  # The range up to this key contains only `raw_key`.
-            return Watch(self._context, raw_key, next_key, [self._router.shard_of(raw_key)], token)
+            return Watch(self._context, raw_key, next_key, [self._router.shard_of(raw_key)], token, deadline_s)
         query = ScanQuery.of(as_bytes(prefix, "prefix"), start=b"", end=b"")
-        return Watch(self._context, query.start, query.end, query.shards(self._router), token)
+        return Watch(self._context, query.start, query.end, query.shards(self._router), token, deadline_s)
 
     # -- Helpers -------------------------------------------------------------------------------------------------------
 

@@ -22,7 +22,7 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.core.cursor import FeedPosition, decode_token, encode_token, query_hash
 from tenfold.client.core.retry import classify_failure
 from tenfold.client.core.shard_stream import follow_changes
-from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import kv_pb2
@@ -89,13 +89,23 @@ class Watch:
     index up to which each affected shard has discarded its history, and `oldest_token`, which every shard accepts.
     """
 
-    def __init__(self, context: ClientContext, start: bytes, end: bytes, shards: list[int], token: str | None) -> None:
+    def __init__(
+        self,
+        context: ClientContext,
+        start: bytes,
+        end: bytes,
+        shards: list[int],
+        token: str | None,
+        deadline_s: float | None = None,
+    ) -> None:
         """Prepare to watch the keys with `start <= key < end` in `shards`. An empty `end` means no upper limit.
 
         `token` resumes an earlier watch, and None starts from now. Fails with the code INVALID_CURSOR if the token
         belongs to another watch.
         """
+        context.check_deadline(deadline_s)
         self._context = context
+        self._deadline_s = context.deadline_s if deadline_s is None else deadline_s
         self._range = (start, end)
         self._query_hash = query_hash(start, end)
         self._positions: dict[int, FeedPosition | None] = dict.fromkeys(shards)
@@ -133,7 +143,7 @@ class Watch:
     async def start(self) -> None:
         """Start the watch and wait until every shard has confirmed its starting position.
 
-        Fails with the code NOT_LEADER if a shard does not confirm within the client's deadline. Raises Compacted if the
+        Fails with the code NOT_LEADER if a shard does not confirm within the watch's deadline. Raises Compacted if the
         history since the token has been discarded.
         """
         self._context.tasks.require_loop()
@@ -144,8 +154,9 @@ class Watch:
             self._context.tasks(self._follow(shard), f"watch of shard {shard}") for shard in self._positions
         ]
         try:
-            async with asyncio.timeout(self._context.deadline_s):
-                await asyncio.gather(*self._started.values())
+            async with asyncio.timeout(self._deadline_s):
+                with self._context.tasks.until_closed():
+                    await asyncio.gather(*self._started.values())
             if self._floors:
                 raise self._compacted_error()
         except TimeoutError:
@@ -162,7 +173,7 @@ class Watch:
         noun = "shards" if len(shards) > 1 else "shard"
         problem = f"{noun} {', '.join(map(str, shards))}: no leader confirmed the watch"
         advice = "run `tenfold status` to check that a majority of the replicas is up"
-        return TenfoldError(Code.NOT_LEADER, f"{problem} within {self._context.deadline_s:g} s; {advice}")
+        return TenfoldError(Code.NOT_LEADER, f"{problem} within {self._deadline_s:g} s; {advice}")
 
     async def stop(self) -> None:
         """Stop the watch, if it is running. Starting it again resumes after the last event returned.
@@ -172,12 +183,12 @@ class Watch:
         """
         streams = self._streams
         self._streams = []
-        await cancel_and_wait(streams)
         self._started = {}
         while not self._updates.empty():
             self._updates.get_nowait()
         self._stop_count += 1
         self._updates.put_nowait(None)
+        await cancel_and_wait(streams)  # This comes last, so that a cancellation leaves the watch stopped.
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -199,7 +210,8 @@ class Watch:
             await self.start()
         stops_before = self._stop_count
         while self._stream_error is None:
-            update = await self._updates.get()
+            with self._context.tasks.until_closed():
+                update = await self._updates.get()
             if update is None:
                 if self._stop_count > stops_before:
                     raise StopAsyncIteration
@@ -254,7 +266,7 @@ class Watch:
         if error.code is not Code.COMPACTED:
             return error
         await self.stop()
-        probe = Watch(self._context, *self._range, list(self._positions), self._oldest_token())
+        probe = Watch(self._context, *self._range, list(self._positions), self._oldest_token(), self._deadline_s)
         with suppress(TenfoldError):  # Compacted is expected, and a shard without a leader cannot answer.
             await probe.start()
         await probe.stop()
@@ -290,15 +302,23 @@ class SyncWatch(SyncWrapper[Watch]):
     start = blocking(Watch.start)
     stop = blocking(Watch.stop)
 
+    def __init__(self, facade: Watch, loop: Loop) -> None:
+        super().__init__(facade, loop)
+        self._events = BlockingIterator(facade, loop)
+
     def __enter__(self) -> Self:
         self.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.stop()
+        with suppress(TenfoldError):  # A closed client has stopped the watch.
+            self.stop()
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        return self._iterate(self._facade)
+        return self._events
+
+    def __next__(self) -> WatchEvent:
+        return next(self._events)
 
     @property
     def token(self) -> str:

@@ -23,14 +23,15 @@ calls.py                                     batching and encoding of requests
 from __future__ import annotations
 
 import asyncio
-import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
 from copy import copy
 
 from tenfold.client.core.arguments import as_int, to_milliseconds
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.fencing import TOKEN_MAX, check_lock_name, parse_fences
-from tenfold.client.core.retry import backoff_s, should_retry
+from tenfold.client.core.iteration import Iteration
+from tenfold.client.core.retry import is_transient
 from tenfold.client.kv import Kv
 from tenfold.client.lock.arguments import (
     DEFAULT_LOCK_OPTIONS,
@@ -55,6 +56,9 @@ from tenfold.proto.gen.lock_pb2 import LockCommand, LockForceRelease, LockRenew
 
 How = LockOptions  # Deprecated alias from the first release.
 
+CLOSE_TIMEOUT_S = 1.0
+"""How long a closing client waits for releases. It is short, because the locks expire anyway."""
+
 
 class Lock:
     """Acquire and inspect distributed locks. Available as `client.lock`.
@@ -69,6 +73,8 @@ class Lock:
 
     Times are in seconds unless the name ends in `_ms`. If an acquire raises UnknownOutcome, the caller does not hold
     the lock. Anything that was granted is released in the background or expires with the lease.
+
+    `deadline_s` overrides the client's deadline for one call. A `wait` comes on top of it.
     """
 
     def __init__(self, context: ClientContext, kv: Kv) -> None:
@@ -77,6 +83,7 @@ class Lock:
         self._calls = LockCalls(context)
         self.owners = Owners(context.identity)  # creates the `Owner` identities of this client's tasks and threads
         self._owner: Owner | None = None  # set only in the views that `with_owner` returns, which SyncClient uses
+        context.tasks.on_close(self._finish_releases)
 
     def with_owner(self, owner: Owner) -> Lock:
         """Return a view of this service that acts as `owner` instead of the calling task."""
@@ -103,6 +110,7 @@ class Lock:
         how: LockOptions = DEFAULT_LOCK_OPTIONS,
         on_lost: OnLost | None = None,
         cancel_on_lost: bool = False,
+        deadline_s: float | None = None,
     ) -> Hold:
         """Hold one or more locks for the duration of an `async with` block.
 
@@ -140,7 +148,12 @@ class Lock:
             if how != DEFAULT_LOCK_OPTIONS:
                 raise invalid("how", "pass the options either in `how` or as separate arguments, not both")
             how = separate_options
-        return Hold(lambda: self.acquire(names, ttl=ttl, wait=wait, mode=mode, how=how), on_lost, cancel_on_lost)
+        return Hold(
+            lambda: self.acquire(names, ttl=ttl, wait=wait, mode=mode, how=how, deadline_s=deadline_s),
+            on_lost,
+            cancel_on_lost,
+            deadline_s,
+        )
 
     async def acquire(
         self,
@@ -152,6 +165,7 @@ class Lock:
         ttl: float | None = None,
         wait: Wait = "never",
         how: LockOptions = DEFAULT_LOCK_OPTIONS,
+        deadline_s: float | None = None,
     ) -> Held:
         """Acquire one lock, or a group of up to 64, and keep it until `release` is called.
 
@@ -182,7 +196,7 @@ class Lock:
         while True:
             session = self._single_use_session(ttl_ms)
             try:
-                return await session.acquire(names, left_ms, mode, how=how)
+                return await session.acquire(names, left_ms, mode, how=how, deadline_s=deadline_s)
             except LeaseLost as error:
                 has_expired = session.lost or error.details.get("expired")
                 if wait_ms == 0 or not has_expired:
@@ -209,20 +223,25 @@ class Lock:
         lease.on_lost = on_lost
         return LockSession(lease, self._kv, self._current_owner)
 
-    async def renew(self, held: Held) -> None:
+    async def renew(self, held: Held, *, deadline_s: float | None = None) -> None:
         """Renew the lease of `held` now, in addition to the automatic renewals. Raises LeaseLost if it is not held."""
-        await held.renew()
+        await held.renew(deadline_s=deadline_s)
 
-    async def release(self, held: Held) -> bool:
+    async def release(self, held: Held, *, deadline_s: float | None = None) -> bool:
         """Release `held` and return whether it was still held. See `Held.release`."""
-        return await held.release()
+        return await held.release(deadline_s=deadline_s)
 
     async def wait_for_releases(self) -> None:
         """Wait for the background releases left by cancelled `acquire` and `release` calls.
 
-        If the client is closed before they finish, those locks stay held until their leases expire.
+        A closing client waits a second for them. After that, those locks stay held until their leases expire.
         """
         await self._context.tasks.wait_for_named(RELEASE_TASK_PREFIX)
+
+    async def _finish_releases(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
+                await self.wait_for_releases()
 
     # Inspection
 
@@ -236,7 +255,7 @@ class Lock:
     ) -> list[LockInfo]:
         """Return the locks that start with `prefix` and have a holder or a waiter, sorted by name.
 
-        The list begins at the name `start` and has at most `limit` locks. The deadline applies to each request.
+        The list begins at the name `start` and has at most `limit` locks.
         """
         if prefix:
             self._check_name(prefix, "prefix")
@@ -244,11 +263,12 @@ class Lock:
             self._check_name(start, "start")
         if limit is not None:
             as_int(limit, "limit", 1)
-        return await list_locks(self._calls, prefix, start, limit, deadline_s)
+        with self._context.within(deadline_s):
+            return await list_locks(self._calls, prefix, start, limit, deadline_s)
 
-    def watch(self, name: str) -> LockWatch:
+    def watch(self, name: str, *, deadline_s: float | None = None) -> LockWatch:
         """Return an async iterator that yields the lock's current holder and then every change of holder."""
-        return LockWatch(self._calls, self._check_name(name))
+        return LockWatch(self._calls, self._check_name(name), deadline_s)
 
     # Administration
 
@@ -265,7 +285,14 @@ class Lock:
         return result.released
 
     async def renew_token(
-        self, name: str, token: int, lease: int, *, ttl: float | None = None, ttl_ms: int | None = None
+        self,
+        name: str,
+        token: int,
+        lease: int,
+        *,
+        ttl: float | None = None,
+        ttl_ms: int | None = None,
+        deadline_s: float | None = None,
     ) -> None:
         """Extend the lease of the lock that is held with `token`, from any process.
 
@@ -278,7 +305,7 @@ class Lock:
         renewal = LockRenew(lease=as_int(lease, "lease", 1, TOKEN_MAX), ttl_ms=to_lease_ttl_ms(ttl, ttl_ms, limits))
         fences = parse_fences((name, token), limits)
         try:
-            await self._calls.command(self._calls.shard_of(name), LockCommand(renew=renewal), fences=fences)
+            await self._calls.command(self._calls.shard_of(name), LockCommand(renew=renewal), deadline_s, fences=fences)
         except TenfoldError as error:
             if error.code in (Code.UNKNOWN_LEASE, Code.STALE_TOKEN):
                 raise TenfoldError(Code.LEASE_LOST, f"{name!r} is no longer held with token {token}") from None
@@ -290,9 +317,10 @@ class Lock:
         The holder is notified if it is still running. If the lock is held with a different token, the call fails with
         the code NOT_HOLDER and changes nothing.
         """
-        if await self.force_release(name, token, deadline_s=deadline_s):
-            return True
-        state, _ = await self._calls.get_state(name, deadline_s)
+        with self._context.within(deadline_s):
+            if await self.force_release(name, token):
+                return True
+            state, _ = await self._calls.get_state(name)
         if state.holders:
             holder = state.holders[0].owner
             raise TenfoldError(
@@ -302,28 +330,42 @@ class Lock:
 
     # Leader election and periodic work
 
-    async def campaign(self, name: str, value: str | bytes, ttl: float = 10.0, *, wait: Wait = "forever") -> Held:
+    async def campaign(
+        self,
+        name: str,
+        value: str | bytes,
+        ttl: float = 10.0,
+        *,
+        wait: Wait = "forever",
+        deadline_s: float | None = None,
+    ) -> Held:
         """Wait to be elected leader of `name`, and return the lock that represents the leadership.
 
         Observers see `value` as the leader's metadata. The leadership lasts until `resign` is called or the lease of
         `ttl` seconds is lost.
         """
-        return await self.acquire(name, ttl=ttl, wait=wait, how=LockOptions(metadata=value))
+        return await self.acquire(name, ttl=ttl, wait=wait, how=LockOptions(metadata=value), deadline_s=deadline_s)
 
-    async def resign(self, held: Held) -> bool:
+    async def resign(self, held: Held, *, deadline_s: float | None = None) -> bool:
         """Give up leadership so that the next candidate is elected. Return whether it was still held."""
-        return await held.release()
+        return await held.release(deadline_s=deadline_s)
 
-    async def observe(self, name: str) -> AsyncIterator[Holder | None]:
+    def observe(self, name: str, *, deadline_s: float | None = None) -> AsyncIterator[Holder | None]:
         """Yield the current leader of `name` and then every change of leader. None means that there is no leader.
 
         `Holder.metadata` is the value that the leader passed to `campaign`.
         """
-        async with self.watch(name) as changes:
-            async for change in changes:
-                yield change.holder
 
-    async def run_once_every(self, name: str, every: float, work: Callable[[Held], Awaitable[None]]) -> None:
+        async def follow_leaders() -> AsyncGenerator[Holder | None, None]:
+            async with self.watch(name, deadline_s=deadline_s) as changes:
+                async for change in changes:
+                    yield change.holder
+
+        return Iteration(self._context, follow_leaders(), deadline_s)
+
+    async def run_once_every(
+        self, name: str, every: float, work: Callable[[Held], Awaitable[None]], *, deadline_s: float | None = None
+    ) -> None:
         """Run `work(held)` repeatedly, at most once per `every` seconds across all callers that use `name`.
 
         `every` can be up to one day. The lock is left to expire after each run, so the next run cannot start early. The
@@ -334,33 +376,33 @@ class Lock:
         """
         every_ms = to_period_ms(every, self._context.limits)
         while True:
-            held = await self._acquire_next_period(name, every_ms)
+            held = await self._acquire_next_period(name, every_ms, deadline_s)
             try:
                 await work(held)
             finally:
                 held.abandon()  # Do not release it, even after an error: the lock must block the rest of the period.
 
-    async def _acquire_next_period(self, name: str, every_ms: int) -> Held:
+    async def _acquire_next_period(self, name: str, every_ms: int, deadline_s: float | None) -> Held:
         """Wait for the lock and start a full period on it, retrying while the cluster is unavailable.
 
         The lock's lease lasts one period of `every_ms` milliseconds, and is no longer renewed when this returns.
         A lost lease or an unknown outcome is retried too, because the work has not started yet.
         """
         context = self._context
-        failures = 0
+        context.check_deadline(deadline_s)
+        retries = context.retries()
         while True:
             try:
                 # Use a new identity, or waiting for the previous period's lock would look like a deadlock with oneself.
-                held = await self.by(self.owners.new()).acquire(name, ttl_ms=every_ms, wait_ms=None)
-                await held.renew_and_let_expire()  # Renew one last time, so that the lock expires one period from now.
+                held = await self.by(self.owners.new()).acquire(
+                    name, ttl_ms=every_ms, wait_ms=None, deadline_s=deadline_s
+                )
+                await held.renew_and_let_expire(deadline_s=deadline_s)  # The lock expires one period from now.
                 return held
             except TenfoldError as error:
-                # An error that is not `definite` has an unknown outcome. `math.inf` says that there is no deadline.
-                is_transient = not error.definite or should_retry(error, math.inf) or error.code is Code.LEASE_LOST
-                if context.batcher.closed or not is_transient:
+                if context.tasks.is_closing or not (is_transient(error) or error.code is Code.LEASE_LOST):
                     raise
-            failures += 1
-            await asyncio.sleep(backoff_s(failures, context.limits, context.random))
+            await retries.pause()
 
     # Helpers
 

@@ -17,8 +17,9 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
+from tenfold.client.core.batch import SWEEP_SLACK_S
 from tenfold.client.core.request import raise_if_error
-from tenfold.client.core.retry import backoff_s, final_error, should_retry
+from tenfold.client.core.retry import final_error, should_retry
 from tenfold.client.lock.attempt import NEVER, Attempt
 from tenfold.client.lock.calls import Fields, Reply
 from tenfold.client.lock.deadlock import deadlock_error
@@ -32,8 +33,6 @@ NO_WAIT = 0.0
 """The wait deadline of an acquire that fails at once if the lock is taken. As a time, it has always passed."""
 TIMEOUT_GRACE_S = 1.0
 """The shard times out a wait by its own clock. The client waits this much longer for the event that reports it."""
-UNKNOWN_OUTCOME_DEADLINES = 3
-"""An acquire with an unknown outcome is retried past the end of its wait, for this many times the client's deadline."""
 WAIT_EXTENSION_FRACTION = 1 / 2
 """A wait without a limit is extended after this fraction of the longest wait that a shard allows."""
 GRANTED_TTL_FRACTION_MIN = 1 / 3
@@ -113,7 +112,8 @@ class _Acquisition:
         self._options = options
         self._wait_until = wait_until
         self._started_at = lease.now()
-        self._failures = 0  # failed requests since the last accepted reply
+        self._give_up_at = max(wait_until, self._started_at) + self._context.request_s
+        self._retries = self._context.retries()  # counts the failed requests since the last accepted reply
         self._late_replies = 0
 
     async def run(self) -> None:
@@ -129,7 +129,7 @@ class _Acquisition:
                 result, index = await self._send()
             except TenfoldError as error:
                 self._handle_error(error, shard_lease)
-                resend_at = sent_at + backoff_s(self._failures, self._context.limits, self._context.random)
+                resend_at = sent_at + self._retries.next_pause_s()
                 resend_in_s = resend_at - lease.now()
             else:
                 if not self._accept_reply(result, index, sent_at):
@@ -182,14 +182,18 @@ class _Acquisition:
         return fields
 
     def _deadline_s(self) -> float | None:
-        """Return the time limit of the next request in seconds, or None for the client's default.
+        """Return the time limit of the next request in seconds, or None for that of the call.
 
         If all earlier requests failed definitely, a retry is limited to what is left of the wait, but gets at least
         TIMEOUT_GRACE_S. A later reply would be of no use to the caller.
         """
-        if self._wait_until == NO_WAIT or not self._failures or self._attempt.had_unknown_outcome:
+        if not self._retries.failures:
             return None
-        return min(self._context.deadline_s, max(TIMEOUT_GRACE_S, self._wait_until - self._lease.now()))
+        now = self._lease.now()
+        deadline_s = min(self._context.request_s, self._give_up_at - now)
+        if self._wait_until == NO_WAIT or self._attempt.had_unknown_outcome:
+            return deadline_s
+        return min(deadline_s, max(TIMEOUT_GRACE_S, self._wait_until - now))
 
     def _accept_reply(self, result: LockResult, index: int, sent_at: float) -> bool:
         """Record a reply and attach the attempt to the lease. Return False if the request must be repeated.
@@ -212,11 +216,11 @@ class _Acquisition:
             return False
         attempt.record_reply(result.token if result.granted else 0, index, sent_at)
         lease.attach(attempt, sent_at, index)
-        self._failures = 0
+        self._retries.reset()
         return True
 
     def _handle_error(self, error: TenfoldError, shard_lease: ShardLease | None) -> None:
-        """Count a failed request, or raise if it must not be retried.
+        """Record a failed request, or raise if it must not be retried.
 
         `shard_lease` is the lease's state in the shard from when the request was sent, or None if it had none there.
         """
@@ -232,21 +236,19 @@ class _Acquisition:
         retry_until = self._retry_deadline(error)
         if self._context.batcher.closed or self._lease.now() >= retry_until:
             final = final_error(error, self._attempt.had_unknown_outcome)
-            prefix = f"retried for {self._lease.now() - self._started_at:.1f} s; " if self._failures else ""
+            prefix = f"retried for {self._lease.now() - self._started_at:.1f} s; " if self._retries.failures else ""
             raise TenfoldError(final.code, f"{prefix}{final.message}", **final.details) from None
-        self._failures += 1
 
     def _retry_deadline(self, error: TenfoldError) -> float:
         """Return the time until which `error` is retried, or raise it if it is not retried at all.
 
-        Transient errors are retried while the caller is willing to wait. An unknown outcome is retried even longer.
+        Transient errors are retried while the caller is willing to wait. An unknown outcome gets the deadline on top.
         """
         is_transient = should_retry(error, remaining_s=NEVER)
         is_unresolved = not error.definite or (self._attempt.had_unknown_outcome and is_transient)
         if is_unresolved or error.code is Code.UNKNOWN_LEASE:
-            wait_ends_at = max(self._wait_until, self._started_at)  # With NO_WAIT, the wait ended when it started.
-            return wait_ends_at + UNKNOWN_OUTCOME_DEADLINES * self._context.deadline_s
-        every_request_expires = self._context.deadline_s <= 0  # A client without any time can never send a retry.
+            return self._give_up_at - SWEEP_SLACK_S  # A request may expire that early.
+        every_request_expires = self._context.request_s <= 0  # A client without any time can never send a retry.
         if self._wait_until == NO_WAIT or not is_transient or every_request_expires:
             raise error
         return self._wait_until
@@ -266,9 +268,13 @@ class _Acquisition:
                 timeout_s = resend_in_s
             else:
                 timeout_s = max(0.0, self._wait_until - self._lease.now()) + TIMEOUT_GRACE_S
-            with suppress(TimeoutError):
-                async with asyncio.timeout(timeout_s):
-                    await attempt.wakeup
+            try:
+                with suppress(TimeoutError), self._context.tasks.until_closed():
+                    async with asyncio.timeout(timeout_s):
+                        await attempt.wakeup
+            except TenfoldError:
+                message = "the client was closed during the wait; if the lock was granted, it is released or expires"
+                raise TenfoldError(Code.UNKNOWN_OUTCOME, message) from None
         if attempt.error is not None:
             attempt.exists_in_shard = False
             if not is_unlimited or attempt.error.code is not Code.DEADLINE_PASSED:

@@ -8,7 +8,6 @@ attempt number make acquires and releases idempotent.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from typing import Any
@@ -16,7 +15,7 @@ from typing import Any
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.cursor import FeedPosition
 from tenfold.client.core.request import Request, RequestKind
-from tenfold.client.core.retry import backoff_s, error_from_reply
+from tenfold.client.core.retry import error_from_reply
 from tenfold.client.core.shard_stream import follow_changes
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.proto.gen import node_pb2
@@ -162,7 +161,7 @@ class LockCalls:
         `without_progress` is as for `follow_changes`.
         """
         context = self.context
-        failures = 0
+        retries = context.retries()
         while True:
             changes = follow_changes(
                 context,
@@ -182,8 +181,7 @@ class LockCalls:
                             yield event
             except TenfoldError as error:
                 position = await resync(error, position)
-            failures += 1
-            await asyncio.sleep(backoff_s(failures, context.limits, context.random))
+            await retries.pause()
 
 
 def parse_event(encoded: bytes) -> tuple[int, LockEvent]:

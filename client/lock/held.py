@@ -16,7 +16,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 
 from tenfold.client.core.observer import ClientObserver
-from tenfold.client.core.tasks import call_guarded
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Entry, TransactionResult
 from tenfold.client.lock.attempt import Attempt
@@ -152,13 +151,7 @@ class Held:
         callback = resolve_required_argument("callback", callback, told)
         self._lost_callbacks.append(callback)
         if self._lost_reason:
-            self._run_callback(callback)
-
-    def _run_callback(self, callback: OnLost) -> None:
-        """Call a `when_lost` callback. If it returns an awaitable, await that in a background task."""
-        awaitable = call_guarded(callback, self)
-        if awaitable is not None:
-            self._lease.context.tasks(_as_coroutine(awaitable), "callback for a lost lock")
+            self._lease.context.tasks.notify(callback, self)
 
     def _on_attempt_lost(self, attempt: Attempt) -> None:
         """Handle the loss of one of the locks. The lease finds out separately whether it has expired as a whole."""
@@ -175,7 +168,7 @@ class Held:
             self.lost.set()
             self._mark_not_held(leaves_claims=True)
             for callback in self._lost_callbacks:
-                self._run_callback(callback)
+                self._lease.context.tasks.notify(callback, self)
 
     def _mark_not_held(self, *, leaves_claims: bool) -> None:
         """Stop counting the locks as held by their actor and their lease.
@@ -198,10 +191,11 @@ class Held:
 
     # Renewing and releasing
 
-    async def renew(self) -> None:
+    async def renew(self, *, deadline_s: float | None = None) -> None:
         """Renew the lease now, in addition to the automatic renewals. Raises LeaseLost if the lock is not held."""
         self._check_held()
-        await self._lease.renew()
+        with self._lease.context.within(deadline_s):
+            await self._lease.renew()
 
     def _check_held(self, *, allow_lost: bool = False) -> None:
         """Raise LeaseLost if the lock was released or, unless `allow_lost` is set, lost."""
@@ -209,20 +203,21 @@ class Held:
         if self._closed or (self._lost_reason and not allow_lost):
             raise TenfoldError(Code.LEASE_LOST, self.lost_reason or "the lock was already released; acquire it again")
 
-    async def renew_and_let_expire(self) -> None:
+    async def renew_and_let_expire(self, *, deadline_s: float | None = None) -> None:
         """Renew the lease one last time, so that the lock expires one TTL from now unless it is released first.
 
         In a session, this stops the renewals for all of its locks. If the renewal fails, for example with LeaseLost,
         the lock is released in the background.
         """
+        self._lease.context.check_deadline(deadline_s)
         try:
-            await self.renew()
+            await self.renew(deadline_s=deadline_s)
         except BaseException:
             self.release_in_background()  # Release it in the background.
             raise
         self._lease.auto_renew = False
 
-    async def release(self) -> bool:
+    async def release(self, *, deadline_s: float | None = None) -> bool:
         """Release the lock, or each lock of a group in the reverse order of acquisition.
 
         Returns whether this call released any lock. For a group, True therefore does not mean that none was lost; check
@@ -232,7 +227,10 @@ class Held:
         error that a retry might overcome, the release is retried in the background. An error does not keep the other
         locks of a group from being released, and the last error is raised.
         """
-        unreleased = self._close()
+        with self._lease.context.within(deadline_s):
+            return await self._release_all(self._close())
+
+    async def _release_all(self, unreleased: list[Attempt]) -> bool:
         released_any = False
         last_error = None
         try:
@@ -339,22 +337,24 @@ class Held:
     run_out = renew_and_let_expire
 
 
-async def _as_coroutine(awaitable: Awaitable[None]) -> None:
-    """Wrap any awaitable in a coroutine, which is what a task needs."""
-    await awaitable
-
-
 class Hold(AbstractAsyncContextManager[Held]):
     """The async context manager returned by `Lock.hold`. It can be entered again after it has been left.
 
     An error from the release on exit is ignored, because the lock then expires with its lease.
     """
 
-    def __init__(self, acquire: Callable[[], Awaitable[Held]], on_lost: OnLost | None, cancel_on_lost: bool) -> None:
+    def __init__(
+        self,
+        acquire: Callable[[], Awaitable[Held]],
+        on_lost: OnLost | None,
+        cancel_on_lost: bool,
+        deadline_s: float | None = None,
+    ) -> None:
         """Prepare to call `acquire` on entry. If the lock is then lost, `on_lost` is called with it.
 
-        With `cancel_on_lost`, the loss also cancels the `async with` block.
+        With `cancel_on_lost`, the loss also cancels the `async with` block. `deadline_s` limits the release.
         """
+        self._deadline_s = deadline_s
         self._acquire = acquire
         self._on_lost = on_lost
         self._cancel_on_lost = cancel_on_lost
@@ -388,7 +388,7 @@ class Hold(AbstractAsyncContextManager[Held]):
         cancellation = error if isinstance(error, asyncio.CancelledError) else None
         try:
             with suppress(TenfoldError):
-                await held.release()
+                await held.release(deadline_s=self._deadline_s)
         except asyncio.CancelledError as late_cancellation:  # It arrived after the block had finished.
             if not cancelled_by_loss:
                 raise

@@ -133,7 +133,9 @@ class LockWatch(AsyncIterator[LockChange]):
     connection is broken may be collapsed into the latest state.
     """
 
-    def __init__(self, calls: LockCalls, name: str) -> None:
+    def __init__(self, calls: LockCalls, name: str, deadline_s: float | None = None) -> None:
+        calls.context.check_deadline(deadline_s)
+        self._deadline_s = deadline_s
         self._calls = calls
         self._name = name
         self._task: asyncio.Task[None] | None = None
@@ -185,7 +187,8 @@ class LockWatch(AsyncIterator[LockChange]):
         await self.start()
         if changes is not self._changes:  # `stop` was called while the watch was starting, so undo the start.
             await self.stop()
-        change = await changes.get()
+        with self._calls.context.tasks.until_closed():
+            change = await changes.get()
         if change is None:
             raise StopAsyncIteration
         if isinstance(change, TenfoldError):
@@ -219,7 +222,7 @@ class LockWatch(AsyncIterator[LockChange]):
 
     async def _read_current_holder(self) -> FeedPosition:
         """Queue the current holder if it has changed, and return the feed position at which it was read."""
-        state, index = await self._calls.get_state(self._name)
+        state, index = await self._calls.get_state(self._name, self._deadline_s)
         await self._publish(state.holders[0] if state.holders else None)
         return FeedPosition(after=index, skip=0)
 

@@ -27,8 +27,8 @@ from contextlib import suppress
 from itertools import count
 
 from tenfold.client.core.request import raise_if_error
-from tenfold.client.core.retry import backoff_s
-from tenfold.client.core.tasks import call_guarded
+from tenfold.client.core.retry import Retries
+from tenfold.client.core.tasks import await_shielded
 from tenfold.client.lock.attempt import NEVER, Attempt
 from tenfold.client.lock.calls import LockCalls, Reply
 from tenfold.client.lock.deadlock import probe_while_waiting
@@ -61,7 +61,7 @@ class ShardLease:
         self.started_at = sent_at
         self.renewed_at = sent_at
         """When the last successful renewal or acquire was sent."""
-        self.renewal_failures = 0  # consecutive failures, which lengthen the backoff
+        self.retries: Retries | None = None  # set while renewals fail
         self.attempts: dict[Attempt, None] = {}  # the attached attempts, as an ordered set
         self.timer: asyncio.TimerHandle | None = None
         self.listener: asyncio.Task[None] | None = None
@@ -197,14 +197,6 @@ class Lease:
             listener = AttemptListener(self.calls, self.id, shard_lease.shard, self._attempts)
             task_name = f"lease {self.id:x}: events of shard {shard_lease.shard}"
             shard_lease.listener = self.context.tasks(listener.run(shard_lease.start_index), task_name)
-            shard_lease.listener.add_done_callback(self._on_listener_done)
-
-    def _on_listener_done(self, _: asyncio.Task[None]) -> None:
-        """Fail all waiters if the client was closed, because no more events will arrive."""
-        if self.context.batcher.closed:
-            message = "the client was closed during the wait; if the lock was granted, it expires with its lease"
-            for attempt in [attempt for attempt in self._attempts.values() if attempt.is_waiting]:
-                attempt.record_event(NEVER, error=TenfoldError(Code.UNKNOWN_OUTCOME, message))
 
     # Renewal
 
@@ -266,17 +258,16 @@ class Lease:
         # Take the list before sending, because only a later renewal shows that the lease has outlived the loss.
         revoked = [attempt for attempt in shard_lease.attempts if attempt.token and attempt.error]
         left_s = shard_lease.renewed_at + self._trusted_s - sent_at  # Until then, a reply still saves the lease.
-        deadline_s = min(max(RENEWAL_DEADLINE_MIN_S, self._renewal_interval_s, left_s), context.deadline_s)
+        deadline_s = min(max(RENEWAL_DEADLINE_MIN_S, self._renewal_interval_s, left_s), context.request_s)
         try:
             await self._send_renewal(shard_lease.shard, deadline_s)
         except TenfoldError as error:
             if error.code is Code.UNKNOWN_LEASE:
                 self.handle_unknown_lease(shard_lease, error)
-            shard_lease.renewal_failures += 1
-            retry_at = self.now() + backoff_s(shard_lease.renewal_failures, context.limits, context.random)
-            self._set_timer(shard_lease, retry_at)
+            shard_lease.retries = shard_lease.retries or context.retries()
+            self._set_timer(shard_lease, self.now() + shard_lease.retries.next_pause_s())
         else:
-            shard_lease.renewal_failures = 0
+            shard_lease.retries = None
             self._record_renewal(shard_lease, sent_at)
             for attempt in revoked:  # the lease is alive, so an operator took only these locks
                 self.detach(attempt)
@@ -354,7 +345,7 @@ class Lease:
         self.apply_pending_loss()
         if not self.ended:
             for task in self._end_everywhere("the lease was ended", unclean=False):
-                await task
+                await await_shielded(task)
 
     def _end_everywhere(self, reason: str, *, unclean: bool) -> list[asyncio.Task[None]]:
         """Stop the lease, notify its attempts, and return the tasks that end it in its shards.
@@ -368,20 +359,21 @@ class Lease:
         shards = [] if is_left_to_expire else list(self.shards)
         self.retire()
         task_name = f"end of lease {self.id:x}"
-        tasks = [self.context.tasks(self._end_in_shard(shard, unclean), task_name) for shard in shards]
+        deadline_s = min(self.ttl_ms / 1000, self.context.deadline_s if unclean else self.context.request_s)
+        start = self.context.tasks if unclean else self.context.tasks.finish
+        tasks = [start(self._end_in_shard(shard, unclean, deadline_s), task_name) for shard in shards]
         for attempt in attempts:
             attempt.record_event(NEVER, error=TenfoldError(Code.LEASE_LOST, reason))
         if on_lost is not None:
-            call_guarded(on_lost, reason)
+            self.context.tasks.notify(on_lost, reason)
         return tasks
 
-    async def _end_in_shard(self, shard: int, unclean: bool) -> None:
+    async def _end_in_shard(self, shard: int, unclean: bool, deadline_s: float) -> None:
         """Ask one shard to end the lease. A failure is ignored, because the lease then expires after its TTL.
 
         `unclean` means that the lease was lost and its holders may still be working. The shard then keeps each lock
         unavailable for its `LockOptions.delay_ms`.
         """
-        deadline_s = min(self.ttl_ms / 1000, self.context.deadline_s)
         command = LockCommand(end_lease=LockEndLease(lease=self.id, unclean=unclean))
         with suppress(TenfoldError):
             await self.calls.command(shard, command, deadline_s)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 
 from tenfold.client.core.request import raise_if_error
-from tenfold.client.core.retry import backoff_s
+from tenfold.client.core.retry import is_transient
 from tenfold.client.lock.attempt import Attempt
 from tenfold.client.lock.calls import Fields, Reply
 from tenfold.client.lock.lease import Lease
@@ -31,7 +31,7 @@ async def release_attempt(lease: Lease, attempt: Attempt) -> bool:
     try:
         result, _ = raise_if_error(await _send_release(lease, attempt))
     except BaseException as error:
-        if not isinstance(error, TenfoldError) or not _is_final(error):
+        if not isinstance(error, TenfoldError) or is_transient(error):
             release_in_background(lease, attempt)
         raise
     # A holder with the same token is a reentrant hold of the same owner.
@@ -82,17 +82,16 @@ async def _release_with_retries(lease: Lease, attempt: Attempt, after_ttl: bool)
     if attempt.orphaned_request is not None:
         await attempt.orphaned_request  # otherwise the acquire could be applied after its release
     expires_at = lease.now() + lease.ttl_ms / 1000
-    failures = 0
+    retries = context.retries()
     # Other attempts in the shard keep the lease alive there, and then the lock does not expire by itself.
     while lease.now() < expires_at or attempt.shard in lease.shards:
         try:
             raise_if_error(await _send_release(lease, attempt))
             return
         except TenfoldError as error:
-            if _is_final(error) or context.batcher.closed:
+            if not is_transient(error) or context.batcher.closed:
                 return
-        failures += 1
-        await asyncio.sleep(backoff_s(failures, context.limits, context.random))
+        await retries.pause()
 
 
 def _send_release(lease: Lease, attempt: Attempt) -> asyncio.Future[Reply | TenfoldError]:
@@ -101,8 +100,3 @@ def _send_release(lease: Lease, attempt: Attempt) -> asyncio.Future[Reply | Tenf
     if attempt.shard not in lease.shards:
         fields["end_lease"] = True
     return lease.calls.send(attempt.shard, "release", fields).future
-
-
-def _is_final(error: TenfoldError) -> bool:
-    """Return whether the shard has refused the request for good, so that a retry would get the same error."""
-    return error.definite and not error.retriable and error.code is not Code.DEADLINE_PASSED

@@ -6,6 +6,7 @@ with a `single_use` lease that belongs to that one call.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import Self
 
@@ -60,6 +61,7 @@ class LockSession:
         *,
         wait: Wait = "never",
         how: LockOptions = DEFAULT_LOCK_OPTIONS,
+        deadline_s: float | None = None,
     ) -> Held:
         """Acquire one lock or a group under this lease. Raises LeaseLost if the lease has ended.
 
@@ -80,23 +82,26 @@ class LockSession:
         options = to_request_fields(how, limits)
         wait_ms = to_wait_ms(wait, wait_ms, limits)
         try:
-            return Held(lease, self._kv, await acquire_all(lease, names, options, wait_ms, actor))
+            with lease.context.within(deadline_s, math.inf if wait_ms is None else wait_ms / 1000):
+                return Held(lease, self._kv, await acquire_all(lease, names, options, wait_ms, actor))
         except BaseException:
             if lease.single_use:  # `Lock.acquire` made the lease for this call, so nothing else will end it.
                 lease.retire()
             raise
 
-    async def renew(self) -> None:
+    async def renew(self, *, deadline_s: float | None = None) -> None:
         """Renew the lease in all shards now. Raises LeaseLost if it has ended."""
-        await self._lease.renew()
+        with self._lease.context.within(deadline_s):
+            await self._lease.renew()
 
-    async def end(self) -> None:
+    async def end(self, *, deadline_s: float | None = None) -> None:
         """End the lease and release its locks, without calling `on_lost`. Calling it again has no effect.
 
         If a shard cannot be reached, no error is raised, and its locks expire with the lease.
         """
-        self._lease.on_lost = None
-        await self._lease.end()
+        with self._lease.context.within(deadline_s):
+            self._lease.on_lost = None
+            await self._lease.end()
 
     async def __aenter__(self) -> Self:
         return self

@@ -6,17 +6,22 @@ client's background thread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
-from functools import update_wrapper
-from typing import Concatenate, ParamSpec
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from inspect import iscoroutinefunction
+from typing import Any, Self
 
-from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.core.sync_wrapper import BlockingIterator, Loop, SyncWrapper, blocking, blocking_iterator
 from tenfold.client.lock import Lock
-from tenfold.client.lock.held import Held, Hold
-from tenfold.cluster.errors import TenfoldError
+from tenfold.client.lock.arguments import DEFAULT_LOCK_OPTIONS, LockOptions, Mode, Wait, to_period_ms
+from tenfold.client.lock.held import Held, OnLost
+from tenfold.client.lock.inspection import LockChange, LockWatch
+from tenfold.client.lock.owner import Owner, Owners
+from tenfold.client.lock.session import LockSession
+from tenfold.cluster.errors import TenfoldError, invalid
 
-P = ParamSpec("P")
+SyncOnLost = Callable[["SyncHeld"], object]
+"""A function that is called with a lock when it is lost. It runs in a thread of its own, and may use the client."""
 
 
 class SyncHeld(SyncWrapper[Held]):
@@ -27,6 +32,7 @@ class SyncHeld(SyncWrapper[Held]):
     """
 
     renew = blocking(Held.renew)
+    renew_and_let_expire = blocking(Held.renew_and_let_expire)
     release = blocking(Held.release)
     confirm = blocking(Held.confirm)
 
@@ -53,46 +59,222 @@ class SyncHeld(SyncWrapper[Held]):
         """The seconds for which the lock is sure to be held without another renewal, or 0 once released or lost."""
         return self._facade.remaining_s
 
+    @property
+    def name(self) -> str:
+        """The name of the lock. Raises InvalidArgument for a group; use `names` instead."""
+        return self._facade.name
 
-def _blocking_hold(
-    method: Callable[Concatenate[Lock, P], Hold],
-) -> Callable[Concatenate[SyncLock, P], AbstractContextManager[SyncHeld]]:
-    """Turn `Lock.hold` into a blocking context manager. The owner is the thread that enters it."""
+    @property
+    def names(self) -> list[str]:
+        """The names of the locks, sorted."""
+        return self._facade.names
 
-    @contextmanager
-    def hold(self: SyncLock, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[SyncHeld]:
-        async_hold = method(self._facade_for_thread(), *args, **kwargs)
-        held = SyncHeld(self._loop.run(async_hold.__aenter__()), self._loop)
-        try:
-            yield held
-        finally:
-            with suppress(TenfoldError):  # the client may be closed by now
-                self._loop.run(async_hold.__aexit__(None, None, None))
+    @property
+    def owner(self) -> str:
+        """The holder's name as others see it."""
+        return self._facade.owner
 
-    return update_wrapper(hold, method)
+    @property
+    def lease(self) -> int:
+        """The ID of the lease."""
+        return self._facade.lease
+
+    @property
+    def attempts(self) -> Mapping[str, int]:
+        """The number of the acquire attempt for each lock."""
+        return self._facade.attempts
+
+    @property
+    def lost_reason(self) -> str:
+        """The reason why the lock was lost, or an empty string if it was not."""
+        return self._facade.lost_reason
+
+    def when_lost(self, callback: SyncOnLost) -> None:
+        """Have `callback` called once, in a thread of its own, when the lock is lost or if it has been."""
+        self._loop.call_soon(lambda: self._facade.when_lost(_with_blocking_lock(callback, self._loop)))
+
+    def abandon(self) -> None:
+        """Stop renewing the lock and let it expire instead of releasing it."""
+        self._loop.call_soon(self._facade.abandon)
+
+    def release_in_background(self) -> None:
+        """Release the lock in the background, without waiting for the result."""
+        self._loop.call_soon(self._facade.release_in_background)
+
+
+class _LostSyncHeld(SyncHeld):
+    """The argument of a callback. Earlier releases passed a `Held`, so programs may call `lost.is_set()`."""
+
+    @property
+    def lost(self) -> Any:
+        return self._facade.lost
+
+
+def _with_blocking_lock(callback: Callable[[Any], Any], loop: Loop) -> OnLost:
+    """Adapt a callback so that it receives a `SyncHeld`. An async one runs on the event loop, and gets the `Held`."""
+    return callback if iscoroutinefunction(callback) else lambda held: callback(_LostSyncHeld(held, loop))
+
+
+def _owner_of_thread(owners: Owners, loop: Loop) -> Owner:
+    """Return the calling thread's identity. It is replaced if it may have left a lock or a wait behind in a shard."""
+    # Thread IDs are reused after a thread ends, so the owner is kept in thread-local storage.
+    owner = loop.thread_local.owner = owners.reuse_or_replace(getattr(loop.thread_local, "owner", None))
+    return owner
+
+
+class SyncLockSession(SyncWrapper[LockSession]):
+    """The blocking version of `LockSession`. Leaving its `with` block releases all locks that it still holds."""
+
+    acquire = blocking(LockSession.acquire, SyncHeld)
+    renew = blocking(LockSession.renew)
+    end = blocking(LockSession.end)
+
+    def __init__(self, facade: LockSession, loop: Loop, owners: Owners) -> None:
+        super().__init__(facade, loop)
+        self._owners = owners
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(TenfoldError):  # The client may be closed by now.
+            self.end()
+
+    @property
+    def lost(self) -> str:
+        """The reason why the lease was lost, or an empty string if it was not."""
+        return self._facade.lost
+
+    @property
+    def remaining_s(self) -> float:
+        """The seconds for which all of the session's locks are sure to be held, or 0 if it holds none."""
+        return self._facade.remaining_s
+
+    def _facade_for_thread(self) -> LockSession:
+        """Return a view of the session in which the calling thread owns the locks that it acquires."""
+        owner = _owner_of_thread(self._owners, self._loop)
+        return LockSession(self._facade._lease, self._facade._kv, lambda: owner)
+
+
+class SyncLockWatch(SyncWrapper[LockWatch]):
+    """The blocking version of `LockWatch`. Enter it with `with`, then iterate over it."""
+
+    start = blocking(LockWatch.start)
+    stop = blocking(LockWatch.stop)
+
+    def __init__(self, facade: LockWatch, loop: Loop) -> None:
+        super().__init__(facade, loop)
+        self._changes = BlockingIterator(facade, loop)
+
+    def __enter__(self) -> Self:
+        self.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(TenfoldError):  # A closed client has stopped the watch.
+            self.stop()
+
+    def __iter__(self) -> Iterator[LockChange]:
+        return self._changes
+
+    def __next__(self) -> LockChange:
+        return next(self._changes)
 
 
 class SyncLock(SyncWrapper[Lock]):
     """The blocking version of `Lock`, available as `SyncClient.lock`. Locks are owned by threads instead of tasks."""
 
     acquire = blocking(Lock.acquire, SyncHeld)
-    hold = _blocking_hold(Lock.hold)
+    campaign = blocking(Lock.campaign, SyncHeld)
+    observe = blocking(Lock.observe, blocking_iterator)
+    watch = blocking(Lock.watch, SyncLockWatch)
     check = blocking(Lock.check)
     list = blocking(Lock.list)
     force_release = blocking(Lock.force_release)
     renew_token = blocking(Lock.renew_token)
+    release_token = blocking(Lock.release_token)
+    wait_for_releases = blocking(Lock.wait_for_releases)
 
-    def release(self, held: SyncHeld) -> bool:
+    @contextmanager
+    def hold(
+        self,
+        names: str | Iterable[str],
+        *,
+        ttl: float = 10.0,
+        wait: Wait = "forever",
+        mode: Mode = "exclusive",
+        capacity: int = 0,
+        permits: int = 0,
+        owner: str | None = None,
+        actor: str | None = None,
+        metadata: str | bytes = b"",
+        reentrant: bool = False,
+        delay: float = 0.0,
+        how: LockOptions = DEFAULT_LOCK_OPTIONS,
+        on_lost: SyncOnLost | None = None,
+        cancel_on_lost: bool = False,
+        deadline_s: float | None = None,
+    ) -> Iterator[SyncHeld]:
+        """Hold one or more locks for the duration of a `with` block. See `Lock.hold`.
+
+        The owner is the thread that enters the block. `on_lost` runs in a thread of its own, and may use the client.
+        """
+        hold = self._facade_for_thread().hold(
+            names,
+            ttl=ttl,
+            wait=wait,
+            mode=mode,
+            capacity=capacity,
+            permits=permits,
+            owner=owner,
+            actor=actor,
+            metadata=metadata,
+            reentrant=reentrant,
+            delay=delay,
+            how=how,
+            cancel_on_lost=cancel_on_lost,
+            deadline_s=deadline_s,
+            on_lost=None if on_lost is None else _with_blocking_lock(on_lost, self._loop),
+        )
+        held = SyncHeld(self._run(hold.__aenter__()), self._loop)
+        try:
+            yield held
+        finally:
+            with suppress(TenfoldError):  # The client may be closed by now.
+                self._run(hold.__aexit__(None, None, None))
+
+    def session(
+        self, ttl_ms: int | None = None, *, ttl: float | None = None, on_lost: Callable[[str], None] | None = None
+    ) -> SyncLockSession:
+        """Create a session in which several locks share one lease. See `Lock.session`."""
+        return SyncLockSession(self._facade.session(ttl_ms, ttl=ttl, on_lost=on_lost), self._loop, self._facade.owners)
+
+    def renew(self, held: SyncHeld, *, deadline_s: float | None = None) -> None:
+        """Renew the lease of `held` now. See `Held.renew`."""
+        held.renew(deadline_s=deadline_s)
+
+    def release(self, held: SyncHeld, *, deadline_s: float | None = None) -> bool:
         """Release `held` and return whether it was still held. See `Held.release`."""
-        return held.release()
+        return held.release(deadline_s=deadline_s)
+
+    def resign(self, held: SyncHeld, *, deadline_s: float | None = None) -> bool:
+        """Give up leadership so that the next candidate is elected. Return whether it was still held."""
+        return held.release(deadline_s=deadline_s)
+
+    def run_once_every(
+        self, name: str, every: float, work: Callable[[SyncHeld], object], *, deadline_s: float | None = None
+    ) -> None:
+        """Run `work(held)` in the calling thread, at most once per `every` seconds. See `Lock.run_once_every`."""
+        if iscoroutinefunction(work):
+            raise invalid("work", "is async, which SyncClient cannot run; pass a plain function")
+        every_ms = to_period_ms(every, self._facade._context.limits)
+        while True:
+            held = SyncHeld(self._run(self._facade._acquire_next_period(name, every_ms, deadline_s)), self._loop)
+            try:
+                work(held)
+            finally:
+                held.abandon()
 
     def _facade_for_thread(self) -> Lock:
-        """Return a view of the lock service that uses the calling thread's identity as the owner of its locks.
-
-        The `blocking` methods call this hook. The identity is created on first use, and is replaced if it may have
-        left a lock or a wait behind in a shard.
-        """
-        # Thread IDs are reused after a thread ends, so the owner is kept in thread-local storage.
-        thread_local = self._loop.thread_local
-        thread_local.owner = self._facade.owners.reuse_or_replace(getattr(thread_local, "owner", None))
-        return self._facade.by(thread_local.owner)
+        """Return a view of the lock service in which the calling thread owns its locks."""
+        return self._facade.with_owner(_owner_of_thread(self._facade.owners, self._loop))

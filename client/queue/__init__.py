@@ -16,13 +16,13 @@ A *receipt* identifies one delivery of a message. A *routing key* is a key that 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import overload
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text, to_milliseconds
-from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
+from tenfold.client.core.sync_wrapper import BlockingIterator, SyncWrapper, blocking
 from tenfold.client.old_names import add_old_names
 from tenfold.client.queue.arguments import (
     DEFAULT_VISIBILITY_S,
@@ -42,7 +42,7 @@ from tenfold.client.queue.receiver import Receiver, ReceiveRequest
 from tenfold.client.queue.requests import QueueRequests
 from tenfold.client.queue.sender import OutgoingMessage, Sender
 from tenfold.client.queue.state import State, add_partition_state
-from tenfold.client.queue.steps import read_states, store_settings
+from tenfold.client.queue.steps import create_if_absent, read_states, store_settings
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.requests import SHARD_OF_KEY
 from tenfold.client.txn.service import StoreClient
@@ -100,6 +100,7 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
 
     def __init__(self, transactions: Transactions) -> None:
         super().__init__(transactions)
+        self._context = transactions.context
         self._router = PartitionRouter(transactions)
         self._requests = QueueRequests(transactions, self._router)
         self._sender = Sender(transactions, self._requests, self._router)
@@ -137,8 +138,13 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         backoff_max: float = BACKOFF_MAX_S,
         max_length: int | None = None,
         partitions: int = 1,
+        exist_ok: bool | None = None,
+        deadline_s: float | None = None,
     ) -> None:
         """Create a queue, or replace all settings of an existing one.
+
+        If the queue has been created before, `exist_ok=True` leaves it unchanged, and `exist_ok=False` fails with the
+        code ALREADY_EXISTS. A queue that has only been sent to has no settings yet, and gets these.
 
         Times are in seconds. With `fifo`, the messages of a group are delivered in order. A new message becomes
         available after `delay` and is deleted after `retention`. Sending fails once the queue holds `max_length`
@@ -172,87 +178,124 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         )
         if 0 < settings.length_max < settings.partitions:
             raise invalid("max_length", f"{max_length}, must be at least the number of partitions ({partitions})")
+        with self._context.within(deadline_s):
+            if exist_ok is None:
+                await self._replace_settings(name, settings)
+            else:
+                await self._create_once(name, settings, exist_ok=exist_ok)
+
+    async def _replace_settings(self, name: str, settings: QueueSettings) -> None:
         # The partitions are set one at a time: a transaction across shards would still be finishing after this call has
         # returned. If the first partition accepts the settings, the others do too.
-        for key in self._router.compute_keys(name, partitions):
+        for key in self._router.compute_keys(name, settings.partitions):
             await store_settings(self, name, settings, key=key)
-        self._router.remember(name, partitions)
+        self._router.remember(name, settings.partitions)
 
-    async def list(self, prefix: str = "") -> Sequence[State]:
+    async def _create_once(self, name: str, settings: QueueSettings, *, exist_ok: bool) -> None:
+        """Create a queue unless its first partition exists. With `exist_ok`, complete an interrupted creation."""
+        if not await create_if_absent(self, name, settings, name.encode()):
+            if not exist_ok:
+                raise TenfoldError(
+                    Code.ALREADY_EXISTS, f"queue {name!r} already exists; pass `exist_ok=True` to keep it"
+                )
+            (stored,) = await self.raw_states(name, counted=False)
+            settings = stored.settings
+        for key in self._router.compute_keys(name, settings.partitions)[1:]:
+            await create_if_absent(self, name, settings, key)
+        self._router.remember(name, settings.partitions)
+
+    async def list(self, prefix: str = "", *, deadline_s: float | None = None) -> Sequence[State]:
         """Return the state of the queues that start with `prefix`, sorted by name.
 
         A queue that was never explicitly created is listed only while it contains messages.
         """
-        query = self.query("", prefix=prefix)
-        shards = range(1, self._transactions.shards + 1)
-        totals: dict[str, State] = {}
-        for partitions in await asyncio.gather(*(self._requests.read_current_states(query, shard) for shard in shards)):
-            for partition in partitions:
-                totals[partition.queue] = add_partition_state(partition, totals.get(partition.queue))
-        return sorted(totals.values(), key=lambda state: state.name)
+        with self._context.within(deadline_s):
+            query = self.query("", prefix=prefix)
+            shards = range(1, self._transactions.shards + 1)
+            totals: dict[str, State] = {}
+            for partitions in await asyncio.gather(
+                *(self._requests.read_current_states(query, shard) for shard in shards)
+            ):
+                for partition in partitions:
+                    totals[partition.queue] = add_partition_state(partition, totals.get(partition.queue))
+            return sorted(totals.values(), key=lambda state: state.name)
 
-    async def state(self, name: str) -> State:
+    async def state(self, name: str, *, deadline_s: float | None = None) -> State:
         """Return a queue's settings and message counts.
 
         At most 10,000 hidden messages are counted as such; any more are counted as ready.
         """
-        await self._requests.refresh_partitions(queue_name(name))
-        total: State | None = None
-        for key in self._router.rotated_keys(name):
-            (partition,) = await self._requests.read_current_states(self.query(key, queue=name))
-            total = add_partition_state(partition, total)
-        assert total is not None  # Every queue has at least one partition.
-        return total
+        with self._context.within(deadline_s):
+            await self._requests.refresh_partitions(queue_name(name))
+            total: State | None = None
+            for key in self._router.rotated_keys(name):
+                (partition,) = await self._requests.read_current_states(self.query(key, queue=name))
+                total = add_partition_state(partition, total)
+            assert total is not None  # Every queue has at least one partition.
+            return total
 
     async def raw_states(
-        self, queue: str = "", *, prefix: str = "", stale: bool = False, counted: bool = True
+        self,
+        queue: str = "",
+        *,
+        prefix: str = "",
+        stale: bool = False,
+        counted: bool = True,
+        deadline_s: float | None = None,
     ) -> Sequence[QueueState]:
         """Return the raw state of one queue, or of all created queues that start with `prefix`. Prefer `state`.
 
         `stale` allows an outdated answer from any replica. With `counted=False`, the messages are not counted.
         """
-        query = self.query(queue, queue=queue, prefix=prefix, uncounted=not counted)
-        shards = [SHARD_OF_KEY] if queue else range(1, self._transactions.shards + 1)
-        return [state for shard in shards async for state in read_states(self, query, shard, stale=stale)]
+        with self._context.within(deadline_s):
+            query = self.query(queue, queue=queue, prefix=prefix, uncounted=not counted)
+            shards = [SHARD_OF_KEY] if queue else range(1, self._transactions.shards + 1)
+            return [state for shard in shards async for state in read_states(self, query, shard, stale=stale)]
 
-    async def peek(self, queue: str, *, count: int = 10, cursor: str | None = None) -> PeekedPage:
+    async def peek(
+        self, queue: str, *, count: int = 10, cursor: str | None = None, deadline_s: float | None = None
+    ) -> PeekedPage:
         """Return up to `count` messages (at most 100) without receiving them, including hidden ones.
 
         No receive count and no visibility timeout changes. Messages come in the order in which they become ready, one
         partition after the other. Pass the `cursor` of a page to get the next one.
         """
-        count = as_int(count, "count", 1, PEEK_COUNT_MAX)
-        return await peek_page(self._requests, self._router, queue_name(queue), count, cursor)
+        with self._context.within(deadline_s):
+            count = as_int(count, "count", 1, PEEK_COUNT_MAX)
+            return await peek_page(self._requests, self._router, queue_name(queue), count, cursor)
 
-    async def purge(self, queue: str) -> None:
+    async def purge(self, queue: str, *, deadline_s: float | None = None) -> None:
         """Delete all messages in a queue. Messages sent during the purge are kept.
 
         Fails with the code CONDITION_FAILED if the queue does not exist.
         """
-        await self._requests.run_to_completion(QueueOp.PURGE, queue_name(queue))
+        with self._context.within(deadline_s):
+            await self._requests.run_to_completion(QueueOp.PURGE, queue_name(queue))
 
-    async def drop(self, queue: str) -> None:
+    async def drop(self, queue: str, *, deadline_s: float | None = None) -> None:
         """Delete a queue and all its messages.
 
         Fails with the code CONDITION_FAILED if the queue does not exist.
         """
-        await self._requests.run_to_completion(QueueOp.DROP, queue_name(queue))
+        with self._context.within(deadline_s):
+            await self._requests.run_to_completion(QueueOp.DROP, queue_name(queue))
 
-    async def redrive(self, queue: str, *, to: str = "") -> int:
+    async def redrive(self, queue: str, *, to: str = "", deadline_s: float | None = None) -> int:
         """Move dead letters back to their source queues and return how many were moved.
 
         With `to`, all messages in `queue` move to that queue instead. They are delivered before messages sent
         afterwards.
         """
-        moved = await self._requests.run_to_completion(
-            QueueOp.REDRIVE, queue_name(queue), must_exist=False, destination=to
-        )
-        shards = range(1, self._transactions.shards + 1) if moved else ()
-        # Deliver the outboxes now, so that the messages have arrived on return.
-        with suppress(TenfoldError):  # If this fails, the leaders deliver their outboxes later.
-            for _ in range(REDRIVE_HOPS):
-                await asyncio.gather(*(self._transactions.deliver_outbox(shard) for shard in shards))
-        return moved
+        with self._context.within(deadline_s):
+            moved = await self._requests.run_to_completion(
+                QueueOp.REDRIVE, queue_name(queue), must_exist=False, destination=to
+            )
+            shards = range(1, self._transactions.shards + 1) if moved else ()
+            # Deliver the outboxes now, so that the messages have arrived on return.
+            with suppress(TenfoldError):  # If this fails, the leaders deliver their outboxes later.
+                for _ in range(REDRIVE_HOPS):
+                    await asyncio.gather(*(self._transactions.deliver_outbox(shard) for shard in shards))
+            return moved
 
     # -- messages ------------------------------------------------------------------------------------------------------
 
@@ -332,7 +375,8 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         visibility_ms = optional_ms(visibility, "visibility")
         wait_s = to_milliseconds(wait, "wait", 0, WAIT_MS_MAX) / 1000 if wait else 0.0
         request = ReceiveRequest(queue_name(queue), limit, visibility_ms, deadline_s)
-        messages = await self._receiver.receive(request, wait_s)
+        with self._context.within(deadline_s, wait_s):
+            messages = await self._receiver.receive(request, wait_s)
         if count is not None:
             return messages
         return messages[0] if messages else None
@@ -345,6 +389,7 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         concurrency: int = 1,
         visibility: float = DEFAULT_VISIBILITY_S,
         idle: float | None = None,
+        deadline_s: float | None = None,
     ) -> Consumer:
         """Process messages as they arrive, with automatic acknowledgement.
 
@@ -359,8 +404,13 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         A message stays hidden for as long as it is being processed. It is released for redelivery if the loop exits
         with `break` or an exception, or if the handler raises. Handler exceptions go to the event loop's exception
         handler. If the process dies, the message is delivered again after `visibility` seconds.
+
+        The consumer retries through outages, and `deadline_s` limits each of its requests. To run a handler in the
+        background, use `asyncio.ensure_future`, because `create_task` accepts only coroutines.
         """
-        return Consumer(self, self._transactions.tasks, queue_name(queue), handler, concurrency, visibility, idle)
+        return Consumer(
+            self, self._transactions.tasks, queue_name(queue), handler, concurrency, visibility, idle, deadline_s
+        )
 
     async def wait_for_message(self, queue: str, wait_s: float) -> bytes:
         """Wait up to `wait_s` seconds for a message to become ready, without receiving it.
@@ -408,16 +458,17 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
             raise
         return True
 
-    async def ack_all(self, messages: Iterable[Message]) -> None:
+    async def ack_all(self, messages: Iterable[Message], *, deadline_s: float | None = None) -> None:
         """Acknowledge several messages in a few requests.
 
         Errors are not raised. A message that could not be acknowledged is delivered again.
         """
-        for batches in plan_ack_rounds(messages):
-            if len(batches) == 1:  # The usual case needs no task.
-                await self._requests.ack_batch(batches[0])
-            else:
-                await asyncio.gather(*map(self._requests.ack_batch, batches))
+        with self._context.within(deadline_s):
+            for batches in plan_ack_rounds(messages):
+                if len(batches) == 1:  # The usual case needs no task.
+                    await self._requests.ack_batch(batches[0])
+                else:
+                    await asyncio.gather(*map(self._requests.ack_batch, batches))
 
     async def extend(
         self, message: Message, seconds: float = DEFAULT_VISIBILITY_S, *, deadline_s: float | None = None
@@ -457,17 +508,89 @@ class SyncQueue(SyncWrapper[Queue]):
     drop = blocking(Queue.drop)
     redrive = blocking(Queue.redrive)
     send = blocking(Queue.send)
-    receive = blocking(Queue.receive)
     ack = blocking(Queue.ack)
+    ack_all = blocking(Queue.ack_all)
     extend = blocking(Queue.extend)
     release = blocking(Queue.release)
 
+    @overload
+    def receive(
+        self,
+        queue: str,
+        *,
+        count: None = None,
+        wait: float = 0.0,
+        visibility: float | None = None,
+        deadline_s: float | None = None,
+    ) -> Message | None: ...
+    @overload
+    def receive(
+        self,
+        queue: str,
+        *,
+        count: int,
+        wait: float = 0.0,
+        visibility: float | None = None,
+        deadline_s: float | None = None,
+    ) -> Sequence[Message]: ...
+    def receive(
+        self,
+        queue: str,
+        *,
+        count: int | None = None,
+        wait: float = 0.0,
+        visibility: float | None = None,
+        deadline_s: float | None = None,
+    ) -> Message | Sequence[Message] | None:
+        """Receive one message, or None if there is none. With `count`, return a list. See `Queue.receive`."""
+        return self._run(
+            self._facade.receive(queue, count=count, wait=wait, visibility=visibility, deadline_s=deadline_s)
+        )
+
+    @overload
     def consume(
-        self, queue: str, *, concurrency: int = 1, visibility: float = DEFAULT_VISIBILITY_S, idle: float | None = None
-    ) -> Iterator[Message]:
-        """Yield messages as they arrive: `for message in client.queue.consume("jobs")`. See `Queue.consume`."""
-        consumer = self._facade.consume(queue, concurrency=concurrency, visibility=visibility, idle=idle)
-        return self._iterate(aiter(consumer))
+        self,
+        queue: str,
+        handler: None = None,
+        *,
+        concurrency: int = 1,
+        visibility: float = DEFAULT_VISIBILITY_S,
+        idle: float | None = None,
+        deadline_s: float | None = None,
+    ) -> BlockingIterator[Message]: ...
+    @overload
+    def consume(
+        self,
+        queue: str,
+        handler: Handler,
+        *,
+        concurrency: int = 1,
+        visibility: float = DEFAULT_VISIBILITY_S,
+        idle: float | None = None,
+        deadline_s: float | None = None,
+    ) -> None: ...
+    def consume(
+        self,
+        queue: str,
+        handler: Handler | None = None,
+        *,
+        concurrency: int = 1,
+        visibility: float = DEFAULT_VISIBILITY_S,
+        idle: float | None = None,
+        deadline_s: float | None = None,
+    ) -> BlockingIterator[Message] | None:
+        """Yield messages as they arrive: `for message in client.queue.consume("jobs")`. See `Queue.consume`.
+
+        With a `handler`, the call runs it in up to `concurrency` threads, and returns once the consumer is idle.
+        """
+        consumer = self._facade.consume(
+            queue, handler, concurrency=concurrency, visibility=visibility, idle=idle, deadline_s=deadline_s
+        )
+        if handler is None:
+            return BlockingIterator(consumer, self._loop)
+        if (program_exit := self._run(consumer._run_handler())) is not None:
+            raise program_exit
+        return None
 
     # Deprecated aliases: the names that these members had in the first release.
     done = ack

@@ -13,11 +13,13 @@ from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
+from functools import partial
 from inspect import isawaitable, iscoroutinefunction
 from math import inf
 
 from tenfold.client.core.arguments import as_int, to_milliseconds, type_error
-from tenfold.client.core.tasks import Tasks, await_shielded, cancel_and_wait
+from tenfold.client.core.iteration import Deliveries
+from tenfold.client.core.tasks import Tasks, await_shielded
 from tenfold.client.queue.in_flight import InFlightMessages, MessageSource
 from tenfold.client.queue.operations import Message
 
@@ -47,57 +49,59 @@ class Consumer:
         concurrency: int,
         visibility: float,
         idle: float | None,
+        deadline_s: float | None = None,
     ) -> None:
         """Validate the arguments, and prepare to consume the queue called `name`.
 
         `queue` is the client's queue service, and `tasks` lets the client stop the consumer when it closes. `handler`
         processes each message, and is None for `async for`. Up to `concurrency` messages are held at a time, each with
         a visibility timeout of `visibility` seconds. The consumer stops after `idle` seconds without a message, or
-        never if it is None.
+        never if it is None. `deadline_s` limits each request.
         """
         # These conversions are called only for their checks.
         as_int(concurrency, "concurrency", 1, CONCURRENCY_MAX)
         to_milliseconds(visibility, "visibility", VISIBILITY_MS_MIN)
         if idle is not None and idle != inf:
             to_milliseconds(idle, "idle")
+        self._context = queue._context
+        self._context.check_deadline(deadline_s)
         self._tasks = tasks
         self._name = name
         self._handler = handler
         self._concurrency = concurrency
         self._idle_s = inf if idle is None else idle
-        self._in_flight = InFlightMessages(queue, name, visibility)
+        self._start_holding = partial(InFlightMessages, queue, name, visibility, deadline_s)
 
     def __aiter__(self) -> AsyncGenerator[Message, None]:
-        return self._iterate()
+        return Deliveries(self._context, self._iterate)
 
     def __await__(self) -> Generator[object, None, None]:
         """Run the handler on each message until the consumer is idle. Raises InvalidArgument if there is no handler."""
+        if (program_exit := (yield from self._run_handler().__await__())) is not None:
+            raise program_exit
+
+    async def _run_handler(self) -> BaseException | None:
+        """Run the pool. Return a handler's SystemExit or KeyboardInterrupt, for the caller's thread to raise."""
         if not callable(self._handler):
             expected = "a function that takes a message; without a handler, use `async for`"
             raise type_error("handler", self._handler, expected)
-        pool = _WorkerPool(self._in_flight, self._name, self._handler, self._concurrency, self._idle_s)
-        return pool.run().__await__()
+        with self._tasks.until_closed():
+            pool = _WorkerPool(self._start_holding(), self._name, self._handler, self._concurrency, self._idle_s)
+            async with self._tasks.cleanup(pool.stop):
+                return await pool.run()
 
     async def _iterate(self) -> AsyncGenerator[Message, None]:
         """Yield messages, and acknowledge each one when the loop asks for the next.
 
         If the loop exits early, its current message and the prefetched ones are released.
         """
-        in_flight = self._in_flight
-        extender = asyncio.create_task(in_flight.keep_hidden())
+        in_flight = self._start_holding()
         async with self._tasks.cleanup(in_flight.close):
-            try:
-                while messages := await in_flight.receive(self._concurrency, _now() + self._idle_s):
-                    for message in messages:
-                        in_flight.mark_started(message)
-                        try:
-                            yield message
-                        except BaseException:  # The loop was left early, which closes this generator.
-                            await in_flight.release(message)
-                            raise
-                        in_flight.ack(message)
-            finally:
-                await cancel_and_wait([extender])
+            while messages := await in_flight.receive(self._concurrency, _now() + self._idle_s):
+                for message in messages:
+                    in_flight.mark_started(message)
+                    yield message
+                    in_flight.ack(message)
 
 
 class _WorkerPool:
@@ -123,26 +127,42 @@ class _WorkerPool:
         self._last_finished_at = 0.0  # The loop's time when a handler last finished, or when the pool started.
         self._idle_workers: deque[asyncio.Future[Message | None]] = deque()  # Each awaits its next message.
         self._dispatcher_wakeup: asyncio.Future[None] | None = None  # Completes when a worker becomes idle.
+        self._running: list[asyncio.Task[None]] = []
+        self._ended: asyncio.Future[BaseException | None] = self._loop.create_future()
+        """Done once the pool is to stop. Cancelling `run` cancels it."""
 
-    async def run(self) -> None:
-        """Process messages until the pool has been idle for `idle_s` or is cancelled."""
-        extender = asyncio.create_task(self._in_flight.keep_hidden())
-        tasks: list[asyncio.Task[None]] = []
-        try:
-            self._last_finished_at = _now()
-            if first_message := await self._receive_one():
-                tasks = self._start_tasks(first_message)
-                await asyncio.gather(*tasks)
-        finally:
-            # `gather` ends with the first task that is cancelled. Cancelling the others a second time would interrupt
-            # them while they release their messages.
-            for task in tasks:
-                if not task.cancelling():
-                    task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-            await cancel_and_wait([extender])
-            await self._in_flight.close()
-            self._threads.shutdown(wait=False)
+    async def run(self) -> BaseException | None:
+        """Process messages until the pool has been idle for `idle_s`, or return a handler's request to exit."""
+        self._last_finished_at = _now()
+        if (first_message := await self._receive_one()) is None:
+            return None
+        self._running = self._start_tasks(first_message)
+        for task in self._running:
+            task.add_done_callback(self._on_task_done)
+        return await self._ended
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        """End `run` when a task has failed or the last one has finished."""
+        self._running.remove(task)
+        error = None if task.cancelled() else task.exception()
+        if self._ended.done():
+            return
+        if task.cancelled():
+            self._ended.cancel()
+        elif error is not None:
+            self._ended.set_exception(error)
+        elif not self._running:
+            self._ended.set_result(None)
+
+    async def stop(self) -> None:
+        """Cancel the async handlers, wait for those in threads, and then acknowledge or release every message."""
+        self._ended.cancel()
+        self._threads.shutdown(wait=False)
+        for task in self._running:
+            if not task.cancelling():  # A second cancellation would interrupt it while it releases its message.
+                task.cancel()
+        await asyncio.gather(*self._running, return_exceptions=True)
+        await self._in_flight.close()
 
     def _start_tasks(self, first_message: Message) -> list[asyncio.Task[None]]:
         """Start the workers and, unless the first message shows that this is a FIFO queue, the dispatcher."""
@@ -168,18 +188,28 @@ class _WorkerPool:
         while message is not None:
             try:
                 await process(message)
-            except Exception as error:
-                report = f"the handler failed on a message from queue {self._queue!r}; the message is released"
-                self._loop.call_exception_handler({"message": report, "exception": error})
-                await self._in_flight.release(message)
-            except BaseException:  # The consumer is being stopped, which does not count against the message.
-                await self._in_flight.release(message, tried=False)
-                raise
+            except (SystemExit, KeyboardInterrupt) as program_exit:  # In a task, it would stop the event loop.
+                if not self._ended.done():
+                    self._ended.set_result(program_exit)
+            except (Exception, asyncio.CancelledError) as error:
+                await self._release_failed(message, error)
             else:
                 self._in_flight.ack(message)
             self._busy_workers -= 1
             self._last_finished_at = self._loop.time()
-            message = await next_message()
+            message = None if self._ended.done() else await next_message()
+
+    async def _release_failed(self, message: Message, error: BaseException) -> None:
+        """Release a message whose handler has raised. That is a failed attempt, unless the pool has cancelled it."""
+        if isinstance(error, asyncio.CancelledError):
+            if self._ended.done():
+                await self._in_flight.release(message, tried=False)
+                return
+            if (worker := asyncio.current_task()) is not None:  # The handler may have cancelled its own task.
+                worker.uncancel()
+        report = f"the handler failed on a message from queue {self._queue!r}; the message is released"
+        self._loop.call_exception_handler({"message": report, "exception": error})
+        await self._in_flight.release(message)
 
     async def _process_in_thread(self, message: Message) -> None:
         """Run a synchronous handler in a thread. A thread cannot be interrupted, so cancellation waits for it.
@@ -225,7 +255,7 @@ class _WorkerPool:
                 break
             for message in messages:
                 worker = self._idle_workers.popleft()
-                if not worker.done():  # If the worker was cancelled, `run` releases the message.
+                if not worker.done():  # If the worker was cancelled, `stop` releases the message.
                     worker.set_result(message)
         for worker in self._idle_workers:
             if not worker.done():

@@ -12,7 +12,8 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from tenfold.client.core.long_poll import retry_forever
+from tenfold.client.core.context import ClientContext
+from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.client.queue.operations import Message
 from tenfold.cluster.errors import TenfoldError
 
@@ -27,11 +28,15 @@ RELEASE_DEADLINE_S = 5.0
 class MessageSource(Protocol):
     """The methods of `Queue` that a consumer uses."""
 
-    async def receive(self, queue: str, *, count: int, wait: float, visibility: float) -> Sequence[Message]: ...
+    _context: ClientContext
 
-    async def ack_all(self, messages: Iterable[Message]) -> None: ...
+    async def receive(
+        self, queue: str, *, count: int, wait: float, visibility: float, deadline_s: float | None
+    ) -> Sequence[Message]: ...
 
-    async def extend(self, message: Message, seconds: float) -> bool: ...
+    async def ack_all(self, messages: Iterable[Message], *, deadline_s: float | None) -> None: ...
+
+    async def extend(self, message: Message, seconds: float, *, deadline_s: float | None) -> bool: ...
 
     async def release(self, message: Message, *, delay: float | None, tried: bool, deadline_s: float) -> bool: ...
 
@@ -39,7 +44,10 @@ class MessageSource(Protocol):
 class InFlightMessages:
     """The messages that one consumer has received and not yet acknowledged or released."""
 
-    def __init__(self, source: MessageSource, queue: str, visibility_s: float) -> None:
+    def __init__(self, source: MessageSource, queue: str, visibility_s: float, deadline_s: float | None) -> None:
+        """Start extending the messages that will be received, until `close`. `deadline_s` limits each request."""
+        self._context = source._context
+        self._deadline_s = deadline_s
         self._source = source
         self._queue = queue
         self._visibility_s = visibility_s
@@ -47,7 +55,8 @@ class InFlightMessages:
         self._unsent_acks: list[Message] = []
         self._next_ack_task: asyncio.Task[None] | None = None  # It has not started, and will send `_unsent_acks`.
         self._ack_tasks: dict[asyncio.Task[None], None] = {}  # Used as an ordered set, for determinism.
-        self._last_extended_at = 0.0  # The loop's time when `keep_hidden` last began a round.
+        self._last_extended_at = 0.0  # The loop's time when `_keep_hidden` last began a round.
+        self._extender = self._context.tasks(self._keep_hidden(), f"extensions in queue {queue}")
 
     async def receive(self, count: int, wait_until: float) -> Sequence[Message]:
         """Receive and hold up to `count` messages, retrying through outages.
@@ -64,11 +73,13 @@ class InFlightMessages:
                 # The program has blocked the event loop, so processed messages may be about to reappear.
                 await self._wait_for_acks()
             wait_s = max(0.0, min(LONG_POLL_S, wait_until - now()))
-            return await self._source.receive(self._queue, count=count, wait=wait_s, visibility=self._visibility_s)
+            return await self._source.receive(
+                self._queue, count=count, wait=wait_s, visibility=self._visibility_s, deadline_s=self._deadline_s
+            )
 
         while True:
             had_pending_acks = bool(self._ack_tasks)  # Each may make the next message of a FIFO group available.
-            messages = await retry_forever(receive_once)
+            messages = await self._context.retry_forever(receive_once)
             if messages or (now() >= wait_until and not had_pending_acks):
                 self._held |= dict.fromkeys(messages, False)  # No delivery counts as an attempt until `mark_started`.
                 return messages
@@ -84,7 +95,7 @@ class InFlightMessages:
         self._unsent_acks.append(message)
         # A program may cancel all its tasks, including one that has not started.
         if self._next_ack_task is None or self._next_ack_task.cancelling():
-            task = asyncio.create_task(self._send_acks())
+            task = self._context.tasks(self._send_acks(), "acknowledgements")
             self._next_ack_task = task
             self._ack_tasks[task] = None
             task.add_done_callback(self._ack_tasks.pop)
@@ -94,7 +105,7 @@ class InFlightMessages:
         messages = self._unsent_acks
         self._unsent_acks = []
         self._next_ack_task = None
-        await self._source.ack_all(messages)
+        await self._source.ack_all(messages, deadline_s=self._deadline_s)
 
     async def _wait_for_acks(self) -> None:
         """Wait for the pending acknowledgements. Cancelling the caller does not cancel them."""
@@ -109,14 +120,15 @@ class InFlightMessages:
             return
         del self._held[message]
         delay = None if tried else 0  # None selects the queue's backoff.
+        deadline_s = min(RELEASE_DEADLINE_S, self._deadline_s or self._context.deadline_s)
         try:
             with suppress(TenfoldError):
-                await self._source.release(message, delay=delay, tried=tried, deadline_s=RELEASE_DEADLINE_S)
+                await self._source.release(message, delay=delay, tried=tried, deadline_s=deadline_s)
         except asyncio.CancelledError:
             self._held[message] = tried  # The request may not have been sent, so leave the message to `close`.
             raise
 
-    async def keep_hidden(self) -> None:
+    async def _keep_hidden(self) -> None:
         """Extend the visibility timeout of all held messages periodically, until cancelled."""
         while True:
             self._last_extended_at = asyncio.get_running_loop().time()
@@ -126,9 +138,10 @@ class InFlightMessages:
     async def _extend(self, message: Message) -> None:
         """Restart the visibility timeout of one message. Errors are ignored, because the next round tries again."""
         with suppress(TenfoldError):
-            await self._source.extend(message, self._visibility_s)
+            await self._source.extend(message, self._visibility_s, deadline_s=self._deadline_s)
 
     async def close(self) -> None:
         """Finish the pending acknowledgements and release all other messages."""
+        await cancel_and_wait([self._extender])
         releases = [self.release(message, tried=tried) for message, tried in self._held.items()]
-        await asyncio.gather(*self._ack_tasks, *releases)
+        await asyncio.gather(self._wait_for_acks(), self._send_acks(), *releases)

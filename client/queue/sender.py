@@ -18,8 +18,6 @@ from tenfold.proto.gen.txn_pb2 import TxnOp
 
 REROUTE_TIMEOUT_S = 2.0
 """How long a send is retried while the partitions disagree about their number, as they do during `create`."""
-REROUTE_PAUSE_S = 0.02
-"""The pause between those retries."""
 
 
 @dataclass(slots=True)
@@ -90,6 +88,7 @@ class Sender:
         """
         now = asyncio.get_running_loop().time
         give_up_at = now() + REROUTE_TIMEOUT_S
+        retries = None  # Most sends need none.
         while True:
             try:
                 result = await self._requests.run_one(message.to_op(route), self._transactions.seconds_until(deadline))
@@ -101,5 +100,6 @@ class Sender:
                 self._router.observe(message.queue, result.partitions)
                 return result.id
             await self._requests.refresh_partitions(message.queue, self._transactions.seconds_until(deadline))
-            await asyncio.sleep(REROUTE_PAUSE_S)
+            retries = retries or self._transactions.context.retries()
+            await retries.pause()
             route = self._router.route(message.queue, message.affinity)

@@ -13,10 +13,9 @@ The module `shards` has the low-level methods, which the Elasticsearch endpoint 
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -27,7 +26,8 @@ import msgspec
 
 from tenfold.client.core.arguments import as_int, as_sequence, as_text
 from tenfold.client.core.context import ClientContext
-from tenfold.client.core.http import RETRY_PAUSE_S, JsonHttpClient, encode_document, encode_json
+from tenfold.client.core.http import JsonHttpClient, encode_document, encode_json
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking, blocking_iterator
 from tenfold.client.kv import Kv
 from tenfold.client.search.shards import LEASE_S, Json, ShardMethods
@@ -266,7 +266,7 @@ class Search(ShardMethods):
         DEADLINE_EXCEEDED if the wait takes longer than `deadline_s` seconds, which also limits each request.
         """
         key = ATTACHMENT_PREFIX + as_text(index, "index")
-        deadline = self._context.deadline(deadline_s)
+        retries = self._context.retries(self._context.deadline(deadline_s))
         was_attached = False
         while (stored := await self._kv.get(key, deadline_s=deadline_s)) is not None:
             state = msgspec.json.decode(stored.value, type=AttachmentState)
@@ -275,11 +275,10 @@ class Search(ShardMethods):
                 was_attached = True
                 with suppress(VersionMismatch):  # the sync task saved a checkpoint first; try again
                     await self._kv.put(key, encode_json(state), if_version=stored.version, deadline_s=deadline_s)
-            if self._context.clock.monotonic() > deadline:
+            if not await retries.pause():
                 raise TenfoldError(
                     Code.DEADLINE_EXCEEDED, f"index {index!r} is still being detached; repeat the call to wait longer"
                 )
-            await asyncio.sleep(RETRY_PAUSE_S)
         return was_attached
 
     # -- documents -----------------------------------------------------------------------------------------------------
@@ -419,11 +418,15 @@ class Search(ShardMethods):
             entries.append(Postings(word, token["token"], result.total, sorted(hit.id for hit in result.hits)))
         return entries
 
-    async def scan(self, query: Query, *, index: str = "") -> AsyncIterator[Hit]:
+    def scan(self, query: Query, *, index: str = "", deadline_s: float | None = None) -> AsyncIterator[Hit]:
         """Yield every match for a query once. The order is unspecified unless the request body has a sort."""
-        async for response in self._scroll(_search_body(query), index):
-            for hit in Hit.from_response(response):
-                yield hit
+
+        async def read_hits() -> AsyncGenerator[Hit, None]:
+            async for response in self._scroll(_search_body(query), index):
+                for hit in Hit.from_response(response):
+                    yield hit
+
+        return Iteration(self._context, read_hits(), deadline_s)
 
     async def read_versions(self, index: str) -> dict[str, int]:
         """Return the version of every searchable document, by ID."""

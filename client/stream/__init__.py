@@ -26,6 +26,7 @@ from tenfold.client.stream.group import Consumer, Follower
 from tenfold.client.stream.panes import Aggregation
 from tenfold.client.stream.producer import RECORD_OVERHEAD_BYTES, Producer, RecordPosition, next_timestamp_ms
 from tenfold.client.stream.reader import Start
+from tenfold.client.stream.sync import SyncConsumer, SyncCountWindowed, SyncWindowed
 from tenfold.client.stream.topics import Partition, Topic
 from tenfold.client.stream.windowed import Windowed
 from tenfold.client.stream.windows import HOPS_MAX, Reducer, WindowKind
@@ -53,6 +54,9 @@ class Stream(EventMethods):
     created with one partition on its first write; call `create` for other settings. Times are in seconds.
 
     `append`, `events` and `replay` provide event sourcing, and `windows` and `count_windows` aggregate records.
+
+    `deadline_s` overrides the client's deadline for one call. In an iteration it limits each request. `follow`,
+    `consume` and the aggregations repeat a request that has timed out, so they outlast an outage.
     """
 
     def __init__(self, context: ClientContext, kv: Kv) -> None:
@@ -69,6 +73,7 @@ class Stream(EventMethods):
         headers: HeadersArgument | None = None,
         time: datetime | float | None = None,
         partition: int | None = None,
+        deadline_s: float | None = None,
     ) -> asyncio.Future[RecordPosition]:
         """Append a record to a topic. Await the result to get its partition and offset once it is durable.
 
@@ -81,7 +86,9 @@ class Stream(EventMethods):
         of None is a tombstone for its key.
 
         Raises Overloaded if too many records are waiting to be sent. After UnknownOutcome, the record may or may not
-        have been stored.
+        have been stored. The deadline includes the wait behind earlier records.
+
+        The result is a future. It needs no task, and `asyncio.ensure_future` accepts it where `create_task` does not.
         """
         # This runs for every record, so the usual types skip the calls that check and convert them.
         context = self._context
@@ -107,13 +114,21 @@ class Stream(EventMethods):
             as_int(partition, "partition", 0)
         if type(topic) is not str:
             as_text(topic, "topic")
+        if deadline_s is not None:
+            context.check_deadline(deadline_s)
         record: RecordFields = (time_ms, key, value, record_headers)  # A named tuple would be slower to create.
         future = context.future()
-        self._producer.add(topic, (record,), future, partition)
+        self._producer.add(topic, (record,), future, self._producer.cohorts[deadline_s], partition)
         return future
 
     def follow(
-        self, topic: str, *, start: Start = "earliest", partition: int | None = None, idle: float | None = None
+        self,
+        topic: str,
+        *,
+        start: Start = "earliest",
+        partition: int | None = None,
+        idle: float | None = None,
+        deadline_s: float | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yield the records of a topic, or of one partition, without a consumer group.
 
@@ -122,9 +137,9 @@ class Stream(EventMethods):
 
         Records of the same partition arrive in order. `start` is "earliest", "latest", a datetime, a Unix time, or the
         next offset of each partition, such as `{0: 17, 1: 4}`. The iteration ends after `idle` seconds without a
-        record, and by default never.
+        record, and by default never. It fails with the code CONDITION_FAILED if the topic is dropped or created again.
         """
-        return aiter(Follower(self, topic, start, idle, partition))
+        return aiter(Follower(self, topic, start, idle, partition, deadline_s))
 
     def consume(
         self,
@@ -134,6 +149,7 @@ class Stream(EventMethods):
         start: Start = "earliest",
         silence: float = 10.0,
         idle: float | None = None,
+        deadline_s: float | None = None,
     ) -> Consumer:
         """Yield the records of one or more topics as a member of the consumer group `group`.
 
@@ -147,7 +163,7 @@ class Stream(EventMethods):
         A new group begins at `start`, which takes the same values as in `follow`. The consumer waits for topics that do
         not exist yet. The iteration ends after `idle` seconds without a record, and by default never.
         """
-        return Consumer(self, topic, group, start, silence, idle)
+        return Consumer(self, topic, group, start, silence, idle, deadline_s)
 
     def windows(
         self,
@@ -162,6 +178,7 @@ class Stream(EventMethods):
         start: Start = "earliest",
         silence: float = 10.0,
         idle: float | None = None,
+        deadline_s: float | None = None,
     ) -> Windowed:
         """Aggregate records by key in event-time windows.
 
@@ -188,7 +205,7 @@ class Stream(EventMethods):
             )
         _check_reducer(reducer)
         aggregation = Aggregation(windows, reducer, key, time, to_milliseconds(lateness, "lateness"))
-        return Windowed(aggregation, self, topic, group, start, silence, idle)
+        return Windowed(aggregation, self, topic, group, start, silence, idle, deadline_s)
 
     def count_windows(
         self,
@@ -202,6 +219,7 @@ class Stream(EventMethods):
         start: Start = "earliest",
         silence: float = 10.0,
         idle: float | None = None,
+        deadline_s: float | None = None,
     ) -> CountWindowed:
         """Aggregate records by key in windows of `size` records.
 
@@ -227,7 +245,9 @@ class Stream(EventMethods):
         if not step <= size <= HOPS_MAX * step:  # The windows leave no gaps, and at most HOPS_MAX of them overlap.
             raise invalid("every", f"{step}, must be between 1/{HOPS_MAX} of the window's size and its size, {size}")
         _check_reducer(reducer)
-        return CountWindowed(CountAggregation(size, step, reducer, key), self, topic, group, start, silence, idle)
+        return CountWindowed(
+            CountAggregation(size, step, reducer, key), self, topic, group, start, silence, idle, deadline_s
+        )
 
 
 def _check_reducer(reducer: object) -> None:
@@ -260,7 +280,7 @@ def _as_coroutine(
 
 
 class SyncStream(SyncWrapper[Stream]):
-    """The blocking version of `Stream`, available as `SyncClient.stream`. It has no `windows` or `count_windows`."""
+    """The blocking version of `Stream`, available as `SyncClient.stream`."""
 
     create = blocking(Stream.create)
     change = blocking(Stream.change)
@@ -271,6 +291,28 @@ class SyncStream(SyncWrapper[Stream]):
     read = blocking(Stream.read)
     append = blocking(Stream.append)
     events = blocking(Stream.events)
-    replay = blocking(Stream.replay)
+    read_page = blocking(Stream.read_page)
+    resolve_offset = blocking(Stream.resolve_offset)
+    partitions = blocking(Stream.partitions)
+    partition_count = blocking(Stream.partition_count)
+    offsets = blocking(Stream.offsets)
+    records = blocking(Stream.records, blocking_iterator)
     follow = blocking(Stream.follow, blocking_iterator)
-    consume = blocking(Stream.consume, blocking_iterator)
+    consume = blocking(Stream.consume, SyncConsumer)
+    windows = blocking(Stream.windows, SyncWindowed)
+    count_windows = blocking(Stream.count_windows, SyncCountWindowed)
+
+    def replay(
+        self,
+        topic: str,
+        reducer: Callable[[R, Record], R | None],
+        state: R,
+        *,
+        until: Start = "latest",
+        snapshots: str = "",
+        deadline_s: float | None = None,
+    ) -> R:
+        """Apply `reducer` to a topic's records, starting from `state`, and return the result. See `Stream.replay`."""
+        return self._run(
+            self._facade.replay(topic, reducer, state, until=until, snapshots=snapshots, deadline_s=deadline_s)
+        )

@@ -10,11 +10,12 @@ version.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.stream.count_panes import (
     OPEN_PREFIX,
     CountAggregation,
@@ -63,6 +64,7 @@ class CountWindowed(WindowWorker[CountWindow]):
         start: Start,
         silence: float,
         idle: float | None,
+        deadline_s: float | None = None,
     ) -> None:
         """Prepare to aggregate one or more topics as a member of the consumer group `group`.
 
@@ -70,21 +72,24 @@ class CountWindowed(WindowWorker[CountWindow]):
         the session timeout in seconds. The iteration ends after `idle` seconds without a record, or never if it is
         None.
         """
-        super().__init__(stream, topic, group, start, silence, idle)
+        super().__init__(stream, topic, group, start, silence, idle, deadline_s)
         self._aggregation = aggregation
 
-    async def results(self) -> AsyncIterator[CountWindow]:
+    def results(self, *, deadline_s: float | None = None) -> AsyncIterator[CountWindow]:
         """Yield the full windows in order of their last offsets, and then the open ones.
 
         This is not a snapshot. A window that fills during the call may be missing.
         """
-        async for rows in self._scan(PANE_PREFIX, NO_END):
-            for row in rows:
-                yield self._full_window(row)
-        async for rows in self._scan(OPEN_PREFIX, PANE_PREFIX):
-            for row in rows:
-                for pane in decode_open_panes(row.value):
-                    yield self._window(row, row.name.removeprefix(OPEN_PREFIX), pane, is_closed=False)
+
+        async def read_windows() -> AsyncGenerator[CountWindow, None]:
+            async for rows in self._scan(PANE_PREFIX, NO_END):
+                for window in await self._compute(map(self._full_window, rows)):
+                    yield window
+            async for rows in self._scan(OPEN_PREFIX, PANE_PREFIX):
+                for window in await self._compute(self._open_windows(rows)):
+                    yield window
+
+        return Iteration(self._context, read_windows(), self._limit_s(deadline_s))
 
     # -- the abstract methods that `WindowWorker` calls ----------------------------------------------------------------
 
@@ -98,9 +103,23 @@ class CountWindowed(WindowWorker[CountWindow]):
         Each window comes with the receipt that marks it as delivered once the program has processed it.
         """
         rows = await self._read_undelivered_rows(NO_END)
-        return [Delivery(self._full_window(row), receipt=GroupRow(name=row.name, number=row.number)) for row in rows]
+        windows = await self._compute(map(self._full_window, rows))
+        return [
+            Delivery(window, receipt=GroupRow(name=row.name, number=row.number))
+            for window, row in zip(windows, rows, strict=True)
+        ]
 
     # -- decoding rows -------------------------------------------------------------------------------------------------
+
+    async def _compute(self, windows: Iterator[CountWindow]) -> list[CountWindow]:
+        """Exhaust a lazy iterator where the user's reducer may call the client."""
+        return await self._context.tasks.call_user(list, windows)
+
+    def _open_windows(self, rows: Sequence[GroupRow]) -> Iterator[CountWindow]:
+        """Decode the rows of open windows."""
+        for row in rows:
+            for pane in decode_open_panes(row.value):
+                yield self._window(row, row.name.removeprefix(OPEN_PREFIX), pane, is_closed=False)
 
     def _full_window(self, row: GroupRow) -> CountWindow:
         """Decode the row of a full window."""

@@ -22,6 +22,7 @@ import msgspec
 
 from tenfold.client.core.arguments import as_bytes, as_int, as_text, as_timestamp, as_timestamp_ms
 from tenfold.client.kv import Kv
+from tenfold.client.stream.incarnation import Incarnation
 from tenfold.client.stream.producer import RECORD_OVERHEAD_BYTES, Producer, next_timestamp_ms
 from tenfold.client.stream.reader import READ_BYTES, ReadMethods, Start
 from tenfold.client.stream.topics import as_topic_name
@@ -40,6 +41,8 @@ The key ends with the time of the snapshot's newest record, padded to 15 digits 
 """
 SNAPSHOT_INTERVAL = 10_000
 """The number of records between two snapshots."""
+REDUCER_BATCH = 100
+"""A reducer gets this many records in a row, because a `SyncClient` has to switch threads for it."""
 
 
 class Snapshot(msgspec.Struct):
@@ -57,7 +60,12 @@ class EventMethods(ReadMethods):
     _producer: Producer
 
     async def append(
-        self, topic: str, aggregate: str | bytes, *events: str | bytes, expected: int | None = None
+        self,
+        topic: str,
+        aggregate: str | bytes,
+        *events: str | bytes,
+        expected: int | None = None,
+        deadline_s: float | None = None,
     ) -> int:
         """Atomically append events to an aggregate and return the offset of the last one.
 
@@ -81,29 +89,38 @@ class EventMethods(ReadMethods):
         if size > self._context.limits.value_bytes_max:
             raise invalid("events", f"{size} bytes in total, must be at most {self._context.limits.value_bytes_max}")
         condition = StreamOp(aggregate=key, expected=None if expected is None else as_int(expected, "expected"))
+        self._context.check_deadline(deadline_s)
         future = self._context.future()
-        self._producer.add(as_text(topic, "topic"), records, future, event=condition)
+        self._producer.add(
+            as_text(topic, "topic"), records, future, self._producer.cohorts[deadline_s], event=condition
+        )
         first_event = await future
         # The timestamp was rounded up. Wait until it has passed, so that a replay up to "now" includes the events.
         await asyncio.sleep(min(TIMESTAMP_RESOLUTION_S, time_ms / 1000 - time()))
         return int(first_event.offset) + len(events) - 1
 
-    async def events(self, topic: str, aggregate: str | bytes, *, after: int = -1) -> Sequence[Record]:
+    async def events(
+        self, topic: str, aggregate: str | bytes, *, after: int = -1, deadline_s: float | None = None
+    ) -> Sequence[Record]:
         """Return the events of an aggregate in order, or only those after the offset `after`."""
-        partition_count = await self._require_partition_count(topic)
-        key = as_bytes(aggregate, "aggregate")
-        partition = murmur2(key) % partition_count  # as the producer and Kafka's default partitioner choose it
-        events: list[Record] = []
-        query = StreamQuery(kind=StreamQuery.EVENTS, topic=topic, partition=partition, aggregate=key)
-        query.bytes_max = min(READ_BYTES, self._context.limits.request_bytes_max)
-        while True:
-            query.offset = after + 1
-            batches = split((await self.ask(self.shard_of(topic, partition), query)).data)
-            page = [event for batch in batches for event in unpack(batch, topic, partition) if event.offset > after]
-            if not page:
-                return events
-            events += page
-            after = page[-1].offset
+        with self._context.within(deadline_s):
+            partition_count = await self._require_partition_count(topic)
+            key = as_bytes(aggregate, "aggregate")
+            partition = murmur2(key) % partition_count  # as the producer and Kafka's default partitioner choose it
+            events: list[Record] = []
+            query = StreamQuery(kind=StreamQuery.EVENTS, topic=topic, partition=partition, aggregate=key)
+            query.bytes_max = min(READ_BYTES, self._context.limits.request_bytes_max)
+            incarnation = Incarnation(topic)
+            while True:
+                query.offset = after + 1
+                answer = await self.query_partition(query)
+                incarnation.check(answer)
+                batches = split(answer.data)
+                page = [event for batch in batches for event in unpack(batch, topic, partition) if event.offset > after]
+                if not page:
+                    return events
+                events += page
+                after = page[-1].offset
 
     async def replay(
         self,
@@ -113,6 +130,7 @@ class EventMethods(ReadMethods):
         *,
         until: Start = "latest",
         snapshots: str = "",
+        deadline_s: float | None = None,
     ) -> S:
         """Apply `reducer` to a topic's records in timestamp order, starting from `state`, and return the result.
 
@@ -124,7 +142,7 @@ class EventMethods(ReadMethods):
 
         The reducer either returns the next state, or changes the state in place and returns None. `until` is an
         inclusive datetime or Unix time, or the offset at which to stop in each partition. If an offset is beyond the
-        partition's end, the call waits until those records exist. The client's deadline applies only to each request.
+        partition's end, the call waits until those records exist. The deadline applies only to each request.
 
         If `snapshots` is a name, the state is saved under it every 10,000 records, and later replays start from the
         nearest snapshot. Use a different name for each reducer. States larger than 1 MiB are not saved.
@@ -137,16 +155,17 @@ class EventMethods(ReadMethods):
             )
         if isinstance(until, float | int | datetime):
             until = as_timestamp(until, "until") + TIMESTAMP_RESOLUTION_S  # make the bound exclusive
-        partitions = range(await self._require_partition_count(topic))
-        ends = {partition: await self.resolve_offset(topic, partition, until) for partition in partitions}
-        snapshot = Snapshot(dict.fromkeys(partitions, 0), state)
-        key_prefix = f"{_snapshot_prefix(topic)}{snapshots}/" if snapshots else None  # None turns snapshots off
-        if key_prefix is not None and (saved := await self._find_snapshot(key_prefix, until, ends)) is not None:
-            snapshot = Snapshot(snapshot.offsets | saved.offsets, saved.state)  # partitions added since start at 0
-        await self._check_not_deleted(topic, snapshot.offsets, ends)
-        await self._apply_records(topic, reducer, snapshot, ends, key_prefix)
-        result: S = snapshot.state
-        return result
+        with self._context.each_request_within(deadline_s):
+            partitions = range(await self._require_partition_count(topic))
+            ends = {partition: await self.resolve_offset(topic, partition, until) for partition in partitions}
+            snapshot = Snapshot(dict.fromkeys(partitions, 0), state)
+            key_prefix = f"{_snapshot_prefix(topic)}{snapshots}/" if snapshots else None  # None turns snapshots off
+            if key_prefix is not None and (saved := await self._find_snapshot(key_prefix, until, ends)) is not None:
+                snapshot = Snapshot(snapshot.offsets | saved.offsets, saved.state)  # newer partitions start at 0
+            await self._check_not_deleted(topic, snapshot.offsets, ends)
+            await self._apply_records(topic, reducer, snapshot, ends, key_prefix)
+            result: S = snapshot.state
+            return result
 
     async def _find_snapshot(self, prefix: str, until: Start, ends: Mapping[int, int]) -> Snapshot | None:
         """Return the newest snapshot that includes no record at or after the offsets `ends`, or None.
@@ -185,18 +204,29 @@ class EventMethods(ReadMethods):
         snapshot is saved under it every SNAPSHOT_INTERVAL records, and a state that cannot be stored in a snapshot
         raises InvalidArgument.
         """
+        unapplied: list[Record] = []
+
+        def apply() -> None:
+            for record in unapplied:
+                next_state = reducer(snapshot.state, record)
+                if next_state is not None:
+                    snapshot.state = next_state
+                snapshot.offsets[record.partition] = record.offset + 1
+            unapplied.clear()
+
         unsaved_records = 0
         newest_ms = 0
         async for record in self.records(topic, start=dict(snapshot.offsets), until=ends):
-            if key_prefix is not None and unsaved_records >= SNAPSHOT_INTERVAL:
+            is_snapshot_due = key_prefix is not None and unsaved_records >= SNAPSHOT_INTERVAL
+            if is_snapshot_due or len(unapplied) >= REDUCER_BATCH:
+                await self._context.tasks.call_user(apply)
+            if is_snapshot_due:
                 await self._save_snapshot(f"{key_prefix}{newest_ms:015}", snapshot)
                 unsaved_records = 0
-            next_state = reducer(snapshot.state, record)
-            if next_state is not None:
-                snapshot.state = next_state
-            snapshot.offsets[record.partition] = record.offset + 1
+            unapplied.append(record)
             newest_ms = max(newest_ms, record.time_ms)
             unsaved_records += 1
+        await self._context.tasks.call_user(apply)
         if key_prefix is not None:
             _encode_snapshot(snapshot)  # reports an unsupported state now, not only once the topic has grown
 
@@ -210,14 +240,15 @@ class EventMethods(ReadMethods):
             with suppress(PermissionDenied):
                 await self._kv.put(key, data)
 
-    async def drop(self, topic: str) -> None:
+    async def drop(self, topic: str, *, deadline_s: float | None = None) -> None:
         """Delete a topic with its records, snapshots and consumer group offsets.
 
         Fails with the code CONDITION_FAILED if the topic does not exist.
         """
-        async for item in self._kv.scan(prefix=_snapshot_prefix(topic), keys_only=True):
-            await self._kv.delete(item.key)
-        await super().drop(topic)
+        with self._context.within(deadline_s):
+            async for item in self._kv.scan(prefix=_snapshot_prefix(topic), keys_only=True):
+                await self._kv.delete(item.key)
+            await super().drop(topic)
 
 
 def _snapshot_prefix(topic: str) -> str:

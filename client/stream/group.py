@@ -16,14 +16,16 @@ partition or commits its progress.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Coroutine, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Any, NamedTuple
 
 from tenfold.client.core.arguments import as_int, as_sequence, as_text, to_milliseconds
-from tenfold.client.core.long_poll import retry_forever
-from tenfold.client.core.tasks import cancel_and_wait
+from tenfold.client.core.iteration import Deliveries, Iteration
+from tenfold.client.core.tasks import Cleanup, cancel_and_wait
+from tenfold.client.stream.incarnation import Incarnation
 from tenfold.client.stream.reader import ReadMethods, Start, validate_start
 from tenfold.client.stream.topics import GroupStoreClient, as_topic_name
 from tenfold.client.txn import Transactions
@@ -34,6 +36,8 @@ from tenfold.proto.gen.stream_group_pb2 import GroupOp, GroupPart, GroupTopic
 
 HEARTBEAT_INTERVAL_S = 1.0
 COMMIT_INTERVAL_S = 0.5
+COMMIT_GRACE_S = 0.1
+"""If a commit is this late, the program may be blocking the event loop. Its loop then waits, for at most this long."""
 IDLE_CHECK_INTERVAL_S = 0.5
 LONG_POLL_S = 20.0
 METADATA_REFRESH_S = 30.0
@@ -106,6 +110,10 @@ class Page(NamedTuple):
     next_offset: int
 
 
+Pages = asyncio.Queue[Page | Exception]
+"""The prefetched pages of one membership, and the errors of its tasks."""
+
+
 class Member:
     """The base class of consumers. It sends heartbeats, and prefetches the records of its partitions into a queue."""
 
@@ -120,11 +128,12 @@ class Member:
         start: Start,
         silence: float,
         idle: float | None,
+        deadline_s: float | None = None,
     ) -> None:
         """Validate the arguments, and prepare to read one or more topics through `stream` as a member of `group`.
 
         A partition without a committed offset is read from `start`. `silence` is the session timeout in seconds. The
-        iteration ends after `idle` seconds without a record, or never if it is None.
+        iteration ends after `idle` seconds without a record, or never if it is None. `deadline_s` limits each request.
         """
         topics = [topic] if isinstance(topic, str) else as_sequence(topic, "topic")
         self._topics = [as_topic_name(name) for name in topics]
@@ -135,9 +144,11 @@ class Member:
         self._start = validate_start(start)
         self._stream = stream
         self._context = stream._context
+        self._context.check_deadline(deadline_s)
+        self._deadline_s = deadline_s
         self._groups = GroupStoreClient(Transactions(self._context))
         self._group = as_text(group, "group")
-        self._id = f"{self._context.identity.randrange(0, 1 << 64):016x}"
+        self._id = self._new_id()
         self._shares: dict[TopicPartition, OwnedPartition] = {}
         self._lost_epochs: dict[TopicPartition, int] = {}  # the last epoch in which each was released
         self._initial_partition_counts: dict[str, int | None] = {}  # by topic; None if it did not exist yet
@@ -146,36 +157,67 @@ class Member:
         self._joined_at = inf  # the time of the first assignment; infinite until then
         self._awaits_transaction = False  # a new partition waits for a Kafka transaction, so the member is not idle
         self._tasks: list[asyncio.Task[None]] = []
-        self._pages: asyncio.Queue[Page | Exception] = asyncio.Queue(PREFETCHED_PAGES)
+        self._pages = Pages(PREFETCHED_PAGES)
+        self._joining = asyncio.Lock()
+        self._task_error: Exception | None = None
+        self._departure: Cleanup | None = None  # ends the current membership
+        self._incarnations: dict[TopicPartition, Incarnation] = {}
+        self._first_offsets: dict[TopicPartition, int] = {}  # "latest" must not move when the member joins again
+
+    def _new_id(self) -> str:
+        return f"{self._context.identity.randrange(0, 1 << 64):016x}"
 
     @asynccontextmanager
-    async def _membership(self, *background: Coroutine[Any, Any, None]) -> AsyncIterator[None]:
-        """Be a member of the group during the block: track the assignment, and run the coroutines `background`.
+    async def _membership(self, *background: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[Pages]:
+        """Be a member of the group during the block: track the assignment, and run the functions `background`.
 
-        The member leaves the group when the block ends or the client closes. A subclass iterates inside this block.
+        The member leaves the group when the block ends, when another loop begins, or when the client closes. A subclass
+        iterates inside this block.
         """
-        self._tasks = [self._start_task(work) for work in (self._track_assignment(), *background)]
-        async with self._context.tasks.cleanup(self._leave):
-            yield
+        async with self._joining:
+            await self._end_membership()  # Python may not have finalized the generator of the previous loop yet.
+            self._pages = Pages(PREFETCHED_PAGES)
+            self._task_error = None
+            self._tasks = [self._start_task(work) for work in (self._track_assignment, *background)]
+            self._departure = self._context.tasks.cleanup(self._leave)
+        async with self._departure:
+            yield self._pages
+
+    async def _end_membership(self) -> None:
+        if self._departure is not None:
+            await self._departure.run()
 
     async def _leave(self) -> None:
         """Stop all tasks, and try to commit and leave. If that fails, the session expires instead."""
         await cancel_and_wait([*self._tasks, *(share.fetcher for share in self._shares.values())])
         with suppress(TenfoldError, TimeoutError):
-            async with asyncio.timeout(LEAVE_TIMEOUT_S):
-                await self._commit(self._uncommitted(), leave_group=True)
+            async with asyncio.timeout(min(LEAVE_TIMEOUT_S, self._deadline_s or self._context.deadline_s)):
+                await self._commit_and_leave()
         for share in list(self._shares.values()):
             self._release(share)
+        self._lost_epochs.clear()
+        self._id = self._new_id()  # A delayed request of this membership must not count for the next one.
         self._joined_at = inf
+        while not self._pages.empty():
+            self._pages.get_nowait()
+        self._pages.put_nowait(
+            invalid("consumer", "was closed, or another loop has taken it over; create one per loop")
+        )
 
-    def _start_task(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    async def _commit_and_leave(self) -> None:
+        await self._commit(self._uncommitted(), leave_group=True)
+
+    def _start_task(self, work: Callable[[], Coroutine[Any, Any, None]]) -> asyncio.Task[None]:
         """Run `work` in the background. If it fails, the program's loop raises the error."""
 
         async def forward_error() -> None:
             """Await `work`, and put any exception into the queue of pages for the consumer to raise."""
             try:
-                await work
+                with self._context.each_request_within(self._deadline_s):
+                    await work()
             except Exception as error:
+                self._task_error = error
+                self._session_renewed.set()  # The loop may be waiting for a heartbeat that will never come.
                 await self._pages.put(error)
 
         return self._context.tasks(forward_error(), f"group {self._group}")
@@ -192,7 +234,7 @@ class Member:
                 with suppress(TenfoldError):  # keep the previous partition counts
                     subscriptions = await self._fetch_subscriptions()
                 sent_at = loop.time()
-                result = await retry_forever(
+                result = await self._context.retry_forever(
                     self._groups.do,
                     self._group,
                     kind=GroupOp.BEAT,
@@ -218,16 +260,6 @@ class Member:
         counts = dict(zip(self._topics, partition_counts, strict=True))
         self._initial_partition_counts = self._initial_partition_counts or counts
         return [GroupTopic(topic=topic, partitions=count) for topic, count in counts.items() if count]
-
-    async def _wait_for_valid_session(self) -> None:
-        """If the session may have expired, for example while the process was paused, wait for the next heartbeat.
-
-        Until its response arrives, `OwnedPartition.is_lost` may be false for a partition that another member has taken
-        over.
-        """
-        while asyncio.get_running_loop().time() > self._session_valid_until:
-            self._session_renewed.clear()
-            await self._session_renewed.wait()
 
     async def _apply_assignment(self, parts: Sequence[GroupPart]) -> None:
         """Release the partitions that are no longer assigned, and start fetching from the new ones."""
@@ -269,11 +301,11 @@ class Member:
                 continue
             share = OwnedPartition(assigned[partition], committed_offset=offset, now=now)
             self._shares[partition] = share
-            share.fetcher = self._start_task(self._fetch(share))
+            share.fetcher = self._start_task(partial(self._fetch, share))
 
     async def _committed_offsets(self) -> Mapping[TopicPartition, int | None]:
         """Return the group's committed offsets, with None where an open Kafka transaction may still move one."""
-        committed, pending = await retry_forever(self._stream.offsets_and_pending, self._group)
+        committed, pending = await self._context.retry_forever(self._stream.offsets_and_pending, self._group)
         offsets = {TopicPartition(row.topic, row.partition): row.offset for row in committed}
         return offsets | {TopicPartition(row.topic, row.partition): None for row in pending}
 
@@ -292,7 +324,7 @@ class Member:
         if not parts and not leave_group:
             return
         kind = GroupOp.LEAVE if leave_group else GroupOp.COMMIT
-        result = await retry_forever(
+        result = await self._context.retry_forever(
             self._groups.do, self._group, kind=kind, member=self._id, parts=list(parts.values())
         )
         for position, (share, part) in enumerate(parts.items()):
@@ -312,30 +344,48 @@ class Member:
         topic, partition = share.id
         share.offset = share.committed_offset
         has_committed_offset = share.committed_offset >= 0  # Any negative offset, such as NO_OFFSET, means none.
-        if not has_committed_offset:
+        if has_committed_offset:
+            return
+        if share.id not in self._first_offsets:
             # A partition that was added while the member ran is read in full, so that none of its records is skipped.
             was_added_later = partition >= (self._initial_partition_counts.get(topic) or 0)
             start = "earliest" if was_added_later else self._start
-            share.offset = await retry_forever(self._stream.resolve_offset, topic, partition, start)
+            offset = await self._context.retry_forever(self._stream.resolve_offset, topic, partition, start)
+            self._first_offsets[share.id] = offset
+        share.offset = self._first_offsets[share.id]
+
+    async def _identify(self, partition: TopicPartition) -> Incarnation:
+        """Return a partition's incarnation. If the member has read an earlier one, it reads this one in full."""
+        bounds = await self._context.retry_forever(self._stream._read_bounds, *partition)
+        if (previous := self._incarnations.get(partition)) is not None:
+            previous.observe(bounds)
+            if previous.has_ended:
+                self._first_offsets[partition] = bounds.start
+        incarnation = self._incarnations[partition] = Incarnation(partition.topic)
+        incarnation.observe(bounds)
+        return incarnation
 
     async def _fetch(self, share: OwnedPartition) -> None:
         """Find the offset at which a partition starts, then long-poll it and queue its pages until it is revoked."""
+        incarnation = await self._identify(share.id)
         await self._seek(share)
         offset = share.offset
         wait_s = min(self.wait_s, self._idle_s / 2)  # an empty fetch must return before the idle timeout expires
         while not share.is_revoked:
-            records, next_offset = await retry_forever(self._stream.read_page, *share.id, offset, wait=wait_s)
+            records, next_offset = await self._context.retry_forever(
+                self._stream._read_page, *share.id, offset, wait_s, incarnation
+            )
             share.is_drained = next_offset == offset
             if not share.is_drained:
                 await self._pages.put(Page(share, records, next_offset))
                 offset = next_offset
                 share.last_record_at = asyncio.get_running_loop().time()
 
-    async def _next_page(self, timeout_s: float = IDLE_CHECK_INTERVAL_S) -> Page | None:
+    async def _next_page(self, pages: Pages, timeout_s: float = IDLE_CHECK_INTERVAL_S) -> Page | None:
         """Return the next page, or None after the timeout. Raises the error of a background task."""
         try:
             async with asyncio.timeout(timeout_s):
-                page = await self._pages.get()
+                page = await pages.get()
         except TimeoutError:
             return None
         if isinstance(page, Exception):
@@ -361,21 +411,35 @@ class Follower(Member):
     """The reader behind `Stream.follow`. It assigns itself all partitions, or one, and commits nothing."""
 
     def __init__(
-        self, stream: ReadMethods, topic: str, start: Start, idle: float | None, partition: int | None
+        self,
+        stream: ReadMethods,
+        topic: str,
+        start: Start,
+        idle: float | None,
+        partition: int | None,
+        deadline_s: float | None = None,
     ) -> None:
         """Prepare to read `topic` from `start`: all its partitions, or only `partition` if that is not None.
 
         The iteration ends after `idle` seconds without a record, or never if it is None.
         """
         # Without a group there is no session, so any valid timeout will do.
-        super().__init__(stream, topic, group="", start=start, silence=SESSION_TIMEOUT_MS_MAX / 1000, idle=idle)
+        super().__init__(
+            stream,
+            topic,
+            group="",
+            start=start,
+            silence=SESSION_TIMEOUT_MS_MAX / 1000,
+            idle=idle,
+            deadline_s=deadline_s,
+        )
         self._only_partition = partition
 
     async def _track_assignment(self) -> None:
         """Look for new partitions periodically, and assign them to this follower. There is no group to ask."""
         (topic,) = self._topics
         while True:
-            partitions = await retry_forever(self._stream.partitions, topic, self._only_partition)
+            partitions = await self._context.retry_forever(self._stream.partitions, topic, self._only_partition)
             self._initial_partition_counts = self._initial_partition_counts or {topic: max(partitions) + 1}
             # The assignment never changes hands, so every partition stays in its first epoch.
             await self._apply_assignment([GroupPart(topic=topic, partition=number, epoch=1) for number in partitions])
@@ -388,11 +452,14 @@ class Follower(Member):
     async def _commit(self, parts: Mapping[OwnedPartition, GroupPart], *, leave_group: bool = False) -> None:
         """Do nothing, because a follower has no group to commit to."""
 
-    async def __aiter__(self) -> AsyncGenerator[Record, None]:
+    def __aiter__(self) -> AsyncGenerator[Record, None]:
+        return Iteration(self._context, self._follow())
+
+    async def _follow(self) -> AsyncGenerator[Record, None]:
         """Yield records as they arrive, until the idle timeout expires."""
-        async with self._membership():
+        async with self._membership() as pages:
             while True:
-                page = await self._next_page()
+                page = await self._next_page(pages)
                 if page is not None:
                     for record in page.records:
                         yield record
@@ -405,13 +472,19 @@ class Consumer(Member):
 
     _processing: OwnedPartition | None = None  # the partition whose records the program is working on
     _is_stopping = False
+    _commit_late_at = inf  # on the event loop's clock
+    _committed: asyncio.Event | None = None  # set by the next commit, while the program's loop waits for that
 
     def __aiter__(self) -> AsyncGenerator[Record, None]:
-        return self._deliver(size=1, as_lists=False)
+        return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False))
 
     def stop(self) -> None:
-        """End the loop after the current record. Unlike with `break`, that record counts as processed."""
+        """End the loop after the current record. Unlike with `break`, that record counts as processed.
+
+        A loop that is waiting for a record ends within half a second.
+        """
         self._is_stopping = True
+        self._session_renewed.set()
 
     def batches(self, most: int = 1000) -> AsyncGenerator[Sequence[Record], None]:
         """Yield lists of up to `most` records. Each list comes from a single partition.
@@ -421,8 +494,8 @@ class Consumer(Member):
         """
         size = as_int(most, "most", low=0)
         if size == 0:  # for compatibility, 0 yields single records instead of lists
-            return self._deliver(size=1, as_lists=False)
-        return self._deliver(size, as_lists=True)
+            return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False))
+        return Deliveries(self._context, partial(self._deliver, size, as_lists=True))
 
     async def _deliver(self, size: int, *, as_lists: bool) -> AsyncGenerator[Any, None]:
         """Join the group and yield its records, until the idle timeout expires.
@@ -432,9 +505,10 @@ class Consumer(Member):
 
         One generator serves both forms, because a second one around it would slow down every record.
         """
-        async with self._membership(self._commit_periodically()):
-            while True:
-                page = await self._next_page()
+        now = asyncio.get_running_loop().time
+        async with self._membership(self._commit_periodically) as pages:
+            while not self._is_stopping:
+                page = await self._next_page(pages)
                 if page is None:
                     if self._idle_timeout_expired():
                         return
@@ -442,23 +516,44 @@ class Consumer(Member):
                 share = page.share
                 self._processing = share
                 for position in range(0, len(page.records), size):
-                    await self._wait_for_valid_session()
-                    if share.is_revoked or share.is_lost:
+                    if (time := now()) > self._commit_late_at or time > self._session_valid_until:
+                        await self._catch_up(share)
+                    if share.is_revoked or share.is_lost or self._is_stopping:
                         break
                     records = page.records[position : position + size]
                     yield records if as_lists else records[0]
                     share.offset = records[-1].offset + 1
-                    if self._is_stopping:
-                        return
                 else:  # the whole page is processed; skip any offsets without records at its end
                     share.offset = page.next_offset
                 self._processing = None
+            self._is_stopping = False
+
+    async def _catch_up(self, share: OwnedPartition) -> None:
+        """Let a late commit finish, and wait for the next heartbeat if the session may have expired.
+
+        Until the heartbeat's response arrives, `share.is_lost` may be false although another member has taken over.
+        """
+        now = asyncio.get_running_loop().time
+        if now() > self._commit_late_at:
+            self._committed = asyncio.Event()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(COMMIT_GRACE_S):
+                    await self._committed.wait()
+            self._commit_late_at = now() + COMMIT_INTERVAL_S + COMMIT_GRACE_S
+        while now() > self._session_valid_until and not share.is_lost and not self._is_stopping:
+            if self._task_error is not None:
+                raise self._task_error
+            self._session_renewed.clear()
+            await self._session_renewed.wait()
 
     async def _commit_periodically(self) -> None:
         """Commit the processed offsets every COMMIT_INTERVAL_S, until cancelled."""
         while True:
+            self._commit_late_at = asyncio.get_running_loop().time() + COMMIT_INTERVAL_S + COMMIT_GRACE_S
             await asyncio.sleep(COMMIT_INTERVAL_S)
             await self._commit(self._uncommitted())
+            if self._committed is not None:
+                self._committed.set()
 
     def _uncommitted(self) -> Mapping[OwnedPartition, GroupPart]:
         """Return the commit message of each partition whose offset has moved or that can be given up.
@@ -468,7 +563,8 @@ class Consumer(Member):
         parts = {}
         for share in self._shares.values():
             should_release = share.is_revoked and share is not self._processing
-            is_positioned = share.offset >= 0  # It is NO_OFFSET until `_seek` has set it.
+            # The offset is NO_OFFSET until `_seek` has set it, and means nothing in a new topic of the same name.
+            is_positioned = share.offset >= 0 and not self._incarnations[share.id].has_ended
             if is_positioned and (should_release or share.offset != share.committed_offset):
                 parts[share] = share.commit_message(leaving=should_release)
         return parts

@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from tenfold.client.stream.cohorts import Cohort
 from tenfold.cluster.formats.record_batches import RecordFields
 from tenfold.proto.gen.stream_pb2 import StreamOp
 
@@ -33,6 +34,7 @@ class WaitingCall(NamedTuple):
 
     records: Sequence[RecordFields]
     future: asyncio.Future[RecordPosition]
+    cohort: Cohort
     partition: int | None
     event: StreamOp | None
 

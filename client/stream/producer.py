@@ -10,16 +10,19 @@ Invariants:
 
 - A partition stores records in the order of the calls, because each shard has at most one request in flight.
 - No record is stored twice, because the client's session deduplicates retried requests.
+- A record's deadline includes its time in the queue. All records of a batch belong to one cohort (cohorts.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from time import time
 
 from tenfold.client.core.context import ClientContext
+from tenfold.client.core.retry import deadline_error
+from tenfold.client.stream.cohorts import Cohort, Cohorts
 from tenfold.client.stream.metadata import RecordPosition as RecordPosition
 from tenfold.client.stream.metadata import TopicMetadata, WaitingCall
 from tenfold.client.stream.topics import AGGREGATE_CHANGED, PARTITION_CLOSED, UNKNOWN_PARTITION, Topics
@@ -58,11 +61,12 @@ class PendingBatch:
     events of one call, and has one future, which receives the offset of the first event.
     """
 
-    __slots__ = ("event", "futures", "partition", "records", "topic")
+    __slots__ = ("cohort", "event", "futures", "partition", "records", "topic")
 
-    def __init__(self, topic: str, partition: int, event: StreamOp | None) -> None:
+    def __init__(self, topic: str, partition: int, cohort: Cohort, event: StreamOp | None) -> None:
         self.topic = topic
         self.partition = partition
+        self.cohort = cohort
         self.event = event
         self.records = BatchBuilder()
         self.futures: list[asyncio.Future[RecordPosition]] = []
@@ -114,18 +118,24 @@ class Producer:
         self._request_bytes_max = context.limits.request_bytes_max // 2
         self._open_batches: dict[tuple[str, int], PendingBatch] = {}  # by topic and partition
         self._queues: dict[int, deque[PendingBatch]] = {}  # by shard; each has a running `_send` task
-        self._tasks.close_hooks[self.flush] = None  # flush when the client closes; the dict is an ordered set
+        self._in_flight: dict[int, list[PendingBatch]] = {}  # by shard
+        self._lookups: list[TopicMetadata] = []  # the topics whose partition counts are being looked up
+        self._context = context
+        self.cohorts = Cohorts(context, self._expire)
+        self._tasks.on_close(self.flush)
 
     async def flush(self) -> None:
         """Wait until every queued record has been stored or has failed."""
         await self._tasks.wait_for_named(METADATA_TASK)
         await self._tasks.wait_for_named(SEND_TASK)
+        self.cohorts.cancel_timers()
 
     def add(
         self,
         topic: str,
         records: Sequence[RecordFields],
         future: asyncio.Future[RecordPosition],
+        cohort: Cohort,
         partition: int | None = None,
         event: StreamOp | None = None,
     ) -> None:
@@ -148,7 +158,7 @@ class Producer:
             metadata.expires_at = 0.0
         if metadata is None or not metadata.partitions:
             metadata = self._metadata.setdefault(topic, TopicMetadata())
-            metadata.waiting_calls.append(WaitingCall(records, future, partition, event))
+            metadata.waiting_calls.append(WaitingCall(records, future, cohort, partition, event))
             self._refresh_if_expired(topic, metadata)
             return
         if partition is not None:  # The caller has chosen the partition.
@@ -162,14 +172,14 @@ class Producer:
                 metadata.sticky_partition = (metadata.sticky_partition + 1) % metadata.partitions
             partition = metadata.sticky_partition
         batch = self._open_batches.get((topic, partition))
-        if batch is None or event is not None or len(batch.records.body) >= BATCH_BYTES:
-            batch = self._start_batch(topic, partition, event)
+        if batch is None or batch.cohort is not cohort or event is not None or len(batch.records.body) >= BATCH_BYTES:
+            batch = self._start_batch(topic, partition, cohort, event)
             self._refresh_if_expired(topic, metadata)
         for record in records:
             batch.records.add(*record)
         batch.futures.append(future)
 
-    def _start_batch(self, topic: str, partition: int, event: StreamOp | None) -> PendingBatch:
+    def _start_batch(self, topic: str, partition: int, cohort: Cohort, event: StreamOp | None) -> PendingBatch:
         """Close the partition's open batch and queue a new one. Start the shard's sending task if there is none.
 
         The new batch is returned. It becomes the open batch unless it is for events. Raises Overloaded if the shard's
@@ -184,13 +194,32 @@ class Producer:
         if len(queue) >= QUEUED_BATCHES_MAX:
             advice = "await earlier `produce` calls before making more"
             raise TenfoldError(Code.OVERLOADED, f"{QUEUED_BATCHES_MAX} batches are waiting to be sent; {advice}")
-        batch = PendingBatch(topic, partition, event)
+        batch = PendingBatch(topic, partition, cohort, event)
         if event is None:
             self._open_batches[topic, partition] = batch
         else:
             self._open_batches.pop((topic, partition), None)
         queue.append(batch)
         return batch
+
+    def _close_batch(self, batch: PendingBatch) -> None:
+        if self._open_batches.get((batch.topic, batch.partition)) is batch:
+            del self._open_batches[batch.topic, batch.partition]
+
+    def _expire(self, cohort: Cohort) -> None:
+        """Fail the records of a cohort whose deadline has passed. Those that were not sent yet never will be."""
+        for metadata in self._lookups:
+            _fail_waiting_calls(
+                metadata, lambda other: other is cohort, deadline_error(in_doubt=False, last_error=None)
+            )
+        for shard, queue in self._queues.items():
+            for batch in self._in_flight.get(shard, ()):
+                if batch.cohort is cohort:  # Its request goes on, for records with a later deadline.
+                    batch.fail(deadline_error(in_doubt=True, last_error=None, shard=shard))
+            for batch in [batch for batch in queue if batch.cohort is cohort]:
+                queue.remove(batch)
+                self._close_batch(batch)
+                batch.fail(deadline_error(in_doubt=False, last_error=None, shard=shard))
 
     # -- metadata ------------------------------------------------------------------------------------------------------
 
@@ -208,18 +237,35 @@ class Producer:
         """
         # The waiting calls fail with this error if the count remains unknown. Its first value is for a cancelled task.
         error_if_unknown = TenfoldError(Code.SHUTTING_DOWN, "the client was closed before the record was sent")
+        self._lookups.append(metadata)
         try:
-            count = await self._find_or_create_topic(topic)
-            if metadata.has_events or any(call.event is not None for call in metadata.waiting_calls):
-                count = await self._topics.mark_as_event_store(topic)
-                metadata.has_events = True
-            metadata.partitions = count
-            if not count:
+            metadata.partitions = await self._look_up(topic, metadata)
+            if not metadata.partitions:
                 error_if_unknown = _topic_dropped_error(topic)
         except TenfoldError as lookup_error:
             error_if_unknown = lookup_error
         finally:  # No call may be left waiting, however the lookup ends.
+            self._lookups.remove(metadata)
             self._resume_calls(topic, metadata, error_if_unknown)
+
+    async def _look_up(self, topic: str, metadata: TopicMetadata) -> int:
+        """Return a topic's partition count, retrying for as long as any waiting call has time left."""
+        now = self._context.clock.monotonic
+        retries = self._context.retries(writes=False)
+        while True:
+            cohorts = {call.cohort for call in metadata.waiting_calls}
+            try:
+                with self._context.within(max((cohort.remaining_s(now()) for cohort in cohorts), default=None)):
+                    count = await self._find_or_create_topic(topic)
+                    if metadata.has_events or any(call.event is not None for call in metadata.waiting_calls):
+                        count = await self._topics.mark_as_event_store(topic)
+                        metadata.has_events = True
+                    return count
+            except TenfoldError as error:
+                _fail_waiting_calls(metadata, lambda cohort: cohort.is_overdue(now()), error)
+                if not metadata.waiting_calls:
+                    raise
+                await retries.after(error)
 
     async def _find_or_create_topic(self, topic: str) -> int:
         """Return a topic's partition count, or 0 if it was dropped meanwhile. A missing topic gets one partition."""
@@ -251,16 +297,17 @@ class Producer:
 
     async def _send(self, shard: int, queue: deque[PendingBatch]) -> None:
         """Send a shard's batches, one request at a time, until its queue is empty."""
-        in_flight: list[PendingBatch] = []
         try:
             while queue:
-                in_flight = self._take_request(queue)
+                in_flight = self._in_flight[shard] = self._take_request(queue)
                 await self._send_request(shard, in_flight)
+                del self._in_flight[shard]
         finally:
             del self._queues[shard]  # The next batch for this shard then starts a new task.
             # Futures are still open here only if the task was cancelled.
             message = "the client was closed; the record may or may not have been stored"
-            for batch in (*in_flight, *queue):
+            for batch in (*self._in_flight.pop(shard, ()), *queue):
+                self._close_batch(batch)
                 batch.fail(TenfoldError(Code.UNKNOWN_OUTCOME, message))
 
     def _take_request(self, queue: deque[PendingBatch]) -> list[PendingBatch]:
@@ -271,14 +318,15 @@ class Producer:
             batch = queue.popleft()
             batches.append(batch)
             size += len(batch.records.body)
-            if self._open_batches.get((batch.topic, batch.partition)) is batch:
-                del self._open_batches[batch.topic, batch.partition]
+            self._close_batch(batch)
         return batches
 
     async def _send_request(self, shard: int, batches: Sequence[PendingBatch]) -> None:
         """Append batches in one log entry, and complete their futures."""
+        now = self._context.clock.monotonic()
+        deadline_s = max([batch.cohort.remaining_s(now) for batch in batches])
         try:
-            results = await self._topics.run(shard, *(batch.to_op() for batch in batches))
+            results = await self._topics.run(shard, *[batch.to_op() for batch in batches], deadline_s=deadline_s)
         except TenfoldError as error:
             for batch in batches:
                 batch.fail(error)
@@ -291,6 +339,16 @@ class Producer:
 
 def _topic_dropped_error(topic: str) -> TenfoldError:
     return not_found(f"topic {topic!r} was dropped; the record was not stored")
+
+
+def _fail_waiting_calls(metadata: TopicMetadata, has_expired: Callable[[Cohort], bool], error: TenfoldError) -> None:
+    """Fail and remove the calls that wait for a lookup and whose cohorts have expired."""
+    calls, metadata.waiting_calls = metadata.waiting_calls, []
+    for call in calls:
+        if has_expired(call.cohort):
+            _fail(call.future, error)
+        else:
+            metadata.waiting_calls.append(call)
 
 
 def _fail(future: asyncio.Future[RecordPosition], error: TenfoldError) -> None:

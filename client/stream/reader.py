@@ -12,8 +12,10 @@ from datetime import datetime
 from operator import attrgetter
 
 from tenfold.client.core.arguments import as_int, as_timestamp, as_timestamp_ms, to_milliseconds
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.core.long_poll import poll_leader
 from tenfold.client.core.merge import merge_sorted
+from tenfold.client.stream.incarnation import Incarnation
 from tenfold.client.stream.topics import BEYOND_END, PARTITIONS_MAX, UNKNOWN_PARTITION, as_topic_name
 from tenfold.client.stream.transactions import TransactionMethods
 from tenfold.cluster.errors import SHOWN_CHARS_MAX, Code, TenfoldError, invalid, not_found
@@ -24,8 +26,6 @@ READ_BYTES = 1 << 20
 """The size of the page that a read asks for."""
 LONG_POLL_S = 20.0
 """The longest time for which one request waits for records. A longer wait takes several requests."""
-RETRY_PAUSE_S = 0.02
-"""The pause after a long poll that returned early and without records."""
 
 Start = str | datetime | float | Mapping[int, int]
 """A position in a topic: "earliest", "latest", a time, or an offset for each partition."""
@@ -34,32 +34,44 @@ Start = str | datetime | float | Mapping[int, int]
 class ReadMethods(TransactionMethods):
     """The methods of `Stream` that read by offset or by time."""
 
-    async def read(self, topic: str, partition: int, offset: int, *, wait: float = 0.0) -> Sequence[Record]:
+    async def read(
+        self, topic: str, partition: int, offset: int, *, wait: float = 0.0, deadline_s: float | None = None
+    ) -> Sequence[Record]:
         """Return one page of records from a partition, starting at `offset`.
 
         If there are none yet, the call waits up to `wait` seconds. Fails with the code CONDITION_FAILED if the
         partition does not exist or `offset` is beyond its end. If the record at `offset` has been deleted, the page
         starts at the oldest remaining one.
         """
-        records, _ = await self.read_page(topic, partition, offset, wait=wait)
+        records, _ = await self.read_page(topic, partition, offset, wait=wait, deadline_s=deadline_s)
         return records
 
     async def read_page(
-        self, topic: str, partition: int, offset: int, *, wait: float = 0.0
+        self, topic: str, partition: int, offset: int, *, wait: float = 0.0, deadline_s: float | None = None
     ) -> tuple[Sequence[Record], int]:
         """Read as `read` does, and return the records with the offset at which to continue.
 
         That offset can advance even if the page is empty. Records of Kafka transactions appear only once committed. If
         the record at `offset` has been deleted, the page starts at the oldest remaining one.
         """
+        wait_s = to_milliseconds(wait, "wait") / 1000
+        with self._context.within(deadline_s, wait_s):
+            return await self._read_page(topic, partition, offset, wait_s, Incarnation(topic))
+
+    async def _read_page(
+        self, topic: str, partition: int, offset: int, wait_s: float, incarnation: Incarnation
+    ) -> tuple[Sequence[Record], int]:
+        """Read a page of the given incarnation of a partition. Fails with CONDITION_FAILED if it has another."""
         bytes_max = min(READ_BYTES, self._context.limits.request_bytes_max)
         query = _read_query(topic, partition, as_int(offset, "offset", 0, BEYOND_END))
         query.bytes_max = bytes_max
         query.committed = True  # Kafka's isolation level read_committed
         now = asyncio.get_running_loop().time
-        deadline = now() + to_milliseconds(wait, "wait") / 1000
+        deadline = now() + wait_s
+        retries = self._context.retries()
         while True:
             answer = await self.query_partition(query, min(deadline - now(), LONG_POLL_S))
+            incarnation.check(answer)
             if offset > answer.end:
                 message = f"partition {partition} of topic {topic!r} ends at offset {answer.end}, before {offset}"
                 raise TenfoldError(
@@ -70,7 +82,11 @@ class ReadMethods(TransactionMethods):
                 continue
             if answer.next > query.offset or now() >= deadline:
                 return _decode_page(answer, query), max(query.offset, answer.next)
-            await asyncio.sleep(min(RETRY_PAUSE_S, deadline - now()))
+            await asyncio.sleep(min(retries.next_pause_s(), deadline - now()))  # The long poll has returned early.
+
+    async def _read_bounds(self, topic: str, partition: int) -> StreamAnswer:
+        """Return a partition's start, end and identity, without records."""
+        return await self.query_partition(_read_query(topic, partition, BEYOND_END))
 
     async def query_partition(self, query: StreamQuery, wait_s: float = 0.0) -> StreamAnswer:
         """Run a low-level query on a partition, and wait up to `wait_s` seconds for records if there are none.
@@ -90,7 +106,7 @@ class ReadMethods(TransactionMethods):
             raise not_found(message)
         return answer
 
-    async def resolve_offset(self, topic: str, partition: int, start: Start) -> int:
+    async def resolve_offset(self, topic: str, partition: int, start: Start, *, deadline_s: float | None = None) -> int:
         """Return the offset in a partition that corresponds to `start`.
 
         "earliest" is the oldest retained offset, and "latest" is the offset of the next record. A datetime or Unix time
@@ -101,36 +117,46 @@ class ReadMethods(TransactionMethods):
         start = validate_start(start)
         if isinstance(start, Mapping):
             return as_int(start.get(partition, 0), "start")
-        if isinstance(start, str):
-            bounds = await self.query_partition(query)
-            return bounds.start if start == "earliest" else bounds.end
-        time_ms = max(0, as_timestamp_ms(start, "start"))
-        query.kind = StreamQuery.TIME
-        query.offset = time_ms  # a TIME query takes the time in this field
-        answer = await self.query_partition(query)
-        # The answer is the first batch with a record at or after the time. `match` is that record's offset and time.
-        match = offset_at(answer.data, time_ms, answer.start)
-        if match is None:  # all records are older
-            return answer.end
-        offset, _ = match
-        return offset
+        with self._context.within(deadline_s):
+            if isinstance(start, str):
+                bounds = await self.query_partition(query)
+                return bounds.start if start == "earliest" else bounds.end
+            time_ms = max(0, as_timestamp_ms(start, "start"))
+            query.kind = StreamQuery.TIME
+            query.offset = time_ms  # a TIME query takes the time in this field
+            answer = await self.query_partition(query)
+            # The answer is the first batch with a record at or after the time, whose offset and time are `match`.
+            match = offset_at(answer.data, time_ms, answer.start)
+            if match is None:  # all records are older
+                return answer.end
+            offset, _ = match
+            return offset
 
-    async def records(
-        self, topic: str, *, start: Start = "earliest", until: Start = "latest", partition: int | None = None
+    def records(
+        self,
+        topic: str,
+        *,
+        start: Start = "earliest",
+        until: Start = "latest",
+        partition: int | None = None,
+        deadline_s: float | None = None,
     ) -> AsyncGenerator[Record, None]:
         """Yield the existing records from `start` up to `until`, without waiting for new ones.
 
         Both bounds take the same values as `start` in `follow`. Partitions are merged by timestamp, and each keeps its
         offset order. Only an offset in `until` that is beyond a partition's end makes this wait, without a deadline.
+        Fails with the code CONDITION_FAILED if the topic is created again meanwhile.
         """
 
         async def read_partition(number: int) -> AsyncGenerator[Record, None]:
             """Yield one partition's records from `start` up to, but not including, `until`."""
+            incarnation = Incarnation(topic)
+            incarnation.observe(await self._read_bounds(topic, number))
             offset = await self.resolve_offset(topic, number, start)
             end = await self.resolve_offset(topic, number, until)
             wait_s = 0.0
             while offset < end:
-                records, next_offset = await self.read_page(topic, number, offset, wait=wait_s)
+                records, next_offset = await self._read_page(topic, number, offset, wait_s, incarnation)
                 # Existing records take ordinary reads, which are batched and keep the client's deadline.
                 wait_s = LONG_POLL_S if next_offset == offset else 0.0
                 offset = next_offset
@@ -138,14 +164,18 @@ class ReadMethods(TransactionMethods):
                     if record.offset < end:
                         yield record
 
-        readers = [read_partition(number) for number in await self.partitions(topic, partition)]
-        async for record in merge_sorted(readers, attrgetter("time_ms")):
-            yield record
+        async def merge_partitions() -> AsyncGenerator[Record, None]:
+            readers = [read_partition(number) for number in await self.partitions(topic, partition)]
+            async for record in merge_sorted(readers, attrgetter("time_ms")):
+                yield record
 
-    async def partitions(self, topic: str, partition: int | None) -> Sequence[int]:
+        return Iteration(self._context, merge_partitions(), deadline_s)
+
+    async def partitions(self, topic: str, partition: int | None, *, deadline_s: float | None = None) -> Sequence[int]:
         """Return the partition numbers of a topic, or only `partition` if it is given."""
-        numbers = range(await self._require_partition_count(topic))
-        return numbers if partition is None else [as_int(partition, "partition", 0, PARTITIONS_MAX)]
+        with self._context.within(deadline_s):
+            numbers = range(await self._require_partition_count(topic))
+            return numbers if partition is None else [as_int(partition, "partition", 0, PARTITIONS_MAX)]
 
     # Deprecated aliases: the names that these members had in the first release.
     answer = query_partition

@@ -177,9 +177,9 @@ class Topics:
         self.known = self.metadata_cache  # a deprecated alias from the first release
         context.tasks.reset_hooks.append(self.metadata_cache.clear)
 
-    async def run(self, shard: int, *ops: StreamOp) -> list[StreamOpResult]:
+    async def run(self, shard: int, *ops: StreamOp, deadline_s: float | None = None) -> list[StreamOpResult]:
         """Commit low-level operations to a shard in one log entry."""
-        reply = await self._context.call(shard, COMMAND, StreamCommand(ops=ops).SerializeToString())
+        reply = await self._context.call(shard, COMMAND, StreamCommand(ops=ops).SerializeToString(), deadline_s)
         return list(StreamResult.FromString(reply.body).ops)
 
     async def ask(self, shard: int, query: StreamQuery) -> StreamAnswer:
@@ -207,8 +207,10 @@ class Topics:
         retention: float = 0.0,
         retention_bytes: int = 0,
         compacted: bool = False,
+        exist_ok: bool = False,
         kept: float = 0.0,
         kept_bytes: int = 0,
+        deadline_s: float | None = None,
     ) -> None:
         """Create a topic.
 
@@ -216,13 +218,15 @@ class Topics:
         written to its partition. 0 means no limit. With `compacted`, older records of each key are deleted and the
         newest is kept. `kept` and `kept_bytes` are deprecated names of `retention` and `retention_bytes`.
 
-        Fails with the code ALREADY_EXISTS if the topic exists.
+        Fails with the code ALREADY_EXISTS if the topic exists. With `exist_ok`, it is left unchanged instead.
         """
         age = resolve_argument("retention", retention, kept, 0)
         size = resolve_argument("retention_bytes", retention_bytes, kept_bytes, 0)
         settings = StreamSettings()
         apply_settings(settings, age, size, compacted)
-        if await self.create_if_absent(topic, as_int(partitions, "partitions", 1, PARTITIONS_MAX), settings) is None:
+        with self._context.within(deadline_s):
+            count = await self.create_if_absent(topic, as_int(partitions, "partitions", 1, PARTITIONS_MAX), settings)
+        if count is None and not exist_ok:
             raise TenfoldError(
                 Code.ALREADY_EXISTS, f"topic {topic!r} already exists; use `change` to alter its settings"
             )
@@ -256,6 +260,7 @@ class Topics:
         compacted: bool | None = None,
         kept: float | None = None,
         kept_bytes: int | None = None,
+        deadline_s: float | None = None,
     ) -> None:
         """Change the settings of a topic. Settings that are not given keep their values.
 
@@ -269,7 +274,8 @@ class Topics:
         """
         age = resolve_argument("retention", retention, kept)
         size = resolve_argument("retention_bytes", retention_bytes, kept_bytes)
-        await self.edit_settings(topic, lambda settings: apply_settings(settings, age, size, compacted), partitions)
+        with self._context.within(deadline_s):
+            await self.edit_settings(topic, lambda settings: apply_settings(settings, age, size, compacted), partitions)
 
     async def edit_settings(
         self, topic: str, edit: Callable[[StreamSettings], None], partitions: int | None = None
@@ -358,13 +364,14 @@ class Topics:
 
     # -- dropping topics -----------------------------------------------------------------------------------------------
 
-    async def drop(self, topic: str) -> None:
+    async def drop(self, topic: str, *, deadline_s: float | None = None) -> None:
         """Delete a topic with its records and consumer group offsets."""
-        count = await self._require_partition_count(topic)
-        await self._run_in_partitions(StreamOp(kind=StreamOp.DROP, topic=topic), range(count))
-        await self._delete_group_state(topic, count)
-        await self._run_in_catalog(StreamOp(kind=StreamOp.FORGET, topic=topic))
-        self.metadata_cache.pop(topic, None)
+        with self._context.within(deadline_s):
+            count = await self._require_partition_count(topic)
+            await self._run_in_partitions(StreamOp(kind=StreamOp.DROP, topic=topic), range(count))
+            await self._delete_group_state(topic, count)
+            await self._run_in_catalog(StreamOp(kind=StreamOp.FORGET, topic=topic))
+            self.metadata_cache.pop(topic, None)
 
     async def _delete_group_state(self, topic: str, partitions: int) -> None:
         """Delete the offsets and checkpoints that consumer groups have in a topic.
@@ -383,18 +390,17 @@ class Topics:
 
     # -- listing and describing topics ---------------------------------------------------------------------------------
 
-    async def list(self, prefix: str = "") -> Sequence[Topic]:
+    async def list(self, prefix: str = "", *, deadline_s: float | None = None) -> Sequence[Topic]:
         """Return the topics that start with `prefix`, with their settings."""
-        rows = await self.list_catalog_entries(prefix)
-        return [_CatalogEntry.decode(row).to_topic() for row in rows if row.topic.startswith(prefix)]
+        with self._context.within(deadline_s):
+            rows = await self.list_catalog_entries(prefix)
+            return [_CatalogEntry.decode(row).to_topic() for row in rows if row.topic.startswith(prefix)]
 
-    async def describe(self, topic: str) -> Sequence[Partition]:
+    async def describe(self, topic: str, *, deadline_s: float | None = None) -> Sequence[Partition]:
         """Return the leader, replicas, offsets, size and consumer lag of each partition.
 
         Fails with the code CONDITION_FAILED if the topic does not exist.
         """
-        count = await self._require_partition_count(topic)
-        offsets = await self._offsets_in_topic(topic)
 
         async def describe_partition(partition: int) -> Partition:
             """Query one partition's state, and calculate its consumer lag."""
@@ -405,7 +411,10 @@ class Topics:
             replicas = sorted(router.placement.voters[shard])
             return Partition(partition, router.leader(shard), replicas, state.start, state.end, state.bytes, lag)
 
-        return await asyncio.gather(*map(describe_partition, range(count)))
+        with self._context.within(deadline_s):
+            count = await self._require_partition_count(topic)
+            offsets = await self._offsets_in_topic(topic)
+            return await asyncio.gather(*map(describe_partition, range(count)))
 
     # -- catalog lookups -----------------------------------------------------------------------------------------------
 
@@ -425,10 +434,11 @@ class Topics:
             raise not_found(f"there is no topic {topic!r}; check the name or create it")
         return row
 
-    async def partition_count(self, topic: str) -> int | None:
+    async def partition_count(self, topic: str, *, deadline_s: float | None = None) -> int | None:
         """Return the number of partitions of a topic, or None if it does not exist."""
-        row = await self._find_catalog_entry(topic)
-        return None if row is None else _CatalogEntry.decode(row).partition_count
+        with self._context.within(deadline_s):
+            row = await self._find_catalog_entry(topic)
+            return None if row is None else _CatalogEntry.decode(row).partition_count
 
     async def _require_partition_count(self, topic: str) -> int:
         """Return the number of partitions of a topic. Fails with the code CONDITION_FAILED if it does not exist."""
@@ -440,9 +450,10 @@ class Topics:
 
     # -- offsets of consumer groups ------------------------------------------------------------------------------------
 
-    async def offsets(self, group: str) -> Sequence[StreamOp]:
+    async def offsets(self, group: str, *, deadline_s: float | None = None) -> Sequence[StreamOp]:
         """Return the committed offsets of a group."""
-        return (await self.offsets_and_pending(group)).committed
+        with self._context.within(deadline_s):
+            return (await self.offsets_and_pending(group)).committed
 
     async def offsets_and_pending(self, group: str) -> GroupOffsets:
         """Return the committed offsets of a group, and the partitions for which an open transaction has an offset."""

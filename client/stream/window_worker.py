@@ -16,11 +16,13 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Generator, Sequence
+from functools import partial
 from time import time
 from typing import Any, Generic, NamedTuple, TypeVar
 
-from tenfold.client.core.long_poll import retry_forever
+from tenfold.client.core.iteration import Deliveries, Iteration
 from tenfold.client.stream.count_panes import CountPanes
 from tenfold.client.stream.group import IDLE_CHECK_INTERVAL_S, Member, OwnedPartition, Page, TopicPartition
 from tenfold.client.stream.panes import PANE_PREFIX, Panes
@@ -69,13 +71,15 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         start: Start,
         silence: float,
         idle: float | None,
+        deadline_s: float | None = None,
     ) -> None:
         """Prepare to read one or more topics through `stream` as a member of the consumer group `group`.
 
         A new group begins at `start`. `silence` is the session timeout in seconds. The iteration ends after `idle`
         seconds without a record, or never if it is None.
         """
-        super().__init__(stream, topic, group, start, silence, idle)
+        super().__init__(stream, topic, group, start, silence, idle, deadline_s)
+        self._receipts: list[GroupRow] = []  # of the processed windows that are not marked as delivered yet
         self._panes: dict[OwnedPartition, PartitionState] = {}  # of the owned partitions whose state has been restored
 
     @abstractmethod
@@ -87,16 +91,15 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         """Return the next closed windows whose current version has not been delivered."""
 
     def __aiter__(self) -> AsyncGenerator[WindowType, None]:
-        return self._process(yield_windows=True)
+        return Deliveries(self._context, partial(self._process, yield_windows=True), self._deadline_s)
 
     def __await__(self) -> Generator[Any, None, None]:
-        """Process records without delivering windows, until the idle timeout expires."""
+        return self.run().__await__()
 
-        async def process() -> None:
-            async for _ in self._process(yield_windows=False):
-                pass
-
-        return process().__await__()
+    async def run(self) -> None:
+        """Process records without delivering windows, until the idle timeout expires. `await` does the same."""
+        async for _ in Iteration(self._context, self._process(yield_windows=False), self._deadline_s):
+            pass
 
     # -- processing records --------------------------------------------------------------------------------------------
 
@@ -111,9 +114,9 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         delivering_partition = TopicPartition(self._topics[0], 0)  # its owner delivers the windows of the whole group
         checked_at = 0.0
         may_have_more = False  # the last check found closed windows, so the next one is due at once
-        async with self._membership():
+        async with self._membership() as pages:
             while True:
-                page = await self._next_page(timeout_s=0 if may_have_more else IDLE_CHECK_INTERVAL_S)
+                page = await self._next_page(pages, timeout_s=0 if may_have_more else IDLE_CHECK_INTERVAL_S)
                 if page is not None:
                     await self._aggregate(page)
                     is_check_due = may_have_more or loop.time() >= checked_at + IDLE_CHECK_INTERVAL_S
@@ -126,11 +129,20 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
                 may_have_more = bool(deliveries)
                 for delivery in deliveries:
                     yield delivery.window
+                    self._receipts.append(delivery.receipt)
                 if deliveries:
-                    receipts = [delivery.receipt for delivery in deliveries]
-                    await retry_forever(self._groups.do, self._group, kind=MARK_DELIVERED, rows=receipts)
+                    await self._mark_delivered()
                 elif page is None and self._idle_timeout_expired():
                     return
+
+    async def _mark_delivered(self) -> None:
+        if self._receipts:
+            await self._context.retry_forever(self._groups.do, self._group, kind=MARK_DELIVERED, rows=self._receipts)
+            self._receipts = []
+
+    async def _commit_and_leave(self) -> None:
+        await self._mark_delivered()
+        await super()._commit_and_leave()
 
     async def _seek(self, share: OwnedPartition) -> None:
         """Set the offset of a newly assigned partition, and restore its panes.
@@ -179,12 +191,19 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         if panes is None:  # the partition was released while the page was queued
             return
         now_ms = int(time() * 1000)
-        for record in page.records:
+        records = deque(page.records)
+
+        def add_until_commit() -> None:
+            panes.add(records.popleft(), now_ms)
+            while records and not panes.needs_commit:
+                panes.add(records.popleft(), now_ms)
+
+        while records:
             if panes.needs_commit:
                 await self._commit_panes(share, panes)
             if share.is_lost:
                 return
-            panes.add(record, now_ms)
+            await self._context.tasks.call_user(add_until_commit)
         panes.offset = page.next_offset
         await self._commit_panes(share, panes)
 
@@ -214,9 +233,14 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
 
     # -- stored rows ---------------------------------------------------------------------------------------------------
 
-    async def forget(self) -> None:
+    async def forget(self, *, deadline_s: float | None = None) -> None:
         """Delete the group's windows and its progress. Members that are still running start again."""
-        await self._groups.forget(self._group)
+        with self._context.within(self._limit_s(deadline_s)):
+            await self._groups.forget(self._group)
+
+    def _limit_s(self, deadline_s: float | None) -> float | None:
+        """Return a call's own time limit, or else that of the aggregation."""
+        return self._deadline_s if deadline_s is None else deadline_s
 
     async def check_definition(self, **filters: str | int) -> bool:
         """Return whether the group has stored a definition. Raises InvalidArgument if it differs from `definition`.
@@ -249,7 +273,7 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         has_more = True
         while has_more:
             query = self._groups.query(self._group, kind=GroupQuery.ROWS, first=start, last=end, **filters)
-            answer = await retry_forever(self._groups.ask, query)
+            answer = await self._context.retry_forever(self._groups.ask, query)
             has_more = answer.more
             if answer.rows:
                 start = answer.rows[-1].name + b"\0"  # the next possible key

@@ -9,7 +9,7 @@ is the row's key and whose `number` is its version. The *watermark* is the event
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import reduce
 from itertools import groupby
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 
 from msgspec import msgpack
 
-from tenfold.client.core.long_poll import retry_forever
+from tenfold.client.core.iteration import Iteration
 from tenfold.client.stream.panes import (
     LATE_PREFIX,
     MIN_TIME_MS,
@@ -73,25 +73,34 @@ class Windowed(WindowWorker[Window]):
 
         `member_arguments` are six values, in this order: the `Stream` that reads the records, the topic or topics, the
         name of the group, the position at which a new group begins, the session timeout in seconds, and the seconds
-        without a record after which the iteration ends (None for never). The signature is part of the released API.
+        without a record after which the iteration ends (None for never). A seventh may limit each request, in seconds.
+        The signature is part of the released API.
         """
         super().__init__(*member_arguments)
         self._aggregation = rule
 
-    async def results(self) -> AsyncIterator[Window]:
+    def results(self, *, deadline_s: float | None = None) -> AsyncIterator[Window]:
         """Yield all windows, including open ones, in order of their end times."""
-        watermark_ms = await self._watermark_ms()
-        async for rows in self._scan(PANE_PREFIX, LATE_PREFIX):
-            for delivery in self._merge_panes(rows, watermark_ms):
-                yield delivery.window
 
-    async def late(self) -> AsyncIterator[Record]:
+        async def read_windows() -> AsyncGenerator[Window, None]:
+            watermark_ms = await self._watermark_ms()
+            async for rows in self._scan(PANE_PREFIX, LATE_PREFIX):
+                for delivery in await self._merge(rows, watermark_ms):
+                    yield delivery.window
+
+        return Iteration(self._context, read_windows(), self._limit_s(deadline_s))
+
+    def late(self, *, deadline_s: float | None = None) -> AsyncIterator[Record]:
         """Yield the records that arrived after all of their windows had closed."""
-        async for rows in self._scan(LATE_PREFIX, NO_END):
-            for row in rows:
-                offset = parse_late_row_key(row.name)
-                late = msgpack.decode(row.value, type=LateRecord)
-                yield Record(row.topic, row.partition, offset, late.time_ms, late.key, late.value, late.headers)
+
+        async def read_records() -> AsyncGenerator[Record, None]:
+            async for rows in self._scan(LATE_PREFIX, NO_END):
+                for row in rows:
+                    offset = parse_late_row_key(row.name)
+                    late = msgpack.decode(row.value, type=LateRecord)
+                    yield Record(row.topic, row.partition, offset, late.time_ms, late.key, late.value, late.headers)
+
+        return Iteration(self._context, read_records(), self._limit_s(deadline_s))
 
     # -- the abstract methods that `WindowWorker` calls ----------------------------------------------------------------
 
@@ -103,7 +112,7 @@ class Windowed(WindowWorker[Window]):
         """Return the next batch of closed windows whose current version has not been delivered, or an empty list."""
         watermark_ms = await self._watermark_ms()
         rows = await self._read_undelivered_rows(end=first_row_key_ending_after(watermark_ms))
-        return list(self._merge_panes(rows, watermark_ms))
+        return await self._merge(rows, watermark_ms)
 
     # -- combining the partitions --------------------------------------------------------------------------------------
 
@@ -113,13 +122,17 @@ class Windowed(WindowWorker[Window]):
         This is the event time of the slowest partition, minus the allowed lateness. Idle partitions, which have had no
         records for a while, are left out. If all partitions are idle, the wall clock serves as the event time.
         """
-        states = await retry_forever(self._groups.partition_states, self._group)
+        states = await self._context.retry_forever(self._groups.partition_states, self._group)
         checkpoints = [Checkpoint.decode(state.about) for state in states]  # `about` holds the checkpoint
         if not checkpoints:
             return MIN_TIME_MS
         active_times_ms = [checkpoint.max_time_ms for checkpoint in checkpoints if not checkpoint.is_idle]
         event_time_ms = min(active_times_ms) if active_times_ms else int(time() * 1000)
         return max(MIN_TIME_MS, event_time_ms - self._aggregation.lateness_ms)
+
+    async def _merge(self, rows: Sequence[GroupRow], watermark_ms: int) -> list[Delivery[Window]]:
+        """Run `_merge_panes` where the user's reducer may call the client."""
+        return await self._context.tasks.call_user(list, self._merge_panes(rows, watermark_ms))
 
     def _merge_panes(self, rows: Sequence[GroupRow], watermark_ms: int) -> Iterator[Delivery[Window]]:
         """Combine the panes of all partitions into windows, and yield each with the receipt for its delivery.

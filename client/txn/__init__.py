@@ -79,6 +79,11 @@ class Transactions(Coordinator):
         self._batching_paused_until = 0.0
 
     @property
+    def context(self) -> ClientContext:
+        """The state that the client's services share."""
+        return self._context
+
+    @property
     def tasks(self) -> Tasks:
         """The client's background tasks."""
         return self._context.tasks
@@ -115,7 +120,7 @@ class Transactions(Coordinator):
                 result: bytes | None = raise_if_error(await request.future)
             except asyncio.CancelledError:
                 if undo is not None:
-                    await _undo_after_cancel(request.wait_after_cancel(), undo)
+                    await self._undo(request.wait_after_cancel(), undo)
                 raise
             if result is not None:
                 return result
@@ -126,8 +131,12 @@ class Transactions(Coordinator):
         try:
             return await await_shielded(task)
         except asyncio.CancelledError:
-            await _undo_after_cancel(task, undo)
+            await self._undo(task, undo)
             raise
+
+    async def _undo(self, outcome: Awaitable[object], undo: Callable[[bytes], Awaitable[None]]) -> None:
+        """Undo a cancelled call, even if its caller is cancelled again or closes the client."""
+        await await_shielded(self.tasks.finish(_undo_after_cancel(outcome, undo), "undo of a cancelled call"))
 
     async def _run_unbatched(self, op: TxnOp, deadline_s: float | None) -> bytes:
         """Run one operation in a transaction of its own, and return its result."""

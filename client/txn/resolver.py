@@ -59,7 +59,7 @@ class DelayedResolver:
         if now < self._contended_until:
             self.flush(shard)
         elif self._timer is None:
-            self._context.tasks.close_hooks[self._close] = None  # The dict is an ordered set.
+            self._context.tasks.on_close(self._close)
             self._flush_due(now)  # The new step is not due yet, so this sets the timer.
 
     def on_finish_sent(self, shard: int, outcome: asyncio.Future[StepOutcome]) -> None:
@@ -87,7 +87,9 @@ class DelayedResolver:
         The futures may be ignored: if a step fails, the shard's leader resolves the intent later.
         """
         steps = self.delayed.pop(shard).steps
-        return [self._send_step(shard, step, self._context.deadline(None)) for step in steps]
+        # The steps belong to earlier calls, so the time limit of the present one does not apply.
+        deadline = self._context.clock.monotonic() + self._context.deadline_s
+        return [self._send_step(shard, step, deadline) for step in steps]
 
     def flush_all(self) -> list[asyncio.Future[StepOutcome]]:
         """Send the steps for all shards, and return the futures of their outcomes."""

@@ -640,6 +640,8 @@ class StreamAnswer(_message.Message):
     PENDING_FIELD_NUMBER: _builtins.int
     TRANSACTION_FIELD_NUMBER: _builtins.int
     CLOSED_FIELD_NUMBER: _builtins.int
+    INCARNATION_FIELD_NUMBER: _builtins.int
+    CREATED_MS_FIELD_NUMBER: _builtins.int
     error: _builtins.int
     start: _builtins.int
     """the first readable offset"""
@@ -654,6 +656,12 @@ class StreamAnswer(_message.Message):
     """READ: the offset at which to continue; batches before it may have been omitted from `data`"""
     closed: _builtins.bool
     """the partition takes no more records"""
+    incarnation: _builtins.int
+    """These tell the partition from an earlier one of the same name. 0 means unknown.
+    that of the topic's settings, once the catalog has confirmed them
+    """
+    created_ms: _builtins.int
+    """the partition's `since_ms`"""
     @_builtins.property
     def rows(self) -> _containers.RepeatedCompositeFieldContainer[Global___StreamOp]: ...
     @_builtins.property
@@ -678,10 +686,12 @@ class StreamAnswer(_message.Message):
         pending: _abc.Iterable[Global___StreamOp] | None = ...,
         transaction: Global___StreamTransaction | None = ...,
         closed: _builtins.bool = ...,
+        incarnation: _builtins.int = ...,
+        created_ms: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["transaction", b"transaction"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "data", b"data", "end", b"end", "error", b"error", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bytes", b"bytes", "closed", b"closed", "created_ms", b"created_ms", "data", b"data", "end", b"end", "error", b"error", "incarnation", b"incarnation", "next", b"next", "pending", b"pending", "rows", b"rows", "stable", b"stable", "start", b"start", "transaction", b"transaction"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -297,6 +297,9 @@ def _partition_answer(partition: Partition, request: StreamQuery, data: bytes, n
         next=next_offset,
         bytes=partition.size,
         closed=partition.is_closed(request.partition),
+        # Version 0 of the settings may come from a client that has lost the race to create the topic.
+        incarnation=partition.row.settings.incarnation if partition.row.number > 0 else 0,
+        created_ms=partition.row.since_ms,
         data=data,
     )
 

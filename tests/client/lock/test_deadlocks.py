@@ -217,7 +217,7 @@ async def test_a_lock_of_an_earlier_identity_can_be_reentered(cluster, client):
 
 def test_a_thread_is_an_owner_and_inherits_nothing_from_one_that_has_ended():
     """The operating system reuses the ID of a thread that has ended."""
-    facade = SimpleNamespace(owners=Owners(Random(1)), by=lambda owner: owner)
+    facade = SimpleNamespace(owners=Owners(Random(1)), with_owner=lambda owner: owner)
     loop = SimpleNamespace(thread_local=threading.local())
     seen = []
     for _ in range(2):

@@ -5,6 +5,7 @@ import random
 import time
 from types import SimpleNamespace
 
+from tenfold.client.core.context import ClientContext
 from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.tasks import Tasks
 from tenfold.client.txn import Transactions
@@ -73,6 +74,7 @@ class OneShard:
     def __init__(self, store_name):
         self.world = StoreWorld(store_name)
         self.tasks = Tasks()
+        self.context = ClientContext(None, None, self.tasks, time, random.Random(1), DEFAULT, 10, random.Random(2))
         self.renewals = Renewals(router=None, tasks=self.tasks, group=None, principal=str)  # No request is ever late.
         self._applied_ms = 0
 
@@ -118,22 +120,18 @@ class OneShard:
         return self.world.follower.query(TxnQuery(op=query), self.world.follower_view, self._applied_ms).body
 
 
+class ReplaceableContext(ClientContext):
+    """Unlike its base class, it has no slots, so a test can replace its methods."""
+
+
 class Shards(Transactions):
     """The real `client.txn` over several in-memory shards, each of which answers at once."""
 
     def __init__(self, store_name, shards):
         self.worlds = {shard: StoreWorld(store_name) for shard in range(1, shards + 1)}
         router = SimpleNamespace(shards=shards, shard_of=lambda key: shard_of(key, shards))
-        context = SimpleNamespace(
-            router=router,
-            limits=DEFAULT,
-            clock=time,
-            random=random.Random(1),
-            identity=random.Random(2),
-            deadline=lambda deadline_s: time.monotonic() + 10,
-            send=self._answer_at_once,
-            tasks=Tasks(),
-        )
+        context = ReplaceableContext(router, None, Tasks(), time, random.Random(1), DEFAULT, 10, random.Random(2))
+        context.send = self._answer_at_once
         super().__init__(context)
 
     def _answer_at_once(self, shard, kind, payload, size, deadline, **options):

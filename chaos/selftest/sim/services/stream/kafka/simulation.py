@@ -38,7 +38,6 @@ from tenfold.chaos.selftest.workloads.stream.kafka.protocol import (
     error_codes,
 )
 from tenfold.chaos.selftest.workloads.stream.kafka.workload import WORKLOAD
-from tenfold.client.core.long_poll import retry_forever
 from tenfold.client.stream import Stream, transactions
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.record_batches import pack, partition_name
@@ -321,7 +320,7 @@ class PipelineWorkload(BaseWorkload):
         shard = self.lanes[lane]
         process = LogicalProcess(self)
         await _wait_for_open_transactions(stream, shard)
-        for row in await retry_forever(stream.offsets, lane):
+        for row in await stream._context.retry_forever(stream.offsets, lane):
             # Every record before the group's offset must have been copied, so record them all as accepted.
             complete = process.begin(SEND, lane, value=" ".join(map(item_name, range(row.offset))), shard=shard)
             complete("ok")
@@ -339,10 +338,10 @@ async def _wait_for_open_transactions(stream: Stream, shard: int) -> None:
     """Sweep a shard, which ends the transactions that are decided or have timed out, until none is open."""
     query = StreamQuery(kind=StreamQuery.LEFT)  # lists the transactions that are still open
     while True:
-        unfinished = await retry_forever(stream.ask, shard, query)
+        unfinished = await stream._context.retry_forever(stream.ask, shard, query)
         if not unfinished.rows and not unfinished.pending:  # no open transaction has records or offsets
             break
-        await retry_forever(stream.sweep, shard)
+        await stream._context.retry_forever(stream.sweep, shard)
         await asyncio.sleep(PAUSE_S)
 
 
