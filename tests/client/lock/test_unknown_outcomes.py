@@ -24,10 +24,21 @@ from tests.client.virtual_time import advance_time
 async def test_an_acquire_with_unknown_outcome_is_retried_and_gets_the_same_token(cluster, client):
     await client.kv.put("warm", b"")
     cluster.inject_fault(Fault.HANG_AFTER, "acquire", once=True)  # applied, but the reply is lost
-    held = await client.lock.acquire("jobs", 10_000)
+    held = await client.lock.acquire("jobs", 10_000, wait=3)
     assert cluster.tokens("jobs") == [held.token]
     requests = [acquire for _, acquire in cluster.lock_commands("acquire")]
     assert len(requests) >= 2 and len({(acquire.lease, acquire.attempt) for acquire in requests}) == 1
+
+
+@with_cluster(shards=1, deadline_s=1.0)
+async def test_an_acquire_gives_up_at_its_deadline_and_releases_what_was_granted(cluster, client):
+    await client.kv.put("warm", b"")
+    cluster.inject_fault(Fault.HANG_AFTER, "acquire", once=True)
+    began = now()
+    assert await outcome_code(client.lock.acquire("jobs", 60_000)) is Code.DEADLINE_EXCEEDED
+    assert now() - began < 1.1 and cluster.tokens("jobs")
+    await client.lock.wait_for_releases()
+    assert not cluster.tokens("jobs")
 
 
 @pytest.mark.parametrize("freed", [True, False])
@@ -39,8 +50,8 @@ async def test_a_retried_acquire_overrides_an_earlier_timeout(cluster, client, o
     await advance_time(4.0)  # long enough for the lease to open its event stream
     before = await other.lock.acquire(cluster.name_in(1, 1), 60_000)
     cluster.inject_fault(Fault.HANG_AFTER, "acquire", once=True)
-    acquiring = asyncio.ensure_future(session.acquire(before.name, wait_ms=1000))
-    await advance_time(1.2)
+    acquiring = asyncio.ensure_future(session.acquire(before.name, wait_ms=1700))
+    await advance_time(1.9)
     assert not cluster.state(before.name).waiters, "its wait has ended"
     if freed:
         await before.release()
