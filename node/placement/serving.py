@@ -5,7 +5,7 @@ known not to hear it. It *reaches* a shard if it is in contact with a leader tha
 the voters, which can elect one. Members without a vote, such as dead ones after a repair, therefore do not count.
 
 It is *isolated* if it reaches no shard, or fewer data shards than the nodes out of contact could serve together. The
-metadata shard breaks a tie. It cannot serve while it is isolated, or has withdrawn because of its disk (health.py).
+side with the metadata shard is favoured. A node cannot serve while it is isolated, or has withdrawn (health.py).
 
 Clients are sent away only if other nodes serve. On one host, these confirm it. On several hosts they cannot be asked,
 so they are assumed to serve if they have a majority of the metadata shard.
@@ -28,6 +28,11 @@ from tenfold.node.transport.peers import Peers
 CHECK_EVERY_S = 0.25
 CONFIRMING_CHECKS = 3
 """A node sends clients away once it has failed this many checks in a row, without a pause of its own between them."""
+META_SIDE_FACTOR = 3
+"""A node that reaches the metadata shard is isolated only if the others have over this many times its data shards.
+
+They may just be dead, and no node would be ready then.
+"""
 
 log = structlog.get_logger("serving")
 
@@ -112,7 +117,10 @@ class Serving:
             return False
         in_contact = {self._shards.node, *self._peers.members()} - lost
         reached = self._shards_with_quorum_in(in_contact) | self._shards_led_from(in_contact, lost)
-        return not reached or _rank(reached) < _rank(self._shards_with_quorum_in(lost) - reached)
+        elsewhere = self._shards_with_quorum_in(lost) - reached
+        if META_SHARD in reached:
+            return META_SIDE_FACTOR * len(reached - {META_SHARD}) < len(elsewhere)
+        return not reached or len(reached) < len(elsewhere)  # The metadata shard breaks a tie.
 
     def _shards_with_quorum_in(self, nodes: Collection[str]) -> set[int]:
         """Return the shards that have a majority of their voters on `nodes`, according to the shard map."""
@@ -133,7 +141,3 @@ class Serving:
             and leader in unheard
             and reaches_majority(leader, voter_nodes(replica), unheard)
         }
-
-
-def _rank(shards: Set[int]) -> tuple[int, bool]:
-    return len(shards - {META_SHARD}), META_SHARD in shards
