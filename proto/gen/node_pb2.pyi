@@ -542,6 +542,7 @@ class StatusReply(_message.Message):
     MISSING_FILES_FIELD_NUMBER: _builtins.int
     POSTGRES_TROUBLE_FIELD_NUMBER: _builtins.int
     TROUBLE_FIELD_NUMBER: _builtins.int
+    CLOCK_TROUBLE_FIELD_NUMBER: _builtins.int
     LAST_STALL_FIELD_NUMBER: _builtins.int
     DEGRADED_OBJECTS_FIELD_NUMBER: _builtins.int
     node: _builtins.str
@@ -562,6 +563,8 @@ class StatusReply(_message.Message):
     """damage to its Postgres data, until a new copy has caught up"""
     trouble: _builtins.str
     """why it is unhealthy: its disk hangs or is full, or it is much slower than its peers"""
+    clock_trouble: _builtins.str
+    """how its clock differs from those of half of the nodes or more"""
     @_builtins.property
     def replicas(self) -> _containers.RepeatedCompositeFieldContainer[Global___ReplicaStatus]: ...
     @_builtins.property
@@ -598,12 +601,13 @@ class StatusReply(_message.Message):
         missing_files: _builtins.int = ...,
         postgres_trouble: _builtins.str = ...,
         trouble: _builtins.str = ...,
+        clock_trouble: _builtins.str = ...,
         last_stall: Global___LoopStall | None = ...,
         degraded_objects: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["last_stall", b"last_stall"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "behind", b"behind", "clock_trouble", b"clock_trouble", "counters", b"counters", "cpu_seconds", b"cpu_seconds", "degraded_objects", b"degraded_objects", "epoch", b"epoch", "files", b"files", "incarnation", b"incarnation", "last_stall", b"last_stall", "log_bytes", b"log_bytes", "lost", b"lost", "missing_files", b"missing_files", "node", b"node", "peers_up", b"peers_up", "pid", b"pid", "postgres_trouble", b"postgres_trouble", "replicas", b"replicas", "resident_bytes", b"resident_bytes", "trouble", b"trouble"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -133,6 +133,8 @@ def node_document(
         document["trouble"] = status.reply.trouble
     elif status.reply is not None and status.reply.postgres_trouble:
         document["trouble"] = status.reply.postgres_trouble
+    elif status.reply is not None and status.reply.clock_trouble:
+        document["trouble"] = status.reply.clock_trouble
     elif status.trouble:
         document["trouble"] = status.trouble
     if status.reply is not None:

@@ -11,6 +11,7 @@ An object's field `about` is its description, which includes its lock. A `marker
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from time import gmtime, strftime
 
 from tenfold.node.engines.blob.references import s3_error
@@ -40,12 +41,12 @@ def check_supported(settings: BlobSettings, description: BlobAbout) -> None:
         raise s3_error("InvalidRequest", "the bucket has no Object Lock configuration")
 
 
-def apply_default_retention(settings: BlobSettings, new: BlobObject, now_ms: int) -> None:
+def apply_default_retention(settings: BlobSettings, new: BlobObject, start_ms: Callable[[], int]) -> None:
     """Give a new version the bucket's default retention period, unless it has its own or is a delete marker."""
     default = settings.object_lock
     if default.mode and not new.marker and not new.about.lock.mode:
         new.about.lock.mode = default.mode
-        new.about.lock.until_ms = now_ms + default.days * DAY_MS + default.years * YEAR_MS
+        new.about.lock.until_ms = start_ms() + default.days * DAY_MS + default.years * YEAR_MS
 
 
 def is_locked(stored: BlobObject, context: OpContext, now_ms: int) -> bool:

@@ -22,7 +22,7 @@ from tenfold.node.engines.blob.indexes import NULL_VERSIONS
 from tenfold.node.engines.blob.listing import Row
 from tenfold.node.engines.blob.references import BodyReferences, s3_error
 from tenfold.node.engines.blob.requests import OpContext, WriteConditions
-from tenfold.node.engines.database.cluster_time import confirmed_now_ms, start_of_age_ms
+from tenfold.node.engines.database.cluster_time import confirmed_now_ms, start_of_age_ms, undisputed_now_ms
 from tenfold.node.engines.database.database import Execute
 from tenfold.node.engines.database.id_time import current_offset_ms
 from tenfold.proto.gen.blob_pb2 import BlobObject, BlobResult, BlobSettings, BlobTarget
@@ -139,7 +139,7 @@ class ObjectVersions:
         object_lock.check_supported(settings, new.about)
         start_ms = start_of_age_ms(self._sql, context.sender_ms)
         new.aged_from_ms = start_ms if start_ms != context.sender_ms else 0
-        object_lock.apply_default_retention(settings, new, start_ms)
+        object_lock.apply_default_retention(settings, new, lambda: self._retention_start_ms(context))
         key = new.key.encode()
         id_ms = context.shard_ms + current_offset_ms(self._sql)
         self._assign_generation(new, self.find(context.bucket, new.key), id_ms)
@@ -157,6 +157,19 @@ class ObjectVersions:
         notified = notify(context, settings, event, new)
         version = new.version if settings.versioning else ""
         return BlobResult(version=version, etag=new.etag, marker=new.marker, told=notified)
+
+    def _retention_start_ms(self, context: OpContext) -> int:
+        """Return the time at which a default retention period begins. Raises ServiceUnavailable if it is disputed."""
+        start_ms = undisputed_now_ms(self._sql, context.sender_ms)
+        if start_ms is not None:
+            return start_ms
+        if context.database.must_apply:  # The dispute has begun since the transaction was prepared.
+            return max(context.sender_ms, confirmed_now_ms(self._sql, context.sender_ms))
+        raise s3_error(
+            "ServiceUnavailable",
+            "the default retention period cannot be dated, because the clocks disagree and no majority decides; "
+            "correct the wrong clock (see `tenfold status`), or give the object a retention date of its own",
+        )
 
     def retention_time_ms(self, context: OpContext) -> int:
         """Return the time by which a retention period ends: both the sender and the cluster must have reached it.

@@ -17,6 +17,8 @@ from tenfold.node.transport.cluster_clock import ClusterClock
 
 TOLERATED_LAG_MS = 1000
 """A proposal is always a little old when it arrives."""
+TOLERATED_DISPUTE_MS = 15 * 60_000
+"""By how much a date that cannot be corrected may be too late. S3 tolerates the same skew in a request."""
 
 
 def register_cluster_time(connection: apsw.Connection, clock: Clock | None) -> None:
@@ -30,6 +32,19 @@ def start_of_age_ms(sql: Callable[..., Any], proposed_ms: int) -> int:
     """Return the time from which the age of something new counts: cluster time, if the proposal is clearly earlier."""
     latest_ms: int = sql("SELECT coalesce(latest_ms(), ?)", (proposed_ms,)).get
     return latest_ms if latest_ms - proposed_ms > TOLERATED_LAG_MS else proposed_ms
+
+
+def undisputed_now_ms(sql: Callable[..., Any], proposed_ms: int) -> int | None:
+    """Return the present for a date that can never be corrected, or None if the clocks disagree without a majority.
+
+    The proposal breaks no tie, because its sender may be one of the nodes, or share a host with one. It counts as the
+    second witness only of a node that hears no peer.
+    """
+    latest_ms: int = sql("SELECT coalesce(latest_ms(), ?)", (proposed_ms,)).get
+    earliest_ms, latest_ms = sorted((confirmed_now_ms(sql, proposed_ms) or proposed_ms, latest_ms))
+    if latest_ms - earliest_ms > TOLERATED_DISPUTE_MS:
+        return None
+    return proposed_ms if -TOLERATED_LAG_MS <= proposed_ms - latest_ms <= TOLERATED_DISPUTE_MS else latest_ms
 
 
 def confirmed_now_ms(sql: Callable[..., Any], proposed_ms: int) -> int:

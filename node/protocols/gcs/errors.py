@@ -19,6 +19,7 @@ STORE_ERRORS = {
     "BucketAlreadyOwnedByYou": (409, "conflict"),
     "BucketNotEmpty": (409, "conflict"),
     "PreconditionFailed": (412, "conditionNotMet"),
+    "ServiceUnavailable": (503, "backendError"),
     "SlowDown": (503, "backendError"),
 }
 """The status and the reason for each error of the blob store, which uses S3's names."""

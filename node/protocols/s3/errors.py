@@ -39,6 +39,7 @@ ERRORS = {
     "MethodNotAllowed": (405, ""),
     "NotImplemented": (501, ""),
     "PreconditionFailed": (412, "At least one of the request's conditions does not hold."),
+    "ServiceUnavailable": (503, ""),
     "SlowDown": (503, "The cluster is unavailable, and the request may or may not have taken effect. Try again."),
     "XAmzContentSHA256Mismatch": (400, "x-amz-content-sha256 does not match the body."),
     **dict.fromkeys(("NoSuchBucket", "NoSuchKey", "NoSuchUpload", "NoSuchVersion"), (404, "")),

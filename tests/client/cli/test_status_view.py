@@ -95,6 +95,7 @@ def test_lag_is_measured_from_the_highest_commit_index_and_ignores_unresponsive_
             {"trouble": "1, 2: layer 'a': no"},
         ),
         (responding("n1", counters={"disk_full": 1}), {"trouble": view.DISK_FULL}),
+        (responding("n1", clock_trouble="its clock is ahead"), {"trouble": "its clock is ahead"}),
         (unresponsive("n2", Condition.DOWN), {"state": "down", "pid": "-", "leads": "-", "trouble": ""}),
         (unresponsive("n2", Condition.PAUSED), {"state": "paused", "pid": 9, "trouble": ""}),
         (unresponsive("n2", Condition.RUNNING), {"replicas": "-", "trouble": "not responding"}),

@@ -1,6 +1,7 @@
 """One wrong clock, at either end of an age, deletes nothing. The clocks of a majority do."""
 
 import time
+from itertools import permutations, product
 from types import SimpleNamespace
 
 import pytest
@@ -29,17 +30,62 @@ def test_two_clocks_that_disagree_make_ages_short_and_one_alone_confirms_nothing
 
 
 def test_delayed_heartbeats_and_one_slow_peer_do_not_slow_a_healthy_clock():
-    clock = ClusterClock(SimpleNamespace(monotonic=None, wall_ms=None), has_peers=lambda: True)
+    clock = ClusterClock(SimpleNamespace(monotonic=None, wall_ms=lambda: 0), has_peers=lambda: True)
     for number, arrived_s in enumerate([0.25, 0.5, 1.3, 1.3, 1.3, 1.5, 2.4, 2.65, 2.9], 1):
         clock.observe("n2", 250 * number, arrived_s)
         clock.observe("slow", 25 * number, arrived_s)
         assert clock.pace(arrived_s) == 1
 
 
+def test_readings_from_before_a_suspension_or_a_pause_do_not_start_an_age_early():
+    own_ms = 1000
+    clock = ClusterClock(SimpleNamespace(monotonic=lambda: 1, wall_ms=lambda: own_ms), has_peers=lambda: True)
+    for arrived_s in 0, 1:
+        for peer in "n2", "n3":
+            clock.observe(peer, 1000, arrived_s)
+        own_ms = DAY_MS
+        assert clock.latest_ms() == DAY_MS and not clock.trouble
+
+
 async def set_skew(world, names, skew_ms):
     for name in names:
         world.processes[name].clock.wall_offset_ms = skew_ms
     await world.advance_time(1)
+
+
+@pytest.mark.virtual_time
+@pytest.mark.parametrize("nodes", [2, pytest.param(3, marks=pytest.mark.long)])
+async def test_one_wrong_clock_neither_lengthens_nor_shortens_a_retention(nodes):
+    async with ClusterWorld(nodes=nodes) as world, world.client() as client:
+        blob = client.blob
+        lock = {"mode": "COMPLIANCE", "days": 1}
+        await blob.execute(BlobOp.MAKE, "vault", settings={"versioning": "Enabled", "object_lock": lock})
+        await blob.create("plain")
+        for (wrong, right), skew_ms in product(permutations(["n1", "n2"]), [SKEW_MS, -SKEW_MS, 60_000]):
+            world.processes[right].clock.wall_offset_ms = 0
+            await set_skew(world, [wrong], skew_ms)
+            assert ("no majority" if nodes == 2 else "overrules") in world.nodes[wrong].status().clock_trouble
+            assert bool(world.nodes[right].status().clock_trouble) == (nodes == 2)
+            for sender in wrong, right:
+                blob.now_ms = world.processes[sender].clock.wall_ms
+                await blob.put("plain", "k", "")
+                if nodes == 2 and abs(skew_ms) == SKEW_MS:
+                    with pytest.raises(TenfoldError, match="clocks"):
+                        await blob.put("vault", "k", "")
+                    continue
+                await blob.put("vault", "k", "")
+                (stored,) = (await blob.run_query(BlobQuery.GET, "vault", key="k")).objects
+                assert -1000 <= stored.about.lock.until_ms - world.processes[right].clock.wall_ms() - DAY_MS <= 61_000
+
+
+def test_on_a_tie_elapsed_time_follows_the_slower_clock_and_the_status_says_so():
+    now_s = 0
+    clock = ClusterClock(SimpleNamespace(monotonic=lambda: now_s, wall_ms=lambda: 1000 * now_s), lambda: True)
+    for now_s in range(1, 5):
+        assert not clock.trouble
+        clock.observe("n2", 100 * now_s, now_s)
+    now_s = 5
+    assert clock.pace(now_s) == pytest.approx(0.1) and "10.0 times as fast as on n2" in clock.trouble
 
 
 @pytest.mark.long
