@@ -2,7 +2,8 @@
 
 A *renewal* is any request on which a lease depends: that of a lock, a message's visibility timeout, or a consumer's
 place in its group. It is batched like other requests, so on a slow link it may wait behind a large request or reply. If
-it is late, a copy goes to the leader on a connection that carries nothing else.
+it is late, a copy goes to the leader on a connection that carries nothing else. That cannot help if the leader
+itself is silent, so a lock also asks the other replicas (client/lock/lease.py).
 
 Invariant: a copy has the session and the sequence number of its original, so the command is applied once. The original
 stays in its queue, which retries it and reports its errors. A copy can only make it succeed sooner.

@@ -32,7 +32,8 @@ LOGIN_TIMEOUT_S = 10.0
 DISCONNECT_AFTER_S = 5.0
 """The connections to a node are closed once it has been unhealthy for this long, so that their clients reconnect.
 
-A host that lost power or its network resets nothing, and its clients would otherwise wait for TCP's own timeout."""
+A host that lost power or its network resets nothing, and its clients would otherwise wait for TCP's own timeout. A node
+that releases its clients does so sooner, but that reaches them only if the network to the node still works."""
 READ_BYTES = 256 * 1024
 ANY_PORTS: Mapping[str, int] = MappingProxyType({})
 
@@ -97,7 +98,7 @@ class _Balancer:
         _cancel(self._backends.pop(node).connections)
 
     async def _check(self, node: str) -> None:
-        """Ask a node for its endpoints. It is healthy if it answers and has contact with a majority.
+        """Ask a node for its endpoints. It is healthy if it answers that it can serve.
 
         After DISCONNECT_AFTER_S of bad health its connections are closed, provided that another node can take them. The
         first refusal of the token is reported to `on_token_refused`.

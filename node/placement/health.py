@@ -355,7 +355,7 @@ class HealthMonitor:
         interruptions = self._events.take_interruptions()
         members = self._peers.members()
         unheard_max = len(members) + 1 - majority(len(members) + 1)
-        is_isolated = len(self.report.unheard) > unheard_max
+        hears_minority = len(self.report.unheard) > unheard_max
         wait_s = self._limits.prefer_after_ms / 1000
         self._backoffs = {peer: self._backoffs.get(peer) or FlapBackoff(wait_s) for peer in members}
         for peer, backoff in self._backoffs.items():
@@ -363,7 +363,7 @@ class HealthMonitor:
             is_unwell = report is None or report.withdrawn or report.slow or len(report.unheard) > unheard_max
             is_failing = is_unwell or peer in interruptions or self._events.is_stopping(peer)
             was_planned = interruptions.get(peer, False)
-            backoff.observe(now, is_failing=is_failing, is_excused=is_isolated or was_planned)
+            backoff.observe(now, is_failing=is_failing, is_excused=hears_minority or was_planned)
 
     def can_lead(self, replica: Replica, target: int) -> bool:
         """Return whether the replica `target` of a local replica's shard could win an election and make progress."""

@@ -3,6 +3,9 @@
 Raft's quorum check passes then, so the shard would keep a leader that cannot commit. A leader is *stuck* if it has
 uncommitted entries, and a majority without it keeps answering promptly while its logs do not grow. An append that
 is merely slow does not look like that, because the heartbeats wait behind it.
+
+Padded heartbeats (node/transport/link.py) find the commonest cause, a path that drops full packets, even while no shard
+has writes. This check needs a write, but does not depend on the cause.
 """
 
 from __future__ import annotations

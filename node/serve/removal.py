@@ -5,7 +5,8 @@ The members no longer contact such a node, so it asks those that it does not hea
 - A shard map, which holds only committed changes, without the node. Mutual TLS shows that it comes from a member.
 - A CA certificate with the proof of a recovery (see cluster/security/succession.py).
 
-Silence, a refusal and an unrelated cluster prove nothing.
+Silence, a refusal and an unrelated cluster prove nothing. `MemberSearch` also asks for shard maps while a link is
+down, but only at the addresses of `--join`, which a removed node may lack, and it cannot talk to a successor.
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ UNKNOWN_AUTHOR = b""
 HEARTBEAT_S = 0.25
 """A poll is answered after this long even if nothing has changed, so that the follower can tell silence from loss."""
 ACKNOWLEDGE_WITHIN_S = 1.0
-"""The longest that a dead follower delays writes. An election takes about as long."""
+"""The longest that a dead follower delays writes. Clients rely on it, so it ignores the election timeout."""
 UNSENT_BYTES_MAX = 4 * MIB
 """Beyond this, a report says that everything has changed instead of listing the keys."""
 

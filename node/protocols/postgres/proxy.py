@@ -213,6 +213,7 @@ class Proxy:
         """Until cancelled, end the sessions when their link has broken or this node has had no majority for a while.
 
         An isolated primary cannot learn that it was replaced, so a commit there would wait until the partition ends.
+        If other nodes serve, `ClientRelease` usually ends the sessions sooner. It leaves them if none does.
         """
         last_healthy_at = self.now()
         while True:

@@ -74,7 +74,7 @@ async def test_one_wrong_clock_neither_lengthens_nor_shortens_a_retention(nodes)
                         await blob.put("vault", "k", "")
                     continue
                 await blob.put("vault", "k", "")
-                (stored,) = (await blob.run_query(BlobQuery.GET, "vault", key="k")).objects
+                stored = (await blob.run_query(BlobQuery.GET, "vault", key="k")).object
                 assert -1000 <= stored.about.lock.until_ms - world.processes[right].clock.wall_ms() - DAY_MS <= 61_000
 
 
