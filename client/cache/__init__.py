@@ -1,21 +1,22 @@
 """Values, settings, statistics and read-through loading for the cache, available as `client.cache`.
 
 Settings are stored in the key-value store, under keys that every node watches, so a change is one commit. All other
-requests use the Redis protocol, so Redis clients see the same values. CACHE STATS, CACHE DROP and COMMAND SUPPORT are
-Tenfold's extensions to that protocol.
+requests go to the nodes' cache engines (sender.py), which also serve Redis clients, so those see the same values.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 
 import msgspec
 
-from tenfold.client.cache.connection import Connection, ConnectionPool, RedisCommand, RedisReply, pack
-from tenfold.client.cache.read_through import LOCK_PREFIX, Lifetime, Loader, LoadRequest, ReadThrough
+from tenfold.client.cache.commands import DELETE, GET, INVALIDATE, SET
+from tenfold.client.cache.connection import Connection, RedisReply, pack
+from tenfold.client.cache.old_nodes import OldNodes
+from tenfold.client.cache.read_through import Lifetime, Loader, LoadRequest, ReadThrough
+from tenfold.client.cache.sender import Sender
 from tenfold.client.cache.settings import (
     CACHE_DATABASE,
     DATABASES,
@@ -29,13 +30,13 @@ from tenfold.client.cache.settings import (
     default_settings,
     parse_settings,
 )
-from tenfold.client.core.arguments import as_bytes, as_sequence, to_milliseconds
+from tenfold.client.core.arguments import as_bytes, as_sequence, to_milliseconds, type_error
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.sync_wrapper import SyncWrapper, blocking
 from tenfold.client.kv import Kv
 from tenfold.client.kv.results import Key
 from tenfold.client.old_names import add_old_names
-from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError, invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.renamed import resolve_argument
 
 __all__ = [
@@ -97,44 +98,47 @@ class Cache:
     """Get, put and delete values in the Redis-compatible cache, and configure it. Available as `client.cache`.
 
     `db` is a Redis database number from 0 to 15. `deadline_s` overrides the client's deadline for one call, in seconds.
-    Methods other than `settings` and `configure` need the Redis endpoint: create the client with `from_directory`, or
-    set REDIS_URL. The default database, 0, is durable, and 15 keeps its keys only in memory.
+    The default database, 0, is durable, and 15 keeps its keys only in memory. A call raises Unavailable if no leader
+    has executed it by the deadline, and UnknownOutcome if it may have written.
     """
 
     def __init__(self, context: ClientContext, kv: Kv) -> None:
         self._context = context
         self._kv = kv
-        self._pool = ConnectionPool(context)
-        self._read_through = ReadThrough(context, self._pool)
+        old_nodes = OldNodes(context, self.settings)
+        self._sender = Sender(context, old_nodes)
+        self._read_through = ReadThrough(context, self._sender, old_nodes)
 
     async def get(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bytes | None:
         """Return the value of `key`, or None if it is missing or has expired."""
-        (value,) = await self._pool.execute(db, (b"GET", as_bytes(key, "key")), deadline_s=deadline_s)
-        return None if value is None else bytes(value)
+        value: bytes | None = await self._sender.execute(check_database(db), (GET, as_bytes(key, "key")), deadline_s)
+        return value
+
+    async def get_many(
+        self, keys: Iterable[Key], *, db: int = 0, deadline_s: float | None = None
+    ) -> list[bytes | None]:
+        """Return one value per key, in order, with None for each missing key.
+
+        The keys are read independently, so the values are not a snapshot.
+        """
+        names = [as_bytes(key, f"keys[{position}]") for position, key in enumerate(as_sequence(keys, "keys"))]
+        return await self._sender.get_many(check_database(db), names, deadline_s)
 
     async def put(
         self, key: Key, value: str | bytes, *, ttl: float | None = None, db: int = 0, deadline_s: float | None = None
     ) -> None:
         """Store a value, which expires after `ttl` seconds. Without `ttl`, the database's default applies, if any.
 
-        The write is sent again if its connection breaks. Raises UnknownOutcome if no node has answered by the deadline.
+        A retry never undoes another client's write. If the leader fails before it replies, a durable database applies
+        the write once, an in-memory one forgets the key, and a bound one raises UnknownOutcome.
         """
-        expiry = () if ttl is None else (b"PX", to_milliseconds(ttl, "ttl", low_ms=1))
-        await self._write(db, (b"SET", as_bytes(key, "key"), as_bytes(value, "value"), *expiry), deadline_s)
+        expiry = () if ttl is None else (b"PX", b"%d" % to_milliseconds(ttl, "ttl", low_ms=1))
+        command = (SET, as_bytes(key, "key"), as_bytes(value, "value"), *expiry)
+        await self._sender.execute(check_database(db), command, deadline_s)
 
     async def delete(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bool:
-        """Delete a key, and return whether it existed. It is retried like `put`, and a retry may find the key gone."""
-        name = as_bytes(key, "key")
-        # The lock goes first: a running `load` has then either stored its value already, or no longer can.
-        # A pipeline would not keep that order across shards.
-        deadline = self._context.deadline(deadline_s)
-        with suppress(InvalidArgument):  # A key that leaves no room for the lock's prefix cannot be loaded.
-            await self._write(db, (b"DEL", LOCK_PREFIX + name), deadline_s)
-        return bool(await self._write(db, (b"DEL", name), deadline - self._context.clock.monotonic()))
-
-    async def _write(self, db: int, command: RedisCommand, deadline_s: float | None) -> RedisReply:
-        (reply,) = await self._pool.execute(db, command, deadline_s=deadline_s, is_write=True)
-        return reply
+        """Delete a key, and return whether it existed. It is retried like `put`."""
+        return bool(await self._sender.execute(check_database(db), (DELETE, as_bytes(key, "key")), deadline_s))
 
     async def settings(self, *, deadline_s: float | None = None) -> list[Settings]:
         """Return the settings of all 16 databases, indexed by database number."""
@@ -149,13 +153,13 @@ class Cache:
         """Return the settings of an unconfigured database, which depend on the release that created the cluster."""
         return default_settings(db, self._context.router.placement.defaults)
 
-    async def _check_prefix_is_free(self, db: int, store: str, deadline_s: float | None) -> None:
+    async def _check_prefix_is_free(self, db: int, store: str) -> None:
         """Raise InvalidArgument if `store`, the key prefix for database `db`, overlaps that of another database.
 
         With overlapping prefixes, two databases would cache the same stored keys, and neither would see the other's
         uncommitted writes.
         """
-        for other_db, other in enumerate(await self.settings(deadline_s=deadline_s)):
+        for other_db, other in enumerate(await self.settings()):
             if other_db != db and other.store and (other.store.startswith(store) or store.startswith(other.store)):
                 raise invalid(
                     "store",
@@ -186,9 +190,9 @@ class Cache:
         key-value store. For the last three, `store` is the prefix of the database's keys in that store. Changing how
         the database is backed by the key-value store empties its memory.
 
-        This reads the settings and then writes them, again if they changed in between. `deadline_s` applies to each of
-        these requests. A `store` prefix that overlaps another database's is rejected, but that check is not atomic with
-        the write, so do not assign prefixes to two databases concurrently.
+        This reads the settings and then writes them, again if they changed in between. A `store` prefix that overlaps
+        another database's is rejected, but that check is not atomic with the write, so do not assign prefixes to two
+        databases concurrently.
         """
         ttl_ms = None if ttl is None else to_milliseconds(ttl, "ttl")
         _, limit = resolve_argument("max_memory", max_memory, room)
@@ -203,27 +207,32 @@ class Cache:
         if write in ("none", "durable"):  # These modes have no prefix in the key-value store, so clear the old one.
             requested["store"] = store or ""
         changes = {name: value for name, value in requested.items() if value is not None}
-        settings_key = f"{SETTINGS_PREFIX}{check_database(db)}"
+        with self._context.within(deadline_s):
+            return await self._change_settings(check_database(db), changes)
+
+    async def _change_settings(self, db: int, changes: Mapping[str, object]) -> Settings:
+        settings_key = f"{SETTINGS_PREFIX}{db}"
         while True:
-            entry = await self._kv.get(settings_key, deadline_s=deadline_s)
+            entry = await self._kv.get(settings_key)
             before = self._default_settings(db) if entry is None else parse_settings(entry.value)
             # The round trip through JSON validates the new values.
             after = parse_settings(msgspec.json.encode(msgspec.to_builtins(before) | changes))
             _check_store(after)
             if after.store and after.store != before.store:
-                await self._check_prefix_is_free(db, after.store, deadline_s)
+                await self._check_prefix_is_free(db, after.store)
             version = 0 if entry is None else entry.version  # Version 0 requires that the key does not exist.
             try:
-                await self._kv.put(settings_key, msgspec.json.encode(after), if_version=version, deadline_s=deadline_s)
+                await self._kv.put(settings_key, msgspec.json.encode(after), if_version=version)
             except TenfoldError as error:
                 if error.code is not Code.VERSION_MISMATCH:  # After a concurrent change, read the settings again.
                     raise
             else:
+                self._sender.note_new_settings(db, before, after)
                 return after
 
     async def stats(self, *, deadline_s: float | None = None) -> list[Stats]:
         """Return the statistics of each database that has been used since the nodes started."""
-        (reply,) = await self._pool.execute(ANY_DATABASE, (b"CACHE", b"STATS"), deadline_s=deadline_s)
+        reply = await self._sender.run(ANY_DATABASE, (b"CACHE", b"STATS"), deadline_s, writes=False)
         totals: dict[int, Stats] = {}
         for node in msgspec.json.decode(reply, type=list[NodeStats]):
             for db, fields in node.databases.items():
@@ -237,24 +246,24 @@ class Cache:
         """
         if bool(prefix) == bool(tag):
             raise invalid("prefix", "pass exactly one of `prefix` and `tag`")
-        selector, name = (b"PREFIX", prefix) if prefix else (b"TAG", tag)
-        (count,) = await self._pool.execute(db, (b"CACHE", b"DROP", selector, name.encode()), deadline_s=deadline_s)
-        return int(count)
+        selection = (b"PREFIX", as_bytes(prefix, "prefix")) if prefix else (b"TAG", as_bytes(tag, "tag"))
+        return int(await self._sender.execute(check_database(db), (INVALIDATE, *selection), deadline_s))
 
     async def commands(self, *, deadline_s: float | None = None) -> list[Command]:
         """List the Redis commands and whether each is supported."""
-        (rows,) = await self._pool.execute(ANY_DATABASE, (b"COMMAND", b"SUPPORT"), deadline_s=deadline_s)
+        rows = await self._sender.run(ANY_DATABASE, (b"COMMAND", b"SUPPORT"), deadline_s, writes=False)
         return [Command(*(field.decode() for field in row)) for row in rows]
 
     async def run(self, *words: str | bytes, db: int = 0, deadline_s: float | None = None) -> RedisReply:
         """Send one Redis command, such as `run("GET", "greeting")`, and return its reply. Strings are bytes.
 
         The command is not retried. Raises InvalidArgument for an error reply, and UnknownOutcome if no reply arrives.
-        Each call opens a connection, so a program that sends many commands should use a Redis client.
+        Each call acts as a new connection and is not batched, so use a Redis client for transactions or many commands.
         """
         if not words:
             raise invalid("words", "must have a command")
-        return await self._pool.execute_once(db, tuple(as_bytes(word, "words") for word in words), deadline_s)
+        command = tuple(as_bytes(word, "words") for word in words)
+        return await self._sender.run(check_database(db), command, deadline_s, writes=True)
 
     async def load(
         self,
@@ -272,7 +281,7 @@ class Cache:
 
         Only one caller in the cluster runs the loader while the others wait, which prevents a cache stampede. A loader
         that is not async runs in a thread. The deadline applies to cache requests, not to the loader. If the key is
-        written, deleted or invalidated while the loader runs, the loaded value is not cached.
+        written, deleted or invalidated while the loader runs, or its leader changes, the loaded value is not cached.
 
         The value expires after `ttl` seconds. For another `stale` seconds, callers get the old value instead of waiting
         for the one that reloads it. A read in the last `ahead` seconds of the TTL returns immediately and refreshes the
@@ -284,6 +293,8 @@ class Cache:
             to_milliseconds(ahead, "ahead"),
         )
         db_and_key = (check_database(db), as_bytes(key, "key"))
+        if not callable(loader):
+            raise type_error("loader", loader, "a function")
         if stale and ttl is None:
             raise invalid("stale", "requires `ttl`")
         if ahead and (lifetime.ttl_ms is None or lifetime.ahead_ms >= lifetime.ttl_ms):
@@ -322,6 +333,7 @@ class SyncCache(SyncWrapper[Cache]):
     """The blocking version of `Cache`, available as `SyncClient.cache`."""
 
     get = blocking(Cache.get)
+    get_many = blocking(Cache.get_many)
     put = blocking(Cache.put)
     delete = blocking(Cache.delete)
     settings = blocking(Cache.settings)

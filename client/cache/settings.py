@@ -21,6 +21,8 @@ MAIN_DATABASE = 0
 """The database that the environment variable REDIS_URL selects."""
 WRITE_THROUGH_DATABASE = 1
 """The database that is backed by the key-value store by default."""
+DEFAULT_KEY_PREFIX = b"redis/"
+"""The keys of a database that is only in memory are hashed with this prefix to find their shards."""
 
 Policy = Literal["s3fifo", "lru", "lfu", "fifo"]
 Write = Literal["none", "durable", "through", "around", "back"]
@@ -105,6 +107,14 @@ def parse_settings(text: bytes) -> Settings:
             problem += f", must be one of {', '.join(choices)}"
         argument = {"bytes_max": "max_memory", "ttl_ms": "ttl"}.get(field, field)
         raise invalid(argument, problem) from None
+
+
+def key_prefix(db: int, settings: Settings) -> bytes:
+    """Return the prefix that a database's keys are hashed with to find their shards."""
+    if settings.write == "durable":
+        return durable_key_prefix(db)
+    # With the prefix of the store, a persisted key is cached in the same shard that stores it.
+    return settings.store.encode() or DEFAULT_KEY_PREFIX
 
 
 def durable_key_prefix(db: int) -> bytes:

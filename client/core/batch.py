@@ -35,7 +35,7 @@ from tenfold.client.core.breaker import Breaker
 from tenfold.client.core.renewals import Renewals
 from tenfold.client.core.request import Outcome, Request, RequestKind
 from tenfold.client.core.router import Router
-from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue
+from tenfold.client.core.session import HedgeQueue, RequestGroup, Session, ShardQueue, draw_session_id
 from tenfold.client.core.tasks import ClientClock, Tasks, closed_error
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -123,7 +123,8 @@ class Batcher:
         self.principal = principal
         self._pending_ops = 0
         self._pending_bytes = 0
-        self._queues: dict[tuple[int, bool, bool], ShardQueue] = {}  # by shard, and whether stale or for hedges
+        self._queues: dict[tuple[int, bool, bool, str], ShardQueue] = {}
+        """By shard, whether it is for stale reads, whether it is for hedges, and `RequestKind.own_queue`."""
         self._senders: dict[str, NodeSender] = {}
         self._sweep_at = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
@@ -153,14 +154,17 @@ class Batcher:
 
         stale = request.kind.consistency == node_pb2.STALE
         is_hedge = request.kind.is_hedge
-        queue = self._queues.get((shard, stale, is_hedge))
+        own_queue = request.kind.own_queue
+        queue = self._queues.get((shard, stale, is_hedge, own_queue))
         if queue is None:
             breaker = Breaker(self._limits, self._random)
             if is_hedge:
-                queue = HedgeQueue(self._queues[shard, stale, False], breaker)
+                queue = HedgeQueue(self._queues[shard, stale, False, own_queue], breaker)
             else:
                 queue = ShardQueue(shard, self._router, breaker, self._finish, self._clock, stale=stale)
-            self._queues[shard, stale, is_hedge] = queue
+            if own_queue:
+                queue.session = Session(draw_session_id(self._random))
+            self._queues[shard, stale, is_hedge, own_queue] = queue
         if request.kind.mode == node_pb2.COMMAND:
             queue.commands.append(request)
         else:
@@ -252,7 +256,8 @@ class Batcher:
             groups.append(queue.resend.popleft())
         if queue.commands and queue.session is not None:
             # At most `session_window` sequence numbers may be issued beyond the last one up to which all have ended.
-            free_sequences = queue.session.low_water + self._limits.session_window - queue.session.issued
+            window = 1 if queue.commands[0].kind.own_queue else self._limits.session_window
+            free_sequences = queue.session.low_water + window - queue.session.issued
             groups += self._group_requests(queue.shard, queue.commands, queue.session, free_sequences, budget)
         elif queue.commands and budget.reserve(request_bytes=0):  # The commands wait until a session has been opened.
             kind = RequestKind(queue.commands[0].kind.capability, node_pb2.OPEN_SESSION)

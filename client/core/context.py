@@ -30,6 +30,7 @@ from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.layout import Layout
 from tenfold.cluster.ports import Random
 from tenfold.cluster.tcp import Connect, connect_tcp
+from tenfold.cluster.wire.secure import TokenDial
 from tenfold.proto.gen import node_pb2
 from tenfold.proto.gen.entry_pb2 import Fence
 
@@ -57,7 +58,9 @@ class ClientContext:
     """Returns what `tenfold env` prints, if a tool has created the client for a remote cluster."""
     observer: ClientObserver | None = None
     connect: Connect = connect_tcp
-    """Opens the connections of the cache."""
+    """Opens the connections of the Redis protocol."""
+    token_dial: TokenDial | None = None
+    """Has the token and the CA with which the client logs in, if it uses a token."""
 
     def deadline(self, deadline_s: float | None) -> float:
         """Convert a time limit in seconds to a time on the client's clock. None selects the client's default.

@@ -41,6 +41,9 @@ class RequestKind:
     """The estimated reply size of one operation. It is used for requests that do not set `reply_bytes`."""
     is_hedge = False
     """Whether the requests repeat ones that the presumed leader has not answered, and so go to the other replicas."""
+    own_queue = ""
+    """Names a separate queue per shard, for a service that recognizes retries without the shard's session table. The
+    client chooses the ID of that queue's session, which has one sub-request of commands in flight at a time."""
 
     def __init__(
         self,
@@ -78,6 +81,7 @@ class Request:
     fences: Sequence[Fence] = ()  # A fenced request is sent alone, so that its rejection affects no other caller.
     reply_bytes: int = 0  # the maximum size of the reply, or 0 if it is not known
     error: TenfoldError | None = None  # why the last attempt failed
+    in_doubt: bool = False  # whether an attempt of this command may have been applied before it was resent
     finished: bool = False
     outcome: Outcome = None
 

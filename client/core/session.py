@@ -33,7 +33,13 @@ from tenfold.client.core.retry import FailureHistory, deadline_error, error_from
 from tenfold.client.core.router import Router
 from tenfold.client.core.tasks import ClientClock
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.ports import Random
 from tenfold.proto.gen import node_pb2
+
+
+def draw_session_id(random: Random) -> int:
+    """Return an ID for a session that no shard has to open."""
+    return random.randrange(1, 1 << 64)
 
 
 class Session:
@@ -268,6 +274,8 @@ class ShardQueue:
     def _schedule_retry(self, group: RequestGroup, error: TenfoldError) -> None:
         """Queue a failed command to be resent unchanged, or the requests of a failed query to be regrouped."""
         if group.session is not None:  # a command
+            for request in group.requests:
+                request.in_doubt = group.in_doubt
             self.resend.append(group)
             self._drop_finished()
         elif group.requests:  # a query

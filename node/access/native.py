@@ -25,6 +25,7 @@ from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.node.access import machine_rights, store_rights
 from tenfold.node.access.sessions import decrypt_session, encrypt_session, scope_token
 from tenfold.node.access.table_names import TableNames
+from tenfold.proto.gen.cache_pb2 import CacheRequest
 from tenfold.proto.gen.kv_pb2 import KvAnswer, KvCommand, KvEvent, KvQuery
 from tenfold.proto.gen.lock_pb2 import LockAnswer, LockCommand, LockQuery
 from tenfold.proto.gen.node_pb2 import OPEN_SESSION, QUERY, CallReply, CallRequest, SubReply, SubRequest, WatchReply
@@ -115,6 +116,8 @@ class NativeGuard:
                 for txn in txn_command.ops:
                     await self._check_step(credential, txn)
                 return txn_command
+            case "cache":
+                return _limit_to(credential, body)
         raise credential.refusal(f"admin:all, which a command of {service[:QUOTED_SERVICE_MAX]} needs")
 
     async def _check_step(self, credential: Credential, txn: Txn) -> None:
@@ -163,7 +166,16 @@ class NativeGuard:
                 else:
                     credential.require_admin("listing unfinished transactions")
                 return txn_query
+            case "cache":
+                return _limit_to(credential, body)
         raise credential.refusal(f"admin:all, which a query of {service[:QUOTED_SERVICE_MAX]} needs")
+
+
+def _limit_to(credential: Credential, body: bytes) -> CacheRequest:
+    """Name the credential in a cache request, so that the node that serves it checks each command as Redis's."""
+    request = CacheRequest.FromString(body)
+    request.credential = credential.name
+    return request
 
 
 def _filter_reply(credential: Credential, sub: SubRequest, reply: SubReply) -> None:

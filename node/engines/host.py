@@ -15,6 +15,7 @@ from tenfold.cluster.protocols import ProtocolSettings
 from tenfold.node.access.native import NativeGuard
 from tenfold.node.access.table import CredentialTable
 from tenfold.node.config import NodeConfig
+from tenfold.node.engines.cache.native.gateway import CacheGateway
 from tenfold.node.engines.reset.hook import ResetHook
 from tenfold.node.faults.hook import RequestHook
 from tenfold.node.faults.node_faults import NodeFaults
@@ -67,6 +68,7 @@ class HostNode(Protocol):
     faults: NodeFaults
     access: CredentialTable
     native_guard: NativeGuard
+    cache_gateway: CacheGateway
     reports: Reports
     stopped: asyncio.Future[BaseException | None]
 

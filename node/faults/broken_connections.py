@@ -15,12 +15,22 @@ LINGER_FOR_NO_TIME = struct.pack("ii", 1, 0)
 """The value of SO_LINGER with which closing a socket sends a TCP reset."""
 
 
+class SocketlessTransport(asyncio.Transport):
+    """The transport of a connection inside the node, whose client has sent its request by other means."""
+
+    is_silenced = False
+    """Whether the client must not learn that the connection has ended."""
+
+
 def black_hole(transport: asyncio.BaseTransport) -> None:
     """Keep a connection open after its transport is aborted, and discard what arrives until the client closes it.
 
     A second descriptor holds the socket, so the protocol ends its session as usual and the client is told nothing.
     """
     if transport.is_closing():
+        return
+    if isinstance(transport, SocketlessTransport):
+        transport.is_silenced = True
         return
     descriptor = os.dup(transport.get_extra_info("socket").fileno())
     loop = asyncio.get_running_loop()
@@ -37,7 +47,7 @@ def black_hole(transport: asyncio.BaseTransport) -> None:
 
 def reset_on_close(transport: asyncio.BaseTransport, mode: str) -> None:
     """Make closing a connection send a TCP reset, if that is the `mode` of a `cut-reply` fault."""
-    if mode == "reset" and not transport.is_closing():
+    if mode == "reset" and not transport.is_closing() and not isinstance(transport, SocketlessTransport):
         transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_FOR_NO_TIME)
 
 

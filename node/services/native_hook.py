@@ -21,6 +21,8 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.faults.kinds import Kind
 from tenfold.cluster.protocols import INTERNAL_PRINCIPAL_PREFIX
 from tenfold.node.access.table_names import TableNames
+from tenfold.node.engines.cache.native.gateway import SERVICE as CACHE_SERVICE
+from tenfold.node.engines.cache.native.gateway import CacheTicket
 from tenfold.node.engines.features import FEATURE_EARLY_EXPIRY
 from tenfold.node.faults.hook import INJECTED, REJECTIONS, RequestHook
 from tenfold.node.faults.ticket import Dropped, Origin
@@ -93,6 +95,8 @@ class NativeHook:
                     operation, count = first_operation(ticket.command)
                 elif type(ticket) is Read:
                     operation, count = first_operation(ticket.query)
+                elif type(ticket) is CacheTicket:  # Its commands count as those of the Redis protocol.
+                    continue
                 else:  # It was refused before it was parsed.
                     operation, count = OTHER_OPERATION, 1
             except DecodeError:
@@ -248,7 +252,7 @@ def _reject_later_commands(plans: Sequence[_Plan]) -> None:
     """Reject the commands that follow a rejected one in the same shard, which they must not overtake."""
     rejections: dict[int, Kind] = {}
     for plan in plans:
-        if plan.sub.mode != COMMAND:
+        if plan.sub.mode != COMMAND or plan.sub.capability == CACHE_SERVICE:  # The cache has its own sessions.
             continue
         if plan.sub.shard in rejections:
             plan.fault = rejections[plan.sub.shard]

@@ -28,6 +28,8 @@ from tenfold.cluster.security.identity import Identity
 from tenfold.cluster.validation import require_in_range
 from tenfold.node.access.machine_rights import check_watch
 from tenfold.node.access.native import NativeGuard, filter_key_events
+from tenfold.node.engines.cache.native.gateway import SERVICE as CACHE_SERVICE
+from tenfold.node.engines.cache.native.gateway import CacheGateway
 from tenfold.node.faults.ticket import Origin
 from tenfold.node.placement.cluster_map import ClusterMap
 from tenfold.node.placement.local_shards import LocalShards
@@ -82,7 +84,7 @@ class NodeService:
     `outdated_nodes` maps a service to a node whose release lacks it. `stop` begins the node's graceful stop.
     `native_hook` counts calls in the metrics and applies injected faults to them. `guard` enforces the rights of
     callers that are not administrators. `trouble` says why the node is unhealthy, if it is.
-    `relay` forwards the requests that are meant for another node.
+    `relay` forwards the requests that are meant for another node, and `cache` takes those for the cache.
     """
 
     def __init__(
@@ -103,6 +105,7 @@ class NodeService:
         native_hook: NativeHook,
         guard: NativeGuard,
         relay: Relay,
+        cache: CacheGateway,
     ) -> None:
         self.draining = False  # The node is stopping and rejects new requests.
         self._shards = shards
@@ -123,6 +126,7 @@ class NodeService:
         self._credentials = native_hook.hook.credentials
         self._guard = guard
         self._relay = relay
+        self._cache = cache
         self._watch_count = 0
         self._watchable = {name: service for name, service in services.items() if isinstance(service, WatchableService)}
         self._leader_run_services = {
@@ -160,12 +164,13 @@ class NodeService:
             self._check_call(request, context)  # An invalid call must fail before the hook parses or delays it.
             if self._hook.tracer.open_gate is not None and not request.principal.startswith(INTERNAL_PRINCIPAL_PREFIX):
                 # What the gate releases must run, even if its caller has gone or has stopped waiting.
-                return asyncio.shield(self._native_hook.call(request, context.origin, self._serve_call))
+                serve = partial(self._serve_call, context=context, outlives_caller=True)
+                return asyncio.shield(self._native_hook.call(request, context.origin, serve))
             return self._native_hook.call(request, context.origin, partial(self._serve_call, context=context))
         return self._serve_call(request, context)
 
     async def _serve_call(
-        self, request: node_pb2.CallRequest, context: CallContext | None = None
+        self, request: node_pb2.CallRequest, context: CallContext, *, outlives_caller: bool = False
     ) -> node_pb2.CallReply:
         """Start all sub-requests, wait until they finish or the deadline passes, and return their replies in order.
 
@@ -173,15 +178,15 @@ class NodeService:
         metrics.
         """
         started_at = self._clock.monotonic()
-        timeout_s = self._check_call(request, context)
+        timeout_s = self._check_call(request, None if outlives_caller else context)
         latch = Latch()
         latch.remaining = 1  # Keeps the latch closed until all tickets exist.
         subs = request.requests
         if _may_take_long_to_start(subs):
-            tickets = await self._start_in_slices(request, latch)
+            tickets = await self._start_in_slices(request, context, latch)
             timeout_s = max(0.0, timeout_s - (self._clock.monotonic() - started_at))
         else:
-            tickets = [self._start_or_reject(sub, request.principal, latch) for sub in subs]
+            tickets = [self._start_or_reject(sub, request.principal, context, latch) for sub in subs]
         latch.count_down()
         try:
             await latch.wait(timeout_s)
@@ -226,7 +231,7 @@ class NodeService:
             raise TenfoldError(Code.DEADLINE_PASSED)
         return min(deadline_ms / 1000, remaining_s)
 
-    async def _start_in_slices(self, request: node_pb2.CallRequest, latch: Latch) -> list[Ticket]:
+    async def _start_in_slices(self, request: node_pb2.CallRequest, context: CallContext, latch: Latch) -> list[Ticket]:
         """Start the sub-requests of a call one by one, in the node's time slices.
 
         The commands are proposed together at the end, so that a later one cannot overtake one that was refused.
@@ -235,26 +240,44 @@ class NodeService:
         held: list[tuple[Replica, Proposal]] = []
         for sub in request.requests:
             await self._slices.turn()
-            tickets.append(self._start_or_reject(sub, request.principal, latch, held))
+            tickets.append(self._start_or_reject(sub, request.principal, context, latch, held))
         for replica, proposal in held:
             replica.propose(proposal)
         return tickets
 
     def _start_or_reject(
-        self, sub: node_pb2.SubRequest, principal: str, latch: Latch, held: list[tuple[Replica, Proposal]] | None = None
+        self,
+        sub: node_pb2.SubRequest,
+        principal: str,
+        context: CallContext,
+        latch: Latch,
+        held: list[tuple[Replica, Proposal]] | None = None,
     ) -> Ticket:
         """Start a sub-request. If it is invalid, return a ticket that has already failed."""
         try:
+            if sub.capability == CACHE_SERVICE:
+                return self._start_in_cache(sub, principal, context, latch)
             return self._start(sub, principal, latch, held)
         except TenfoldError as error:
             ticket = Ticket(latch)
             ticket.fail(error.code, error.message)
             return ticket
 
+    def _start_in_cache(self, sub: node_pb2.SubRequest, principal: str, context: CallContext, latch: Latch) -> Ticket:
+        """Hand a sub-request to the cache's engine, which serves it from memory and proposes its writes itself."""
+        if self.draining:
+            raise TenfoldError(Code.SHUTTING_DOWN)
+        if len(sub.body) > self._limits.request_bytes_max:
+            raise invalid("body", f"{len(sub.body)} bytes, at most {self._limits.request_bytes_max}")
+        replica = self._shards.lookup(sub.shard, sub.shard_version)
+        replica.requests += 1
+        is_internal = principal.startswith(INTERNAL_PRINCIPAL_PREFIX)
+        return self._cache.start(sub, replica, latch, context.origin, is_internal=is_internal)
+
     def _start(
         self, sub: node_pb2.SubRequest, principal: str, latch: Latch, held: list[tuple[Replica, Proposal]] | None
     ) -> Ticket:
-        """Validate a sub-request and hand it to its replica. Every request comes this way, so the checks are inline.
+        """Validate a sub-request and hand it to its replica. This is the hot path, so the checks are inline.
 
         A sub-request is a query, the opening of a session, or a command. `principal` is the caller's name, which goes
         into the log. Raises TenfoldError if it is invalid, the node is stopping, the disk is full (except for a stale

@@ -10,6 +10,7 @@ sharding/        which node serves a key, and how commands get there
 persistence/     databases that are backed by the key-value store (write-through, write-around, write-back)
 durable/         databases in which every command is committed to one shard's log; `machine` stores their records
 transactions/    MULTI and EXEC, scripts, and commands whose keys are on several nodes
+native/          the requests of Tenfold's own client, which arrive over gRPC at the leader of their shard
 scripting/       the Lua interpreter and its libraries
 peer_connection  serves the commands that other nodes forward
 change_feed      reports changed keys to the nodes whose clients cache them; `change_follower` is their end

@@ -9,7 +9,7 @@ from random import Random
 from typing import TypeVar
 
 from tenfold.client.cache import DATABASES, default_settings
-from tenfold.client.cache.settings import MEMCACHED_DATABASE
+from tenfold.client.cache.settings import DEFAULT_KEY_PREFIX, MEMCACHED_DATABASE
 from tenfold.cluster.eager import start_task
 from tenfold.cluster.limits import MIB
 from tenfold.cluster.ring.ring import shard_of
@@ -33,8 +33,6 @@ DEADLINE_S = 10.0
 RETRY_PAUSE_S = 0.01  # The pause between two attempts to find or reach a leader.
 MAINTENANCE_INTERVAL_S = 0.05
 BACKGROUND_EVICTION_STEPS = 5000  # Limits the work of the eviction in one round of maintenance.
-DEFAULT_KEY_PREFIX = b"redis/"
-"""The keys of a database that is only in memory are hashed with this prefix to find their shards."""
 SEED_BITS = 128
 TOKEN_BITS = 62  # A token must stay a signed 64-bit integer.
 CLOCK_TICK_NS_MAX = 1_000_000
@@ -123,6 +121,12 @@ class Environment:
         self.tasks[task] = None
         task.add_done_callback(self.tasks.pop)
         return task
+
+    def start(self, work: Coroutine[object, None, None]) -> None:
+        """Like `spawn`, but begin at once."""
+        task = start_task(work, self._loop)
+        self.tasks[task] = None
+        task.add_done_callback(self.tasks.pop)
 
     def spawn_reply(self, work: Coroutine[object, None, bytes]) -> PendingReply:
         """Compute a reply in a task. The client's next command waits for it."""

@@ -38,6 +38,7 @@ import structlog
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.local.aws_fallback import parse_aws_fallback
+from tenfold.cluster.local.cluster_file import HOST
 from tenfold.cluster.local.free_ports import reserve_on_ipv6
 from tenfold.cluster.node_address import find_mismatch, recipient_of
 from tenfold.cluster.periodic import wait_until_due
@@ -81,6 +82,8 @@ CLIENT_MODULES = tuple(
     for name in ("embedding", "access", "blob", "items", "kv", "lock", "queue", "search", "stream", "txn")
 )
 """The client would otherwise import each of its native services on the event loop; see node/late_imports.py."""
+CACHE_PROTOCOL = "redis"
+"""Its server runs the cache, and its port carries the cache's links between nodes. Both exist when it is disabled."""
 CLIENT_RETRY_S = 0.2
 CONNECT_TIMEOUT_S = 1.0
 DETOURS_MAX = 4
@@ -126,7 +129,8 @@ class Endpoints:
             name: reason for name in settings.enabled_protocols if (reason := _missing_requirement(name))
         }
         """The reason why an enabled protocol cannot be served, by protocol."""
-        self._eager = {name for name in settings.enabled_protocols if name in previously_used or Path(name).exists()}
+        served = {*settings.enabled_protocols, CACHE_PROTOCOL}
+        self._eager = {name for name in served if name in previously_used or Path(name).exists()}
         """The protocols that start without waiting for a connection: they had clients in the last run, or they have
         a data directory on this node, which other nodes may need."""
         self._on_started = on_started
@@ -138,6 +142,9 @@ class Endpoints:
             return bind_own_port(self.listen_host, previous_ports.get(name, 0), required_ports.get(name, 0))
 
         self._sockets = {name: bind(name) for name in settings.enabled_protocols if name not in self.unavailable}
+        if CACHE_PROTOCOL not in self._sockets:  # Nodes on other hosts use the peer port instead.
+            link_host = self.listen_host if self.security.is_local_cluster else HOST
+            self._sockets[CACHE_PROTOCOL] = bind_own_port(link_host, port=0)
         self.ports: dict[str, int] = {name: sock.getsockname()[1] for name, sock in self._sockets.items()}
         self._peer_port: PeerPort | None = None
         self.peer_streams: PeerStreams | None = None
@@ -189,7 +196,8 @@ class Endpoints:
     @property
     def addresses(self) -> dict[str, str]:
         """This node's own `host:port` for each protocol that it serves."""
-        return {name: join_address(self.host, port) for name, port in self.ports.items()}
+        enabled = self.settings.enabled_protocols
+        return {name: join_address(self.host, port) for name, port in self.ports.items() if name in enabled}
 
     @property
     def announced_ports(self) -> dict[str, int]:
@@ -216,7 +224,7 @@ class Endpoints:
         self._reservations += filter(None, map(reserve_on_ipv6, fixed_ports))
         self.shared.join(cluster_key, node)
         for name, sock in self._sockets.items():
-            if port := self.settings.ports.get(name):
+            if name in self.addresses and (port := self.settings.ports.get(name)):
                 sock.shared = self.shared.add((self.host, port), self.settings.further_ports_of(name))
                 sock.shared.delays_closes = sock.delays_closes
         async with self.shared.fetch_sockets():
@@ -240,6 +248,7 @@ class Endpoints:
         self.node = node
         self.faults = node.faults
         self.is_open = True
+        node.cache_gateway.start_engine = lambda: self._start_on_demand(CACHE_PROTOCOL)
         node.reports.counters["release"] = lambda: {"clients_released": self.release.released}
         node.reports.not_ready["protocols"] = self._protocols_not_ready
         # A rolling restart also waits for a protocol that is starting for its first client.

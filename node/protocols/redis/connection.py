@@ -56,7 +56,7 @@ class Clients:
         self.run_id = engine.env.random.randbytes(20).hex()
         self.monitors = Monitors()
         self.closed_totals: Counter[str] = Counter()
-        """The sums of `Connection.totals` over the connections that have ended."""
+        """The sums of `Connection.totals` over the connections that have ended, plus the native commands."""
         self.rate_sample = (self.started_at, 0)
         """The time and the number of commands from which INFO computes the current rate."""
 
@@ -95,6 +95,8 @@ class Connection:
         self.context = Context()
         """The client's RESP version (`proto`) and its selected database (`db`)."""
         self.authenticated = not engine.env.secret  # A cluster without a secret needs no login.
+        self.may_log_in = True
+        """False if the protocol is not enabled. The port then exists only for the links of other nodes."""
         self.credential: Credential | None = None
         """The named credential that the client has logged in with. None for the cluster's owner."""
         self._revocation = RevocationWatch(self.close)
@@ -215,6 +217,10 @@ class Connection:
         is_known_user = credential is not None or name in OWNER_NAMES
         if not is_known_user or not secrets_match(expected, secret.decode("latin-1")):
             raise wrong_password()
+        self.log_in_as(credential)
+
+    def log_in_as(self, credential: Credential | None) -> None:
+        """Give a client that has proved its identity the rights of `credential`, or with None those of the owner."""
         self.credential = credential
         self._revocation.follow(credential)
         self.authenticated = True

@@ -156,6 +156,9 @@ class Dispatcher:
         name = args[0].upper()
         if name == b"PEER" and len(args) in (2, 3):
             return self._become_peer(*args[1:])
+        if not connection.may_log_in:
+            connection.close_after_reply()
+            return b"-ERR the cluster does not serve redis; enable it with `tenfold up --protocols`\r\n"
         if name in BEFORE_AUTH and self._hold_for_credential(name, args):
             return None
         if connection.tracker is not None:

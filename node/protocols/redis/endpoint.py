@@ -36,6 +36,7 @@ from tenfold.node.protocols.redis.channels import Channels
 from tenfold.node.protocols.redis.connection import Clients, Connection
 from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS, Dispatcher
 from tenfold.node.protocols.redis.invalidations import INVALIDATE, LOCATE, Invalidations
+from tenfold.node.protocols.redis.native import NativeServer
 from tenfold.node.protocols.redis.reset import RedisReset
 
 PLAINTEXT_REFUSAL = b"-ERR %b\r\n" % REQUIRES_TLS
@@ -110,13 +111,14 @@ class RedisServer:
         )
 
     async def start(self) -> None:
-        """Load the databases' settings, and offer the engine to Memcached and to resets of the cluster's data."""
+        """Load the databases' settings, and offer the engine to native clients, to Memcached and to resets."""
         engine = self.engine
         await self._settings_watch.load()  # A takeover must know each database's persistence.
         self._maintenance = engine.env.spawn(engine.run_maintenance())
         engine.env.host.parts.add(engine)
         engine.env.host.parts.add(self._invalidations)
         engine.env.host.reset_hooks["redis"] = RedisReset(engine, self._scripts, self._settings_watch)
+        engine.env.host.node.cache_gateway.open(NativeServer(engine, self.clients, self.new_connection).serve)
 
     def new_connection(self) -> Connection:
         """Create the state of a new client, whose stream has yet to be connected."""
@@ -126,10 +128,15 @@ class RedisServer:
 
     def accept(self) -> asyncio.Protocol:
         """Create the protocol of a new connection."""
-        return self.new_connection().stream
+        connection = self.new_connection()
+        if not self.engine.env.host.settings.serves("redis"):
+            connection.authenticated = False
+            connection.may_log_in = False
+        return connection.stream
 
     def close(self) -> None:
         """Stop the engine at once."""
+        self.engine.env.host.node.cache_gateway.close()
         if self._maintenance is not None:
             self._maintenance.cancel()
         self._settings_watch.cancel()

@@ -9,7 +9,6 @@ reached through `connection.session`. Commands that start with `_`, such as `_AL
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from typing import NamedTuple
 
@@ -23,7 +22,7 @@ from tenfold.node.engines.cache.errors import syntax_error
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, array, concatenate, decode, encode, split_array
 from tenfold.node.engines.cache.sharding.broadcast import broadcast
-from tenfold.node.engines.cache.transactions.locks import retry_until_served
+from tenfold.node.engines.cache.sharding.shard_operations import ask_all_shards, ask_shard, invalidate_everywhere
 from tenfold.node.protocols.redis.connection import Connection
 
 # From its lowest bits to its highest, a SCAN cursor holds a shard, a position in a list of that shard's keys, and the
@@ -52,32 +51,6 @@ class ScanCursor(NamedTuple):
         return (((self.scan_id << POSITION_BITS) | self.position) << SHARD_BITS) | self.shard
 
 
-async def _run_on_shard(connection: Connection, shard: int, operation: bytes, *words: bytes) -> bytes:
-    """Run an operation at a shard's leader, and return its encoded reply.
-
-    `operation` is one of those in `shard_operations.run_on_shard`, such as SIZE, and `words` are its arguments. Every
-    operation is safe to repeat, so the request is retried even if its outcome is unknown.
-    """
-    engine = connection.engine
-    args = [b"_ALL", operation, b"%d" % shard, *words]
-    return await retry_until_served(
-        lambda: engine.links.call_node(
-            engine.leases.serving_node(shard) or engine.env.node_id, connection.context, args
-        ),
-        idempotent=True,
-    )
-
-
-async def _run_on_all_shards(connection: Connection, *words: bytes) -> list[bytes]:
-    """Run an operation on all data shards at once, and return their encoded replies in the order of the shards.
-
-    `words` are the name of the operation and its arguments, as in `_run_on_shard`.
-    """
-    return await asyncio.gather(
-        *(_run_on_shard(connection, shard, *words) for shard in range(1, connection.engine.env.shard_count + 1))
-    )
-
-
 async def count_keys(connection: Connection) -> dict[int, KeyCounts]:
     """Return the key counts of all databases, by database number."""
     engine = connection.engine
@@ -88,7 +61,9 @@ async def count_keys(connection: Connection) -> dict[int, KeyCounts]:
         total, expiring = decode(await wait_for_reply(counting))
         counts[db] = KeyCounts(total, expiring)
     distributed_dbs = [db for db in range(DATABASES) if db not in counts]
-    replies = await _run_on_all_shards(connection, b"COUNT", *(b"%d" % db for db in distributed_dbs))
+    replies = await ask_all_shards(
+        connection.engine, connection.context, b"COUNT", *(b"%d" % db for db in distributed_dbs)
+    )
     # Each shard replies with a flat list, in which each database has two numbers: total, then expiring.
     sums = [sum(column) for column in zip(*map(decode, replies), strict=True)]
     for db, total, expiring in zip(distributed_dbs, sums[::2], sums[1::2], strict=True):
@@ -101,22 +76,24 @@ async def count_keys(connection: Connection) -> dict[int, KeyCounts]:
 
 async def KEYS(connection: Connection, glob: bytes) -> bytes:
     """Return all keys that match a glob pattern. Syntax: `KEYS pattern`."""
-    return concatenate(await _run_on_all_shards(connection, b"KEYS", glob))
+    return concatenate(await ask_all_shards(connection.engine, connection.context, b"KEYS", glob))
 
 
 async def DBSIZE(connection: Connection) -> bytes:
     """Return the number of keys in the selected database. Syntax: `DBSIZE`."""
-    return encode(sum(map(decode, await _run_on_all_shards(connection, b"SIZE"))), RESP2)
+    return encode(sum(map(decode, await ask_all_shards(connection.engine, connection.context, b"SIZE"))), RESP2)
 
 
 async def RANDOMKEY(connection: Connection) -> bytes:
     """Return a random key of the selected database. Syntax: `RANDOMKEY`."""
-    sizes = list(map(decode, await _run_on_all_shards(connection, b"SIZE")))
+    sizes = list(map(decode, await ask_all_shards(connection.engine, connection.context, b"SIZE")))
     if not any(sizes):
         return NULL_REPLY[connection.context.proto]
     # Weighting the shards by their sizes makes every key equally likely.
     (shard,) = connection.engine.env.random.choices(range(1, len(sizes) + 1), sizes)
-    return encode(decode(await _run_on_shard(connection, shard, b"ANY")), connection.context.proto)
+    return encode(
+        decode(await ask_shard(connection.engine, connection.context, shard, b"ANY")), connection.context.proto
+    )
 
 
 async def SCAN(connection: Connection, cursor: bytes, *words: bytes) -> bytes:
@@ -133,7 +110,9 @@ async def SCAN(connection: Connection, cursor: bytes, *words: bytes) -> bytes:
     if options.type_name is not None:
         type_name = options.type_name or b"none"
     request = (b"%d" % start.scan_id, b"%d" % start.position, b"%d" % options.limit, options.glob, type_name)
-    *continuation, keys = split_array(await _run_on_shard(connection, start.shard, b"SCAN", *request))
+    *continuation, keys = split_array(
+        await ask_shard(connection.engine, connection.context, start.shard, b"SCAN", *request)
+    )
     scan_id, position = map(decode, continuation)
     if position:  # This shard has more keys.
         next_cursor = ScanCursor(start.shard, position, scan_id).pack()
@@ -159,7 +138,7 @@ async def FLUSHDB(connection: Connection, *words: bytes) -> bytes:
     """Delete all keys of the selected database. Syntax: `FLUSHDB [SYNC|ASYNC]`."""
     _check_flush_mode(words)
     # With an argument, whatever its value, FLUSH empties only the selected database.
-    await _run_on_all_shards(connection, b"FLUSH", b"one")
+    await ask_all_shards(connection.engine, connection.context, b"FLUSH", b"one")
     return OK_REPLY
 
 
@@ -168,7 +147,7 @@ async def FLUSHALL(connection: Connection, *words: bytes) -> bytes:
     _check_flush_mode(words)
     for db in filter(connection.engine.env.is_durable, range(DATABASES)):
         decode(await connection.session.command(Context(db=db), b"FLUSHDB"))  # Raises if the reply is an error.
-    await _run_on_all_shards(connection, b"FLUSH")
+    await ask_all_shards(connection.engine, connection.context, b"FLUSH")
     return OK_REPLY
 
 
@@ -181,7 +160,7 @@ async def CACHE(connection: Connection, subcommand: bytes, *words: bytes) -> byt
         selector = keyword(words[0], b"PREFIX", b"TAG")
         if connection.durable:
             return await connection.session.command(connection.context, b"_DROP", selector, words[1])
-        return encode(sum(map(decode, await _run_on_all_shards(connection, b"DROP", selector, words[1]))), RESP2)
+        return await invalidate_everywhere(connection.engine, connection.context, selector, words[1])
     if subcommand.upper() != b"STATS" or words:
         raise syntax_error()
     per_node = await broadcast(connection.engine.links, connection.context, [b"_STATS"])

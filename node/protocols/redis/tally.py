@@ -51,6 +51,10 @@ class CommandTally:
         """
         if not names:
             self.wants_sample = True
+        self.record(names, seconds)
+
+    def record(self, names: list[str], seconds: float) -> None:
+        """Count commands that have taken `seconds` together."""
         for name, count in _count_names(names):
             self._last_seconds[name] = seconds
             self._counters[name].record(seconds, count)

@@ -1,34 +1,130 @@
-"""How the callers of one client share a load."""
+"""`Cache.load` runs one loader for a crowd, and neither returns nor stores an outdated value."""
 
 import asyncio
-from unittest.mock import Mock
 
-from tenfold.client.cache import read_through
-from tenfold.client.cache.read_through import Lifetime, LoadRequest, LoadResult, ReadThrough
+import pytest
 
-REQUEST = LoadRequest((0, b"key"), lambda: b"unused", Lifetime(None, 0, 0), [], None)
+from tenfold import TenfoldError
+from tenfold.client.cache.commands import LEASE_MS
+from tenfold.cluster.faults.kinds import Kind
+from tests.client.cache.cache_world import BOUND, DATABASES, DURABLE, IN_MEMORY, HeldLoader, returning
+
+pytestmark = pytest.mark.virtual_time
+LEASE_S = LEASE_MS / 1000
+
+CHANGES = {
+    "put": (lambda cache, db: cache.put("key", "new", db=db), b"new"),
+    "SET": (lambda cache, db: cache.run("SET", "key", "new", db=db), b"new"),
+    "MSET": (lambda cache, db: cache.run("MSET", "key", "new", db=db), b"new"),
+    "APPEND": (lambda cache, db: cache.run("APPEND", "key", "new", db=db), b"new"),
+    "delete": (lambda cache, db: cache.delete("key", db=db), None),
+    "DEL": (lambda cache, db: cache.run("DEL", *"abcd", "key", db=db), None),
+    "GETDEL": (lambda cache, db: cache.run("GETDEL", "key", db=db), None),
+    "FLUSHDB": (lambda cache, db: cache.run("FLUSHDB", db=db), None),
+    "prefix": (lambda cache, db: cache.invalidate(prefix="k", db=db), None),
+    "tag": (lambda cache, db: cache.invalidate(tag="users", db=db), None),
+    "another key": (lambda cache, db: cache.delete("other", db=db), b"loaded"),
+    "another tag": (lambda cache, db: cache.invalidate(tag="other", db=db), b"loaded"),
+}
 
 
-async def test_a_caller_does_not_join_an_uncached_load_that_has_just_finished(monkeypatch):
-    """A finished task stays listed until its callbacks have run, and waiting for it does not yield to the loop."""
-    loads = ReadThrough(Mock(), Mock())
-    values = [b"second", b"first"]
-    late_callers = []
-    await_shielded = read_through.await_shielded
-    finished_waits = []
+async def value_after_load(client, db, change):
+    await client.cache.delete("key", db=db)
+    loader = HeldLoader()
+    loading = await loader.start(client, "key", tags=["users"], db=db)
+    await change
+    loader.finish()
+    assert await loading == b"loaded"
+    return await client.cache.get("key", db=db)
 
-    async def await_without_spinning(task):
-        if task.done():
-            assert task not in finished_waits, "the caller spins on a finished task"
-            finished_waits.append(task)
-        return await await_shielded(task)
 
-    async def load_without_caching(request):
-        if not late_callers:  # This task starts after the load has finished, but before the load's callbacks.
-            late_callers.append(asyncio.create_task(loads.get(request)))
-        return LoadResult(values.pop(), is_cached=False)
+@pytest.mark.parametrize("db", DATABASES)
+async def test_a_change_of_the_key_during_a_load_keeps_the_value_out(ann, bob, db):
+    for name, (change, value) in CHANGES.items():
+        assert await value_after_load(ann, db, change(bob.cache, db)) == value, name
 
-    monkeypatch.setattr(read_through, "await_shielded", await_without_spinning)
-    monkeypatch.setattr(loads, "_read_or_load", load_without_caching)
-    assert await loads.get(REQUEST) == b"first"
-    assert await late_callers[0] == b"second"
+
+async def test_so_does_a_change_in_the_store_or_a_new_leader(world, ann, bob):
+    assert await value_after_load(ann, BOUND, bob.kv.put("redis/key", "new")) == b"new"
+    assert await value_after_load(ann, BOUND, bob.kv.delete("redis/key")) is None
+    assert await value_after_load(ann, DURABLE, world.restart("n1")) is None
+
+
+async def test_a_crowd_runs_one_slow_loader_in_a_full_cache(world, ann, bob):
+    await ann.cache.configure(IN_MEMORY, max_memory=50_000, policy="fifo")
+    await ann.cache.put("key", "stale", ttl=50, db=IN_MEMORY)
+    loader = HeldLoader()
+    first = await loader.start(ann, "key", ttl=60, stale=60, db=IN_MEMORY)
+    while await bob.cache.get("key", db=IN_MEMORY):
+        await bob.cache.put(world.random.randbytes(8), bytes(10_000), db=IN_MEMORY)
+    crowd = asyncio.gather(first, *(client.cache.load("key", loader.load, db=IN_MEMORY) for client in [ann, bob] * 20))
+    await world.advance_time(LEASE_S + 0.5)
+    loader.finish()
+    assert await crowd == [b"loaded"] * 41 and loader.runs == 1
+
+
+async def test_the_stale_value_is_served_during_a_reload_and_may_expire(world, ann, bob):
+    lifetime = {"ttl": 0.1, "stale": 0.5}
+    await ann.cache.load("key", returning("old"), **lifetime)
+    await world.advance_time(0.2)
+    loader = HeldLoader()
+    reloading = await loader.start(ann, "key", **lifetime)
+    assert [await client.cache.load("key", loader.load, **lifetime) for client in (ann, bob)] == [b"old"] * 2
+    await world.advance_time(0.5)
+    loader.finish()
+    assert await reloading == await bob.cache.get("key") == b"loaded"
+
+
+async def test_a_caller_joins_no_load_from_before_a_delete(ann, bob):
+    loader = HeldLoader("old")
+    earlier = await loader.start(ann, "key")
+    await bob.cache.delete("key")
+    assert await ann.cache.load("key", returning("new")) == b"new"
+    loader.finish()
+    assert (await earlier, await ann.cache.get("key")) == (b"old", b"new")
+
+
+async def test_a_caller_joins_no_read_from_before_a_write(world, ann, bob):
+    await ann.cache.put("key", "old")
+    world.network.block("n1", "ann")
+    earlier = asyncio.create_task(ann.cache.load("key", returning("")))
+    await world.advance_time(0.1)
+    await bob.cache.put("key", "new")
+    world.network.unblock("n1", "ann")
+    assert await ann.cache.load("key", returning("")) == b"new"
+    await earlier
+
+
+@pytest.mark.parametrize("is_taken_over", [False, True])
+async def test_a_lease_that_is_not_renewed_lasts_until_another_client_takes_it(world, ann, bob, is_taken_over):
+    stalled, successor = HeldLoader("ann"), HeldLoader("bob")
+    loads = [await stalled.start(ann, "key")]
+    world.network.block("ann", "n1")
+    await world.advance_time(LEASE_S + 0.1)
+    if is_taken_over:
+        loads.append(await successor.start(bob, "key"))
+    world.network.unblock("ann", "n1")
+    for loader, load in zip((stalled, successor), loads, strict=False):
+        loader.finish()
+        await load
+    assert await bob.cache.get("key") == (b"bob" if is_taken_over else b"ann")
+
+
+@pytest.mark.parametrize("ending", ["exception", "close"])
+async def test_a_load_that_ends_early_frees_its_lease_at_once(ann, bob, ending):
+    loader = HeldLoader(value=None)
+    loading = await loader.start(ann, "key")
+    if ending == "close":
+        await ann.close()
+    loader.finish()
+    with pytest.raises(TenfoldError, match="closed" if ending == "close" else "loader"):
+        await loading
+    assert await asyncio.wait_for(bob.cache.load("key", returning("bob")), LEASE_S / 2) == b"bob"
+
+
+async def test_a_value_that_cannot_be_stored_still_serves_the_crowd(world, ann):
+    world.add_rule(Kind.ERROR, op="SET", code="OOM")
+    loader = HeldLoader()
+    loader.finish()
+    assert await asyncio.gather(*(ann.cache.load("key", loader.load) for _ in range(5))) == [b"loaded"] * 5
+    assert (loader.runs, await ann.cache.get("key")) == (1, None)

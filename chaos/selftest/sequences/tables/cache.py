@@ -37,8 +37,8 @@ from tenfold.chaos.selftest.sequences.tables.redis_commands import (
     fill_in,
     to_words,
 )
-from tenfold.client.cache import Cache
-from tenfold.client.cache.connection import Connection, ConnectionPool, RedisCommand, RedisReply
+from tenfold.chaos.selftest.workloads.generic.redis_pool import ConnectionPool
+from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.cache.settings import CACHE_DATABASE, MAIN_DATABASE, POLICIES, WRITE_THROUGH_DATABASE
 from tenfold.cluster.errors import InvalidArgument
 
@@ -87,16 +87,14 @@ class _SingleAttemptPool(ConnectionPool):
     No read can settle that outcome, because the write may still be on its way from one node to another.
     """
 
-    async def execute(
-        self, db: int, *commands: RedisCommand, deadline_s: float | None = None, is_write: bool = False
-    ) -> list[RedisReply]:
+    async def execute(self, db: int, *commands: RedisCommand, deadline_s: float | None = None) -> list[RedisReply]:
         if all(command[0] in REPEATABLE for command in commands):
             try:
                 return await super().execute(db, *commands, deadline_s=deadline_s)
             except Failed as failure:
                 if isinstance(failure.__cause__, TimeoutError):  # More waiting would make a slow host look like a hang.
                     raise
-        return await super().execute(db, *commands, deadline_s=deadline_s, is_write=is_write)
+        return await super().execute(db, *commands, deadline_s=deadline_s)
 
     @asynccontextmanager
     async def borrow(self, db: int) -> AsyncIterator[Connection]:
@@ -174,11 +172,11 @@ class CacheTable(Table):
         super().__init__(*arguments)
         self.db = self.databases[self.number % len(self.databases)]
         self.tag = "{" + self.prefix + "}"
-        self.cache = Cache(self.client._context, self.client.kv)
-        self.cache._pool = self.cache._read_through._pool = _SingleAttemptPool(self.client._context)
+        self.cache = self.client.cache
+        self.pool = _SingleAttemptPool(self.client._context)
 
     async def close(self) -> None:
-        await self.cache._pool._close_idle()
+        await self.pool.close_idle()
 
     def _name(self, key: str) -> str:
         return key.replace("@", self.tag)
@@ -190,7 +188,7 @@ class CacheTable(Table):
         """Send a pipeline. If a reply is an error, that takes the place of all."""
         pipeline = [self._words(command) if isinstance(command, str) else command for command in commands]
         try:
-            return list(map(_tidy, pipeline, await self.cache._pool.execute(self.db, *pipeline)))
+            return list(map(_tidy, pipeline, await self.pool.execute(self.db, *pipeline)))
         except InvalidArgument as error:
             return [_error_text(error)] * len(pipeline)
 

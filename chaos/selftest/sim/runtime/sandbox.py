@@ -24,6 +24,7 @@ from typing import Any, NoReturn
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.runtime.clock import WALL_START_MS, HostClock
 from tenfold.chaos.selftest.sim.runtime.loop import Process, SimLoop
+from tenfold.client.cache import read_through
 
 SANDBOX: ContextVar[Sandbox | None] = ContextVar("sandbox", default=None)
 RANDOM_FUNCTIONS = [name for name in random.__all__ if hasattr(getattr(random, name), "__self__")]
@@ -118,6 +119,7 @@ def sandbox_patches() -> Iterator[Patch]:
     for owner, name in ((os, "urandom"), (random, "_urandom")):  # `uuid4` and `secrets` use these.
         yield _replace(owner, name, lambda sandbox, size: sandbox.entropy.randbytes(size))
     yield _replace(asyncio, "to_thread", _to_thread)
+    yield _replace(read_through, "run_in_thread", Sandbox.run_in_thread)
     refused = {
         "sockets": ((socket.socket, "__init__"), (socket, "getaddrinfo"), (SimLoop, "getaddrinfo")),
         "threads": ((threading.Thread, "start"), (SimLoop, "run_in_executor")),
@@ -164,7 +166,7 @@ def _seed(
 
 
 def _to_thread(sandbox: Sandbox, *arguments: Any, **keywords: Any) -> Awaitable[object]:
-    """Allow the threads in which Tenfold's client accesses a file or calls a cache's loader."""
+    """Allow the threads in which Tenfold's client accesses a file."""
     caller = sys._getframe(2)  # of the replacement, which has called this function
     if not caller.f_globals.get("__name__", "").startswith("tenfold.client."):
         sandbox.refuse("threads")

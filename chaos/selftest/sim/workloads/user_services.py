@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import ssl
 import time
 from collections.abc import Callable, Iterator
 from functools import cached_property, partial
@@ -16,7 +15,7 @@ from types import MappingProxyType, SimpleNamespace
 from typing import Any, NoReturn, cast
 
 from tenfold.chaos.selftest.bugs.patch import Patch
-from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SHARED_HOST, SimCluster
+from tenfold.chaos.selftest.sim.cluster import SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.sim.runtime.clock import HostClock
@@ -41,7 +40,6 @@ from tenfold.node.engines.two_phase_commit import recovery
 
 VARIABLES = MappingProxyType(
     {
-        "REDIS_URL": f"redis://{SHARED_HOST}:{REDIS_PORT}",
         # `blob.presign` needs these. Nothing serves its URLs.
         "AWS_ENDPOINT_URL": "http://s3.invalid",
         "TENFOLD_EDGE_URL": "http://edge.invalid",
@@ -49,7 +47,6 @@ VARIABLES = MappingProxyType(
         "AWS_SECRET_ACCESS_KEY": "simulated",
     }
 )
-LISTENER_POLL_S = 0.01
 SINGLE_NODE_MAINTENANCE_S = 1.0
 """Without peers, the cache's maintenance only frees memory. At its usual interval it would dominate an idle run."""
 
@@ -112,11 +109,11 @@ class FileServices:
         self.cluster = cluster
         self._by_attribute = {
             "blob": _OnDemand(cluster, BlobSidecar),
+            "cache": _OnDemand(cluster, CacheSidecar),
             "items": _OnDemand(cluster, partial(_TasksSidecar, "items", ItemTasks)),
             "queue": _OnDemand(cluster, partial(_TasksSidecar, "queue", QueueTasks)),
             "txn": _OnDemand(cluster, _RecoverySidecar),
         }
-        self._cache = _OnDemand(cluster, CacheSidecar)
 
     def patches(self, seed: int) -> Iterator[Patch]:
         """Yield what makes the services repeatable, and lets all machines agree on the date."""
@@ -141,21 +138,7 @@ class FileServices:
         client = _SimulatedClient(list(network.names), zone=zone, dial=dial, clock=clock, random=rng)
         client.sidecars = self._by_attribute
         client._context.remote_variables = lambda: VARIABLES
-        client._context.connect = partial(self._connect_to_cache, rng)
         return client
-
-    async def _connect_to_cache(
-        self, rng: random.Random, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
-    ) -> asyncio.Transport:
-        """A real node starts its Redis server on the first connection too, which waits meanwhile."""
-        self._cache.start()
-        while self._is_cache_starting():
-            await asyncio.sleep(LISTENER_POLL_S)
-        return await self.cluster.connect_client(rng, protocol, host, port, tls)
-
-    def _is_cache_starting(self) -> bool:
-        addresses = [f"{host.ip}:{REDIS_PORT}" for host in self.cluster.hosts.values() if host.node is not None]
-        return bool(addresses) and not any(map(self.cluster.network.server_at, addresses))
 
 
 def _read_wall_clock() -> float:
@@ -182,6 +165,7 @@ def _service_with_sidecars(name: str) -> Any:
 class _SimulatedClient(Client):
     sidecars: dict[str, _OnDemand]
     blob = _service_with_sidecars("blob")
+    cache = _service_with_sidecars("cache")
     items = _service_with_sidecars("items")
     queue = _service_with_sidecars("queue")
     txn = _service_with_sidecars("txn")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from tenfold.chaos.selftest.workloads.generic.canary_line import CanaryLine
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.client.cache.settings import durable_key_prefix
 from tenfold.cluster.ring.ring import shard_of
 
@@ -23,6 +24,6 @@ class RedisLine(CanaryLine):
 
     async def ask(self) -> None:
         if self.writer is None:
-            self._connection = await self._context.slots[0].client.cache._pool._connect(DATABASE)
+            self._connection = await redis_pool(self._context.slots[0].client).connect(DATABASE)
             self.writer = self._connection.writer
         await self._connection.execute((b"INCR", b"canary"))

@@ -16,6 +16,7 @@ from functools import partial
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.workloads.cache.volatile_expiry import expire_cached_keys
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.chaos.selftest.workloads.probes import scenarios
 from tenfold.chaos.selftest.workloads.probes.scenarios import ADD_FAILOVERS, ADD_PAUSES
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Probe, Trial, expect
@@ -96,7 +97,7 @@ def _command(text: str) -> RedisCommand:
 
 async def _run(trial: Trial, text: str, database: int = DURABLE_DATABASE) -> RedisReply:
     """Send a command, and again on another connection if that one fails."""
-    (reply,) = await trial.client.cache._pool.execute(database, _command(text))
+    (reply,) = await redis_pool(trial.client).execute(database, _command(text))
     return reply
 
 
@@ -119,7 +120,7 @@ async def _connections(trial: Trial, count: int = 1, *, avoiding: str = "") -> A
     connections: dict[Connection, str] = {}
 
     async def connect(node: str) -> None:
-        connections[await trial.client.cache._pool._connect(DURABLE_DATABASE, split_address(addresses[node]))] = node
+        connections[await redis_pool(trial.client).connect(DURABLE_DATABASE, split_address(addresses[node]))] = node
 
     try:
         await run_together(map(connect, [*addresses] * math.ceil(count / len(addresses))))
@@ -238,7 +239,7 @@ async def write_pairs(trial: Trial) -> None:
         await run_together(map(commit_after_watch, watching))
     # One script reads both lengths, because a write of unknown outcome may still arrive.
     difference = b"return redis.call('LLEN', KEYS[1]) - redis.call('LLEN', KEYS[2])"
-    (half_written,) = await trial.client.cache._pool.execute(
+    (half_written,) = await redis_pool(trial.client).execute(
         DURABLE_DATABASE, (b"EVAL", difference, *_command(f"2 {first} {second}"))
     )
     expect(abs(half_written), 0, f"the number of half-written pairs in {first} and {second}")

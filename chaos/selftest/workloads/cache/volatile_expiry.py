@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.chaos.selftest.workloads.probes.scenarios import POLL_S
 from tenfold.chaos.selftest.workloads.probes.trial import NoOccasion, Trial, Violated
 from tenfold.client.cache.connection import RedisReply
@@ -82,7 +83,7 @@ async def _run_timed(trial: Trial, hash_tag: str, *commands: str) -> TimedReplie
     """Run commands in one transaction, so that one leader executes them all, between two readings of its clock."""
     read_clock = f"XADD {hash_tag}clock * field 1; DEL {hash_tag}clock"  # The IDs of a kept stream never go back.
     lines = ";".join(["MULTI", read_clock, *commands, read_clock, "EXEC"]).encode().split(b";")
-    *_, results = await trial.client.cache._pool.execute(CACHE_DATABASE, *(tuple(line.split()) for line in lines))
+    *_, results = await redis_pool(trial.client).execute(CACHE_DATABASE, *(tuple(line.split()) for line in lines))
     if error := next((result for result in results if isinstance(result, Exception)), None):
         raise NoOccasion(f"the cache refused a command: {error}")
     first_id, _, *replies, last_id, _ = results

@@ -18,6 +18,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from tenfold.chaos.selftest.history import PROBE, Event, Operation, Recorder
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
 from tenfold.client.client import Client
 from tenfold.cluster.errors import TenfoldError
@@ -49,8 +50,8 @@ class CallRecorder:
                 if not method.startswith("_"):
                     setattr(facade, method, partial(self.call, f"{name}.{method}", getattr(facade, method)))
         if service == "cache":
-            pool: Any = client.cache._pool
-            pool._connect = partial(self._connect, pool._connect)
+            pool: Any = redis_pool(client)
+            pool.connect = partial(self._connect, pool.connect)
 
     async def _connect(self, connect: Callable[..., Awaitable[Connection]], *arguments: object) -> Connection:
         """Recording begins after the login, so no password reaches the history."""

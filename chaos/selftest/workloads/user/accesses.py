@@ -140,6 +140,9 @@ def _of_cache(method: str, arguments: Arguments, result: Any) -> Iterator[Access
     space, key = f"cache key of database {arguments['db']:d}", _text(arguments.get("key"))
     if method == "get":
         yield Access(space, key, found=_is_found(result))
+    elif method == "get_many":
+        names = _elements(arguments["keys"])
+        yield from (Access(space, _text(name)) for name in names if isinstance(name, str | bytes))
     elif method == "run":
         [words] = [value for value in arguments.values() if isinstance(value, tuple)]
         yield from _of_command(space, [_text(word) for word in words], result)

@@ -8,14 +8,12 @@ node's own rules decide its fate: it is refused if a later write of the same ses
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import Any
 
 from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
-from tenfold.client.cache.read_through import LOCK_PREFIX
 from tenfold.client.core.context import ClientContext
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.ports import Channel, ChannelBroken
@@ -25,8 +23,6 @@ DEADLINES_MAX = 1.5
 """A fault ends after this many of its call's deadlines, because some calls retry for ever."""
 SERVICES_WITH_OWN_COMMANDS = frozenset({"kv", "lock", "stream", "cache"})
 """The other services share the commands of the shards' databases."""
-PREPARING_COMMANDS = frozenset({b"AUTH", b"SELECT", b"PING", b"WATCH", b"UNWATCH", b"GET"})
-"""A call that writes to the cache may send these first."""
 
 
 @dataclass
@@ -50,7 +46,6 @@ class WriteFaults:
         self._outage: _Outage | None = None
         self._ended = asyncio.Event()
         self._ended.set()
-        self._connect, context.connect = context.connect, self._connect_to_cache
         channel_to = context.router.channel
         vars(context.router)["channel"] = lambda node: _Channel(channel_to(node), self)
 
@@ -98,26 +93,12 @@ class WriteFaults:
 
         self._context.tasks(send(), "late request")
 
-    async def _connect_to_cache(
-        self, protocol: asyncio.Protocol, host: str, port: int, tls: ssl.SSLContext | None = None
-    ) -> asyncio.Transport:
-        return cast("asyncio.Transport", _Transport(await self._connect(protocol, host, port, tls), self))
-
 
 def _may_write_to(call: Call, service: str) -> bool:
     """Return whether a write can be this call's, and not one of the client's own, such as the renewal of a lease."""
     called = call.name.partition(".")[0]
     is_of_service = called == service or SERVICES_WITH_OWN_COMMANDS.isdisjoint((called, service))
     return is_of_service and (not call.accesses or any(access.writes for access in call.accesses))
-
-
-def _is_preparation(pipeline: bytes) -> bool:
-    """Return whether a call sends this to the cache before its write, as `delete` first removes the lock of a load."""
-    match pipeline.split(b"\r\n", 5):
-        case [_, _, b"DEL", _, key, *_]:
-            return key.startswith(LOCK_PREFIX)
-        case lines:
-            return not PREPARING_COMMANDS.isdisjoint(lines[2:3])
 
 
 class _Channel:
@@ -147,39 +128,3 @@ class _Channel:
             outage.ending.callback(self._faults.send_late, self._channel, request, timeout_s)
         await asyncio.sleep(timeout_at - loop.time())
         raise TimeoutError("no answer within the deadline")
-
-
-class _Transport:
-    """A connection to the cache. As with TCP, whatever follows a held write waits behind it."""
-
-    def __init__(self, transport: asyncio.Transport, faults: WriteFaults) -> None:
-        self._transport = transport
-        self._faults = faults
-        self._held: list[Callable[[], None]] = []
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)
-
-    def write(self, data: bytes) -> None:
-        outage = None if _is_preparation(data) else self._faults.find_outage("cache")
-        if self._held:
-            self._held.append(lambda: self._transport.write(data))
-        elif outage is None:
-            self._transport.write(data)
-        elif outage.late_by_s is None:
-            self._transport.pause_reading()
-            outage.ending.callback(self._transport.resume_reading)
-            self._transport.write(data)
-        else:
-            self._held.append(lambda: self._transport.write(data))
-            outage.ending.callback(self._release)
-
-    def close(self) -> None:
-        if self._held:
-            self._held.append(self._transport.close)
-        else:
-            self._transport.close()
-
-    def _release(self) -> None:
-        while self._held:
-            self._held.pop(0)()

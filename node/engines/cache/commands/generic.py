@@ -53,6 +53,8 @@ def delete(space: Keyspace, first: bytes, *more: bytes) -> int:
         if space.type_of(key) is not None:
             space.drop(key)
             deleted += 1
+        else:
+            space.revoke_lease(key)
     return deleted
 
 

@@ -145,6 +145,8 @@ def getdel(space: Keyspace, key: bytes) -> bytes | None:
     value = space.find(key, bytes)
     if value is not None:
         space.drop(key)
+    else:
+        space.revoke_lease(key)
     return value
 
 

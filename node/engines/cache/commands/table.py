@@ -18,6 +18,7 @@ from tenfold.node.engines.cache.commands import (
     hyperloglog,
     lists,
     memcached,
+    native,
     sets,
     sort,
     sorted_set_algebra,
@@ -41,6 +42,7 @@ MODULES = (
     hyperloglog,
     lists,
     memcached,
+    native,
     sets,
     sort,
     sorted_set_algebra,
@@ -60,4 +62,4 @@ TABLE: Mapping[bytes, Command] = MappingProxyType(
 PUBLIC: Mapping[bytes, Command] = MappingProxyType(
     {name: command for name, command in TABLE.items() if not command.internal}
 )
-"""The commands that clients may send. The others start with an underscore and pass only between nodes."""
+"""The commands that Redis clients may send. The others start with an underscore and are internal."""

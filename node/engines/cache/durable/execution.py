@@ -37,7 +37,7 @@ from tenfold.node.replication.slices import TimeSlices
 WATCHED_MAX = 20_000
 """The most keys that are watched at once. With more, the key that was watched longest ago counts as changed."""
 KEYS_PER_TURN = 100
-TYPE_ONLY_COMMANDS = frozenset(("DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE"))
+TYPE_ONLY_COMMANDS = frozenset(("DEL", "_DELETE", "UNLINK", "EXISTS", "TOUCH", "TYPE"))
 """These look their keys up with `type_of`."""
 YIELD_INTERVAL_S = 0.005
 """Execution yields to the event loop this often, so that a long request does not hold up Raft."""
@@ -299,7 +299,8 @@ class Executor:
             if is_selected:
                 await self._slices.turn()
                 dropped += await self._run_on_keys(delete, [b"DEL", key])
-        # The Python client's `Cache.load` watches a key while it computes the value, and that value is now stale. Such
+        self.space.load_leases.revoke_matching(selector, name)
+        # Up to 0.9.0, `Cache.load` watches a key while it computes the value, and that value is now stale. Such
         # a key has no tags yet, so dropping by tag must break every watch.
         broken_watches = [key for key in self._watched if is_by_tag or key.startswith(name)]
         for key in broken_watches:

@@ -165,6 +165,8 @@ class DurableKeyspace(Keyspace):
         self.write_count += 1
         if replaced and isinstance(self.stored.get(key), StoredContainer):
             del self.stored[key]
+        if self.load_leases.by_key:
+            self.load_leases.revoke(key)
         if self.notifier.changed_keys is not None:
             self.notifier.changed_keys[key] = None
         self.on_change(self.db, key)
@@ -215,6 +217,8 @@ class DurableKeyspace(Keyspace):
         batch.keys[key] = None
         batch.new_heads[key] = head_name
         self.write_count += 1
+        if self.load_leases.by_key:
+            self.load_leases.revoke(key)
         self.data[key] = value
         size = STRING_KEY_OVERHEAD_BYTES + len(key) + len(value)
         self.memory.add_usage(self, self.eviction_queue.set_size(key, size))

@@ -22,6 +22,7 @@ from tenfold.node.engines.cache.errors import error, wrong_type
 from tenfold.node.engines.cache.memory.events import EventClass, Message
 from tenfold.node.engines.cache.memory.expiring_hash import ExpiringHash
 from tenfold.node.engines.cache.memory.key_index import KeyIndex
+from tenfold.node.engines.cache.memory.load_leases import LoadLeases
 from tenfold.node.engines.cache.memory.member_index import INDEXED_MEMBERS_MIN, MemberIndex, Members
 from tenfold.node.engines.cache.memory.parts import join_part
 from tenfold.node.engines.cache.memory.sizes import (
@@ -86,6 +87,7 @@ class Keyspace:
     """Whether it holds every key of its database, so that a command may read keys that it does not name."""
     uses_rows = False
     """Whether it stores large containers as rows of the key-value store, which must be swept once they are orphaned."""
+    keeps_tags = True
     string_bytes_max = 32 * MIB
 
     def __init__(self, db: int, clock: Callable[[], int], memory: NodeMemory, on_change: ChangeListener) -> None:
@@ -107,6 +109,7 @@ class Keyspace:
 
         Such an operation is a write in the key-value store, or a command that reads the key on a thread.
         """
+        self.load_leases = LoadLeases(memory.monotonic, memory.random)
         self._key_index: KeyIndex | None = None
         self._member_indexes: dict[bytes, MemberIndex] = {}
         self.used_bytes = 0
@@ -119,6 +122,7 @@ class Keyspace:
     def close(self) -> None:
         """Free the memory of all keys, and remove this keyspace from its pool."""
         self.memory.release(self)
+        self.load_leases.revoke_all()
         for estimate in self.size_estimates.values():
             self.memory.lazy_free.add(estimate.value)
         self.data = {}
@@ -267,6 +271,8 @@ class Keyspace:
         for key in self.expiries.keys() & pairs.keys():
             del self.expiries[key]
         self.data.update(pairs)
+        if self.load_leases.by_key:
+            self.load_leases.revoke(*pairs)
         set_size = self.eviction_queue.set_size
         growth = [set_size(key, STRING_KEY_OVERHEAD_BYTES + len(key) + len(value)) for key, value in pairs.items()]
         self.memory.add_usage(self, sum(growth))
@@ -299,6 +305,17 @@ class Keyspace:
         self.unload(key)
         self.mark_modified(key, replaced=True)
 
+    def revoke_lease(self, key: bytes) -> None:
+        """Keep a value that is being loaded from being stored, because a client has deleted its missing key."""
+        self.load_leases.revoke(key)
+
+    def _drop_unasked(self, key: bytes) -> None:
+        """Delete a key that has expired or is evicted. That does not outdate the value that a client is loading."""
+        lease = self.load_leases.by_key.get(key)
+        self.drop(key)
+        if lease is not None:
+            self.load_leases.by_key[key] = lease
+
     def delete_all(self) -> PendingReply | None:
         """Delete all keys, and return the commit that the reply must wait for, if any. It need not call `on_change`."""
         self.unload_all()
@@ -316,6 +333,8 @@ class Keyspace:
 
     def mark_modified(self, key: bytes, *, replaced: bool) -> None:
         """Report any change of a key. `replaced` is true if its value is another object now, or deleted."""
+        if self.load_leases.by_key:
+            self.load_leases.revoke(key)
         if self.notifier.changed_keys is not None:
             self.notifier.changed_keys[key] = None
         self.on_change(self.db, key)
@@ -391,7 +410,7 @@ class Keyspace:
     def drop_expired(self, key: bytes) -> None:
         """Delete a key whose expiry time has passed, count that in the statistics, and publish the `expired` event."""
         self.pool.removals["ttl"] += 1
-        self.drop(key)
+        self._drop_unasked(key)
         if self.notifier.changed_keys:  # The running command did not delete the key, so it gets no `del` event.
             self.notifier.changed_keys.pop(key, None)
         self.notify(key, EventClass.EXPIRED, b"expired")
@@ -495,7 +514,7 @@ class Keyspace:
 
         A subclass returns False if the key has to stay in memory for now.
         """
-        self.drop(key)
+        self._drop_unasked(key)
         self.notify(key, EventClass.EVICTED, b"evicted")
         return True
 
@@ -508,6 +527,7 @@ class Keyspace:
         def matches(key: bytes) -> bool:
             return name in self.tags.get(key, ()) if selector == b"TAG" else key.startswith(name) and key in self.data
 
+        self.load_leases.revoke_matching(selector, name)
         keys = list(self.tags if selector == b"TAG" else self.data)
         evicted = 0
         for start in range(0, len(keys), REMOVALS_PER_PIECE):

@@ -13,12 +13,9 @@ from typing import TYPE_CHECKING
 import structlog
 
 from tenfold.client.cache import SETTINGS_PREFIX, Settings
-from tenfold.client.cache.settings import durable_key_prefix
+from tenfold.client.cache.settings import key_prefix
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines.cache.engine import CacheEngine
-from tenfold.node.engines.cache.environment import (
-    DEFAULT_KEY_PREFIX,
-)
 from tenfold.node.engines.cache.shared_config import SharedConfig
 
 if TYPE_CHECKING:
@@ -80,15 +77,7 @@ def _apply_settings(engine: CacheEngine, settings: list[Settings]) -> None:
         if old == new:
             continue
         engine.env.settings[db] = new
-        engine.env.key_prefixes[db] = _key_prefix(db, new)
+        engine.env.key_prefixes[db] = key_prefix(db, new)
         engine.env.memory.pool(db, new)  # Applies the new memory limit and eviction policy.
         if (old.write, old.store) != (new.write, new.store):
             engine.handover.reset_database(db)
-
-
-def _key_prefix(db: int, settings: Settings) -> bytes:
-    """Return the prefix that a database's keys are hashed with to find their shards."""
-    if settings.write == "durable":
-        return durable_key_prefix(db)
-    # With the prefix of the store, a persisted key is cached in the same shard that stores it.
-    return settings.store.encode() or DEFAULT_KEY_PREFIX

@@ -19,11 +19,40 @@ from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.memory.keyspace import EXACT_COUNT_KEYS, Keyspace
 from tenfold.node.engines.cache.memory.values import TYPE_NAMES
 from tenfold.node.engines.cache.reply import Context, wait_for_reply
-from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Result, encode
+from tenfold.node.engines.cache.resp import OK_REPLY, RESP2, Result, decode, encode
 from tenfold.node.engines.cache.sharding.shard_state import KeyCount, ShardState
+from tenfold.node.engines.cache.transactions.locks import retry_until_served
 
 COUNT_REUSE_FACTOR = 100
 """A count of more than EXACT_COUNT_KEYS persisted keys is cached for this multiple of the time that it took."""
+
+
+async def ask_shard(engine: CacheEngine, context: Context, shard: int, operation: bytes, *words: bytes) -> bytes:
+    """Run an operation at a shard's leader, and return its encoded reply.
+
+    `operation` is one of those in `run_on_shard`, such as SIZE, and `words` are its arguments. Every
+    operation is safe to repeat, so the request is retried even if its outcome is unknown.
+    """
+    args = [b"_ALL", operation, b"%d" % shard, *words]
+    return await retry_until_served(
+        lambda: engine.links.call_node(engine.leases.serving_node(shard) or engine.env.node_id, context, args),
+        idempotent=True,
+    )
+
+
+async def ask_all_shards(engine: CacheEngine, context: Context, *words: bytes) -> list[bytes]:
+    """Run an operation on all data shards at once, and return their encoded replies in the order of the shards.
+
+    `words` are the name of the operation and its arguments, as in `ask_shard`.
+    """
+    return await asyncio.gather(
+        *(ask_shard(engine, context, shard, *words) for shard in range(1, engine.env.shard_count + 1))
+    )
+
+
+async def invalidate_everywhere(engine: CacheEngine, context: Context, selector: bytes, name: bytes) -> bytes:
+    """Run CACHE DROP on all shards, and return the encoded number of the keys."""
+    return encode(sum(map(decode, await ask_all_shards(engine, context, b"DROP", selector, name))), RESP2)
 
 
 async def run_on_shard(engine: CacheEngine, context: Context, operation: bytes, shard: bytes, *words: bytes) -> bytes:

@@ -304,7 +304,7 @@ class ShardState:
     def invalidate(self, db: int, selector: bytes, name: bytes) -> Pieces[int]:
         """Evict the keys with the prefix or tag `name`, as `selector` (PREFIX or TAG) says, and return their number.
 
-        This also breaks the watches on such keys. The client's `Cache.load` watches a missing key while it computes the
+        This also breaks the watches on such keys. Up to 0.9.0, `Cache.load` watches a missing key while it computes the
         value, which is stale by now. Such a key has no tags yet, so a tag breaks all watches in the database.
         """
         for key_db, key in list(self.watched):

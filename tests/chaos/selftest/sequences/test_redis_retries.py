@@ -20,13 +20,14 @@ def keys_with_replies(*replies):
     keys = DurableKeys(Side(client, is_twin=False, conditions=Conditions()), 2)
     connection = MagicMock(execute=AsyncMock(side_effect=replies))
     connection.reader.at_eof.return_value = False
-    keys.cache._pool._connect = AsyncMock(return_value=connection)
+    keys.pool.connect = AsyncMock(return_value=connection)
     return keys, lambda: b" ".join(command[0] for call in connection.execute.call_args_list for command in call.args)
 
 
 async def test_a_read_within_a_writing_step_is_repeated():
     keys, sent = keys_with_replies([b"OK"], ConnectionError(), [b"value"])
-    assert await keys.put("@a", "5B#1") == b"value"
+    await keys._send("SET @a value")
+    assert await keys._send("GET @a") == [b"value"]
     assert sent() == b"SET GET GET"
 
 

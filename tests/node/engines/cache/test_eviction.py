@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tenfold.client.cache import Settings, read_through
+from tenfold.client.cache import Settings
 from tenfold.client.client import Client
 from tenfold.client.sync import SyncClient
 from tenfold.cluster.errors import TenfoldError
@@ -192,14 +192,15 @@ def test_the_default_ttl_is_applied_with_jitter():
 
 
 @pytest.fixture
-async def caches(monkeypatch):
+async def caches():
     """Yield the `cache` of two clients of a three-node cluster, and the cluster."""
-    async with asyncio.timeout(60), World() as world:
-        monkeypatch.setenv(
-            "REDIS_URL", f"redis://tenfold:{world.secret}@127.0.0.1:{world.endpoints['n1'].ports['redis']}"
-        )
-        async with Client([world.nodes["n1"].address]) as first_client, Client([world.nodes["n2"].address]) as other:
-            yield first_client.cache, other.cache, world
+    async with (
+        asyncio.timeout(60),
+        World() as world,
+        Client([world.nodes["n1"].address]) as first_client,
+        Client([world.nodes["n2"].address]) as other,
+    ):
+        yield first_client.cache, other.cache, world
 
 
 async def test_concurrent_callers_share_one_load(caches):
@@ -255,40 +256,6 @@ async def test_refresh_ahead_does_not_delay_readers(caches):
         await asyncio.sleep(0.01)
     with pytest.raises(TenfoldError, match="ahead"):
         await first.load("user:1", loader, ttl=1, ahead=1)
-
-
-async def test_a_loader_renews_and_releases_only_its_own_lock(caches, monkeypatch):
-    cache, _, world = caches
-    monkeypatch.setattr(read_through, "LOCK_RENEWAL_S", 0.01)
-    redis_client = world.client("n3")
-    lock = read_through.LOCK_PREFIX + b"user:1"
-    renew = read_through._LoadLock.renew
-    renewal_ended = asyncio.Event()
-
-    async def renew_and_report(*arguments):
-        await renew(*arguments)
-        renewal_ended.set()
-
-    monkeypatch.setattr(read_through._LoadLock, "renew", renew_and_report)
-
-    async def wait_for_renewal():
-        await redis_client.persist(lock)
-        while await redis_client.pttl(lock) < 0:
-            await asyncio.sleep(0.01)
-        return "value"
-
-    async def lose_lock():
-        await redis_client.set(lock, "successor")  # as if the lock had expired and another caller had taken it
-        renewal_ended.clear()
-        await renewal_ended.wait()
-        return "value"
-
-    assert await cache.load("user:1", wait_for_renewal) == b"value"
-    assert not await redis_client.exists(lock)
-    await redis_client.delete("user:1")
-    assert await cache.load("user:1", lose_lock) == b"value"
-    assert (await redis_client.get(lock), await redis_client.ttl(lock)) == (b"successor", -1)
-    await redis_client.delete(lock)
 
 
 async def test_a_single_string_is_not_taken_for_a_list_of_tags(caches):

@@ -31,6 +31,7 @@ from tenfold.chaos.selftest.workloads.cache.races.databases import (
 )
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, LogicalProcess, run_together
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, WorkloadContext
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.chaos.selftest.workloads.generic.register import keys_in_shard
 from tenfold.client.cache import NodeStats
 from tenfold.client.cache.connection import Connection, RedisCommand, RedisReply
@@ -113,7 +114,7 @@ class RacingWriters(BaseWorkload):
 
 
 async def _read_statistics(client: Client) -> bytes:
-    (reply,) = await client.cache._pool.execute(0, (b"CACHE", b"STATS"))
+    (reply,) = await redis_pool(client).execute(0, (b"CACHE", b"STATS"))
     return bytes(reply)
 
 
@@ -262,7 +263,7 @@ class _Caller:
     async def _connect(self) -> Connection:
         if self._connection is None or self._connection.reader.at_eof():
             self.disconnect()
-            self._connection = await self._client.cache._pool._connect(self._database.number)
+            self._connection = await redis_pool(self._client).connect(self._database.number)
         return self._connection
 
     def disconnect(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+from tenfold.chaos.selftest.workloads.generic.redis_pool import redis_pool
 from tenfold.client.cache.connection import Connection
 from tenfold.client.client import Client
 from tenfold.client.kv.results import KvValue
@@ -15,7 +16,7 @@ class NativeRegisters:
     """The register workload's `Store`, without retries. The connection's timeout replaces `deadline_s`."""
 
     def __init__(self, client: Client, database: int) -> None:
-        self._pool = client.cache._pool
+        self._pool = redis_pool(client)
         self._database = database
 
     @asynccontextmanager

@@ -92,7 +92,7 @@ def test_a_write_takes_effect_although_its_caller_has_given_up(run_step, service
 
 
 @pytest.mark.parametrize(("kind", "first"), [("lost-reply:client", None), ("late-request:client", "1")])
-def test_a_fault_hits_the_deletion_of_a_cached_value_and_not_that_of_its_lock(run_step, kind, first):
+def test_a_fault_hits_the_deletion_of_a_cached_value(run_step, kind, first):
     body = """
     await client.cache.put('a', '1')
     try:

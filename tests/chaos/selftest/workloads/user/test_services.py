@@ -67,7 +67,7 @@ async def check(client, history):
     for db in (0, 15, 3):
         await cache.put("a", "1", ttl=1, db=db)
         assert await cache.run("EVAL", "return redis.call('INCR', KEYS[1])", "1", "a", db=db) == 2
-        assert await cache.get("a", db=db) == b"2"
+        assert await cache.get("a", db=db) == b"2" and await cache.get_many(["a"], db=db) == [b"2"]
         await asyncio.sleep(1.5)
         assert not await cache.delete("a", db=db)
     loading = asyncio.create_task(cache.load("b", slow_loader, ttl=600, tags=["all"], db=15))

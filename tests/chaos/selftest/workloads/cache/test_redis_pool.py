@@ -1,4 +1,4 @@
-"""The connection pool of the cache client, on in-memory streams."""
+"""The connection pool of the Redis workloads, on in-memory streams."""
 
 import asyncio
 from types import SimpleNamespace
@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tenfold.client.cache.connection import ConnectionPool
+from tenfold.chaos.selftest.workloads.generic.redis_pool import ConnectionPool
 from tenfold.cluster.errors import TenfoldError
 
 

@@ -1,0 +1,92 @@
+"""Gets, puts and commands through the native protocol."""
+
+import asyncio
+
+import pytest
+
+from tenfold import InvalidArgument, Unavailable, UnknownOutcome
+from tenfold.cluster.limits import MIB
+from tests.client.cache.cache_world import BOUND, DATABASES, DURABLE, IN_MEMORY
+
+pytestmark = pytest.mark.virtual_time
+
+
+@pytest.mark.parametrize("db", DATABASES)
+async def test_values_are_those_of_the_redis_protocol(world, ann, db):
+    cache = ann.cache
+    await cache.put("a", "", db=db)
+    await cache.put("b", b"\r\n\xff", ttl=1, db=db)
+    await cache.run("SET", "c", "3", db=db)
+    assert await cache.get_many(["c", "missing", "a", "b", "c"], db=db) == [b"3", None, b"", b"\r\n\xff", b"3"]
+    await world.advance_time(1.1)
+    assert [await cache.delete("c", db=db) for _ in range(2)] == [True, False]
+    assert await cache.run("MGET", "a", "b", "c", db=db) == [b"", None, None]
+
+
+@pytest.mark.parametrize("db", [DURABLE, IN_MEMORY])
+async def test_gathered_calls_share_requests_and_an_error_fails_only_its_own(ann, db):
+    await ann.cache.run("RPUSH", "list", "element", db=db)
+    keys = [f"key {number}" for number in range(200)]
+    before = ann.requests
+    await asyncio.gather(*(ann.cache.put(key, key, db=db) for key in keys))
+    error, *values = await asyncio.gather(
+        *(ann.cache.get(key, db=db) for key in ["list", *keys]), return_exceptions=True
+    )
+    assert values == [key.encode() for key in keys] and "WRONGTYPE" in error.message
+    assert ann.requests - before <= 6
+
+
+@pytest.mark.parametrize("settings", [{"write": "durable"}, {"write": "through", "store": "users/"}])
+async def test_a_client_follows_the_keys_when_another_changes_the_database(world, ann, bob, settings):
+    keys = list("abcdefgh")
+    await ann.cache.put("a", "before", db=2)
+    await bob.cache.configure(2, **settings)
+    await world.until(lambda: world.servers["n1"].engine.env.settings[2].write != "none", "the node has the settings")
+    await asyncio.gather(*(ann.cache.put(key, "after", db=2) for key in keys))
+    assert await bob.cache.get_many(keys, db=2) == await bob.cache.run("MGET", *keys, db=2) == [b"after"] * 8
+
+
+async def test_a_write_right_after_configure_waits_for_the_node_to_learn_the_settings(world, ann):
+    watch = world.servers["n1"]._settings_watch
+    watch.cancel()
+    await ann.cache.configure(2, write="durable")
+    writing = asyncio.create_task(ann.cache.put("key", "value", db=2))
+    await world.advance_time(0.2)
+    await world.loop.start(world.processes["n1"], watch.load(), "settings")
+    await writing
+    assert await ann.cache.get("key", db=2) == b"value"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("db", [DURABLE, IN_MEMORY])
+async def test_values_may_be_larger_than_a_message(ann, db):
+    large = bytes(range(251)) * (17 * MIB // 251)
+    await ann.cache.put("large", large, db=db)
+    await ann.cache.put("medium", large[:MIB], db=db)
+    assert await ann.cache.get_many(["large", *["medium"] * 20], db=db) == [large, *[large[:MIB]] * 20]
+    assert await ann.cache.run("GETSET", "large", large[1:], db=db) == large
+
+
+async def test_a_value_over_the_limit_of_its_database_is_refused(ann):
+    with pytest.raises(InvalidArgument, match=f"at most {MIB}"):
+        await ann.cache.put("key", bytes(MIB + 1), db=BOUND)
+    assert await ann.cache.get("key", db=BOUND) is None
+
+
+async def test_a_blocked_command_delays_no_other_and_takes_nothing_after_its_deadline(world, ann):
+    popping = asyncio.create_task(ann.cache.run("BLPOP", "jobs", "0"))
+    await world.advance_time(3)
+    await ann.cache.run("RPUSH", "jobs", "first")
+    assert await popping == [b"jobs", b"first"]
+    with pytest.raises(UnknownOutcome):
+        await ann.cache.run("BLPOP", "jobs", "0", deadline_s=1)
+    await world.until(lambda: not world.servers["n1"].clients.connections, "the command has ended")
+    await ann.cache.run("RPUSH", "jobs", "second")
+    assert await ann.cache.run("LLEN", "jobs") == 1
+
+
+async def test_callers_back_off_together_from_a_dead_cluster(world, ann):
+    await world.crash("n1")
+    errors = await asyncio.gather(*(ann.cache.get("key", deadline_s=5) for _ in range(50)), return_exceptions=True)
+    assert {type(error) for error in errors} == {Unavailable}
+    assert ann.calls < 60
