@@ -130,7 +130,7 @@ async def test_a_moved_shard_costs_one_map_fetch_and_no_long_backoff(cluster, cl
         assert calls <= 3 and milliseconds < 5
         assert client._router.epoch == newer.epoch
         cluster.catch_up("n1", "n2", "n3", "n4")
-    assert client._batcher._queues[1, False, False].breaker._failures == 0
+    assert client._batcher._queues[1, False, False, ""].breaker._failures == 0
 
 
 async def test_a_node_with_an_outdated_map_is_skipped(cluster, client):
@@ -192,7 +192,7 @@ async def test_a_hanging_map_watch_is_replaced_when_fetches_overtake_it(cluster)
 async def test_a_removed_node_is_disconnected_and_no_longer_used(cluster, client):
     await client.kv.put("k", b"v")
     assert await client.kv.get("k", consistency="stale") is not None
-    client._batcher._queues[1, True, False].stale_node = "n1"
+    client._batcher._queues[1, True, False, ""].stale_node = "n1"
     newer = cluster.next_map()
     del newer.members[0]
     for shard in newer.shards:
@@ -216,7 +216,7 @@ async def test_a_removed_node_is_disconnected_and_no_longer_used(cluster, client
 async def test_a_stale_read_switches_away_from_a_quarantined_replica(cluster, client):
     await client.kv.put("k", b"v")
     await client.kv.get("k", consistency="stale")
-    queue = client._batcher._queues[1, True, False]
+    queue = client._batcher._queues[1, True, False, ""]
     for _ in range(20):
         bad = queue.target
         cluster.refuse = lambda node, sub, bad=bad: node_pb2.SubReply(code=Code.QUARANTINED) if node == bad else None
