@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime
+import sys
 from types import SimpleNamespace
 
 import pytest
@@ -302,3 +303,22 @@ def test_the_sync_client_can_consume(queue, shard):
     assert sorted(seen) == [b"a", b"b", b"b", b"c"]
     assert jobs.state("jobs").ready == jobs.state("jobs").in_flight == 0
     loop.stop()
+
+
+def test_a_blocking_handler_that_exits_ends_the_call_and_not_the_client(queue):
+    loop = Loop()
+    jobs = SyncQueue(queue, loop)
+    jobs.send("jobs", "x")
+    with pytest.raises(SystemExit):
+        jobs.consume("jobs", sys.exit)
+    assert jobs.receive("jobs").body == b"x"
+    loop.stop()
+
+
+async def test_exist_ok_completes_an_interrupted_creation_with_the_stored_settings():
+    queue = Queue(Shards("queue", 2))
+    await queue.create("jobs", partitions=2, visibility=5, exist_ok=False)
+    _, second = queue._router.compute_keys("jobs", 2)
+    await queue.run(op(QueueOp.DROP, "jobs", key=second))
+    await queue.create("jobs", visibility=9, exist_ok=True)
+    assert [state.settings.visibility_ms for state in await queue.raw_states()] == [5000, 5000]

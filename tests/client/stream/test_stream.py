@@ -191,6 +191,25 @@ async def test_produce_fails_instead_of_hanging_when_the_cluster_is_down(cluster
         assert all(isinstance(outcome, TenfoldError) for outcome in outcomes), outcomes
 
 
+@pytest.mark.parametrize("is_cached", [True, False])
+async def test_each_queued_record_has_its_own_deadline(stream, cluster, is_cached):
+    if is_cached:
+        await stream.produce("t", "first")
+    cluster.down = {"n1", "n2", "n3"}
+    patient = stream.produce("t", "patient", deadline_s=30)
+    await advance_time(0.1)
+    backlog = [stream.produce("t", bytes(100_000), deadline_s=2) for _ in range(50)]
+    await advance_time(1.5)
+    later = stream.produce("t", "later", deadline_s=2)
+    await advance_time(0.45)
+    assert not any(future.done() for future in backlog)
+    await advance_time(0.2)
+    assert all(future.exception().definite for future in backlog)
+    cluster.down = set()
+    await asyncio.gather(patient, later)
+    assert [record.value for record in await stream.read("t", 0, int(is_cached))] == [b"patient", b"later"]
+
+
 # -- readers -----------------------------------------------------------------------------------------------------------
 
 

@@ -44,7 +44,6 @@ method_command(
     """,
     {
         "name": "The name of the queue.",
-        "exist_ok": "Leave the queue unchanged if it has been created before.",
         "fifo": "Deliver the messages of each group in order, one at a time.",
         "visibility": "Hide a received message from other receivers for this many seconds.",
         "delay": "Delay each new message by this many seconds.",

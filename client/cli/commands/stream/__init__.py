@@ -44,7 +44,6 @@ method_command(
     """Create a topic.""",
     {
         "topic": "The name of the topic.",
-        "exist_ok": "Succeed, and leave the topic unchanged, if it exists.",
         "partitions": "Create this many partitions.",
         "retention": "Delete records that are older than this many seconds. 0 keeps them forever.",
         "retention_bytes": "Keep about this many bytes in each partition. 0 means no limit.",

@@ -7,9 +7,10 @@ from itertools import pairwise
 import pytest
 
 from tenfold.client.queue import ack_op
-from tenfold.cluster.errors import InvalidArgument, QueueFull
+from tenfold.cluster.errors import Code, InvalidArgument, QueueFull
 from tenfold.proto.gen.txn_pb2 import Txn
 from tests.node.cluster_world import first_replica
+from tests.refused import refused
 
 pytestmark = pytest.mark.virtual_time
 
@@ -307,3 +308,38 @@ async def test_invalid_arguments_are_rejected_before_a_message_is_received(clien
         async with asyncio.timeout(5):
             await client.queue.consume("q", *args, **options)
     assert (await client.queue.receive("q")).receives == 1
+
+
+@pytest.mark.parametrize("victim", [asyncio.Future, asyncio.current_task])
+async def test_a_handlers_own_cancellation_is_a_failed_attempt(world, client, victim):
+    world.loop.set_exception_handler(lambda *_: None)
+    await client.queue.create("q", max_receives=2, dead_letters="dead")
+    await fill(client, 1)
+    receives = []
+
+    async def work(message):
+        receives.append(message.receives)
+        cancelled = victim()
+        cancelled.cancel()
+        await (cancelled if cancelled.done() else asyncio.sleep(1))
+
+    await client.queue.consume("q", work, idle=1)
+    assert receives == [1, 2] and await client.queue.receive("dead", wait=5)
+
+
+async def test_closing_is_bounded_even_if_a_handler_ignores_it(world, client):
+    await fill(client, 1)
+    has_started, may_finish = asyncio.Event(), asyncio.Event()
+
+    async def work(message):
+        has_started.set()
+        while not may_finish.is_set():
+            with suppress(asyncio.CancelledError):
+                await may_finish.wait()
+
+    async with asyncio.timeout(13), world.client() as other:
+        consumer = asyncio.ensure_future(other.queue.consume("q", work))
+        await has_started.wait()
+    may_finish.set()
+    with refused(Code.SHUTTING_DOWN):
+        await consumer

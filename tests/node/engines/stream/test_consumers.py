@@ -353,3 +353,33 @@ async def test_no_compare_and_set_reaches_the_log_while_a_peer_is_outdated(world
         await client.stream.run(shard, outdated_change)
     await client.stream.change("t", retention=60)
     assert [topic.retention for topic in await client.stream.list()] == [60]
+
+
+async def test_a_loop_that_never_awaits_still_commits(world, client):
+    await asyncio.gather(*(client.stream.produce("t", "x") for _ in range(300)))
+    consumer = client.stream.consume("t", group="g")
+    async for record in consumer:
+        world.loop.spend(0.01)
+        if record.offset == 200:
+            (share,) = consumer._shares.values()
+            committed_offset = share.committed_offset  # A query would let the commit through.
+            consumer.stop()
+    assert committed_offset > 120
+
+
+async def test_stop_ends_a_waiting_loop_and_the_next_loop_goes_on(world, client):
+    await client.stream.create("t")
+    consumer = client.stream.consume("t", group="g")
+    world.loop.call_later(1, consumer.stop)
+    async with asyncio.timeout(2):
+        assert not [record async for record in consumer]
+    await client.stream.produce("t", "x")
+    assert [consumer.stop() or record.value async for record in consumer] == [b"x"]
+
+
+async def test_a_failed_batch_is_delivered_again_even_if_a_traceback_keeps_its_loop_alive(client):
+    await asyncio.gather(*(client.stream.produce("t", "x") for _ in range(3)))
+    batches = client.stream.consume("t", group="g", idle=1).batches(1)
+    first_loop = aiter(batches)
+    assert [(await anext(first_loop))[0].offset for _ in range(2)] == [0, 1]
+    assert [record.offset async for (record,) in batches] == [1, 2]
