@@ -19,14 +19,20 @@ from pathlib import Path
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
 from tenfold.chaos.nemesis.steps import FaultLog
-from tenfold.client.blob.bodies import INLINE_BYTES_MAX
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.locations import files_of_body
 from tenfold.client.blob.state import Object, s3_error_name
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import PermissionDenied, TenfoldError
-from tenfold.cluster.formats.chunks import CHUNK_BYTES, FILE_NAME, body_of_file, parse_fragment_name, shard_of_body
+from tenfold.cluster.formats.chunks import (
+    CHUNK_BYTES,
+    FILE_NAME,
+    INLINE_BYTES_MAX,
+    body_of_file,
+    parse_fragment_name,
+    shard_of_body,
+)
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged

@@ -107,7 +107,7 @@ async def test_damage_that_nobody_has_noticed_keeps_a_silent_node(stored, monkey
         await world.crash(first)
         file = world.files(second)[0]
         file.write_bytes(b"rotten" + file.read_bytes()[6:])
-        with refused(Code.UNAVAILABLE, "1 object cannot be read"):
+        with refused(Code.UNAVAILABLE, "cannot be drained: 1 object cannot be read"):
             await world.operator.drain(first)
 
 
