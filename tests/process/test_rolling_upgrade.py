@@ -10,12 +10,13 @@ from importlib.util import find_spec
 
 import pytest
 
-from tenfold import LocalCluster, SyncClient
+from tenfold import Client, LocalCluster, SyncClient
 from tenfold.chaos.base.run_directory import RUNS, create_run_directory
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.nemesis.blob_redundancy import count_tolerated_losses, layouts_by_chunk
 from tenfold.chaos.selftest.experiment import Options, keep_logs, run_on
 from tests.node.protocols.zookeeper.frames import FrameClient, create
+from tests.process.cache_callers import using_cache
 from tests.process.command import LIMIT_S, REPOSITORY, run_failing, run_json, run_text, wait_until
 from tests.process.hosts.cluster import running_hosts
 from tests.process.hosts.network import why_unavailable
@@ -128,6 +129,17 @@ def test_a_rolling_upgrade_under_load_keeps_every_guarantee(old_cluster, version
         held = {row.name for row in outcome.check.guarantees if row.result == "held"}
         assert held >= {"lock-expires", "lock-never-early", "lock-fenced"}
     shutil.rmtree(evidence)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("version", ["0.9.0"])
+async def test_the_cache_client_sees_no_error_during_an_upgrade(old_cluster, monkeypatch):
+    monkeypatch.delenv("REDIS_URL", raising=False)
+    addresses = LocalCluster.at(old_cluster).addresses
+    async with Client(addresses) as owner:
+        credential = await owner.access.create("app", "write:cache")
+        async with Client(addresses, token=credential.token) as app, using_cache(owner, "a"), using_cache(app, "b"):
+            await asyncio.to_thread(run_text, old_cluster, "restart", "--rolling")
 
 
 @pytest.mark.extended
