@@ -24,11 +24,11 @@ from tenfold.chaos.selftest.sequences.table import (
 )
 from tenfold.chaos.selftest.sequences.tables.queue import deliver_outbox, peek_all
 from tenfold.client.blob import DELETE_BATCH_SIZE
-from tenfold.client.blob.bodies import INLINE_BYTES_MAX, single_block
+from tenfold.client.blob.bodies import single_block
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.state import NULL_VERSION, Object
 from tenfold.cluster.errors import Code, TenfoldError
-from tenfold.cluster.formats.chunks import BLOCK_BYTES
+from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
 from tenfold.proto.gen.blob_pb2 import BlobOp, BlobQuery, ListChunks
 
 BUCKETS = ("main", "main", "main", "other")
