@@ -34,7 +34,13 @@ from tenfold.node.faults.ticket import Dropped, Ticket
 from tenfold.node.protocols.redis import access, effects, faults, trace
 from tenfold.node.protocols.redis.connection import Clients, Connection
 from tenfold.node.protocols.redis.local_connection import run_on_connection
-from tenfold.node.protocols.redis.native_commands import OPERATIONS, as_redis_command, as_redis_reply, parse_commands
+from tenfold.node.protocols.redis.native_commands import (
+    OPERATIONS,
+    as_redis_command,
+    as_redis_reply,
+    keys_of_gets,
+    parse_commands,
+)
 from tenfold.node.replication.state_machine.applier import Outcome
 from tenfold.node.replication.tickets import OK
 from tenfold.node.services.base import parse_body
@@ -60,11 +66,32 @@ class NativeServer:
 
     def serve(self, ticket: CacheTicket) -> None:
         """Start a request. Its task outlives the call, because cancelling a command would close a durable database."""
-        self._env.start(self._resolve(ticket))
-
-    async def _resolve(self, ticket: CacheTicket) -> None:
         try:
-            reply = await self._answer(ticket)
+            request = parse_body(CacheRequest, ticket.sub.body)
+        except TenfoldError as error:
+            ticket.fail(error.code, error.message)
+            return
+        if not self._serve_hits(ticket, request):
+            self._env.start(self._resolve(ticket, request))
+
+    def _serve_hits(self, ticket: CacheTicket, request: CacheRequest) -> bool:
+        """Answer a batch of GETs without a task, if nothing restricts or observes it and no key needs more work."""
+        if request.kind != CacheRequest.BATCH or ticket.sub.mode == COMMAND or request.credential:
+            return False
+        if self._hook.is_active or self._clients.monitors.unread or not (keys := keys_of_gets(ticket.sub, request)):
+            return False
+        started_at = self._env.monotonic()
+        replies = self._executor.get_at_once(ticket.sub.shard, request.db, keys)
+        if replies is None:
+            return False
+        ticket.resolve(Outcome(OK, "", CacheReply(replies=replies).SerializeToString(), 0))
+        if not ticket.is_internal:
+            self._count(["GET"] * len(keys), started_at)
+        return True
+
+    async def _resolve(self, ticket: CacheTicket, request: CacheRequest) -> None:
+        try:
+            reply = await self._answer(ticket, request)
         except OtherRoute as refusal:
             reply = CacheReply(route=refusal.route)
         except Exception as failure:
@@ -73,9 +100,8 @@ class NativeServer:
             return
         ticket.resolve(Outcome(OK, "", reply.SerializeToString(), 0))
 
-    async def _answer(self, ticket: CacheTicket) -> CacheReply:
+    async def _answer(self, ticket: CacheTicket, request: CacheRequest) -> CacheReply:
         sub = ticket.sub
-        request = parse_body(CacheRequest, sub.body)
         credential = await self._find_credential(request.credential) if request.credential else None
         if request.kind == CacheRequest.UPLOADED:
             request = parse_body(CacheRequest, self._transfers.take_upload(sub.session))
@@ -201,14 +227,16 @@ class NativeServer:
         executed = batch.commands[: len(replies)]
         if batch.refusals:
             executed = [args for position, args in enumerate(executed) if position not in batch.refusals]
-        names = [OPERATIONS[args[0]] for args in executed if args[0] in OPERATIONS]
-        self._clients.tally.record(names, self._env.monotonic() - started_at)
-        self._clients.closed_totals["total_commands_processed"] += len(names)
+        self._count([OPERATIONS[args[0]] for args in executed if args[0] in OPERATIONS], started_at)
         if self._clients.monitors.unread:
             for args in executed:
                 if args[0] in OPERATIONS:
                     self._clients.monitors.record(batch.db, b"native:0", as_redis_command(args))
         return replies
+
+    def _count(self, names: list[str], started_at: float) -> None:
+        self._clients.tally.record(names, self._env.monotonic() - started_at)
+        self._clients.closed_totals["total_commands_processed"] += len(names)
 
 
 def _summarize(args: list[bytes], reply: bytes) -> TracedOutcome:

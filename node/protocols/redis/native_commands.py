@@ -6,6 +6,7 @@ from types import MappingProxyType
 
 from tenfold.client.cache import commands
 from tenfold.client.cache.commands import BATCH_COMMANDS_MAX
+from tenfold.client.cache.settings import DATABASES
 from tenfold.cluster.errors import SHOWN_CHARS_MAX, invalid
 from tenfold.cluster.types import META_SHARD
 from tenfold.node.engines.cache.resp import NULL_REPLY, OK_REPLY, RESP2, decode, split_array
@@ -42,6 +43,15 @@ def parse_commands(sub: SubRequest, request: CacheRequest) -> list[list[bytes]]:
         parsed.append(args)
         start += length
     return parsed
+
+
+def keys_of_gets(sub: SubRequest, request: CacheRequest) -> list[bytes]:
+    """Return the keys of a valid batch that has only GETs, or none for any other."""
+    words = request.words[:]
+    keys = words[1::2]
+    has_only_gets = words[::2] == [commands.GET] * len(keys) and request.lengths[:] == [2] * len(keys)
+    is_valid = sub.shard != META_SHARD and request.db < DATABASES and len(keys) <= BATCH_COMMANDS_MAX
+    return keys if has_only_gets and is_valid else []
 
 
 def _is_read(args: list[bytes]) -> bool:

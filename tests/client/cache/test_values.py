@@ -1,6 +1,7 @@
 """Gets, puts and commands through the native protocol."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -83,6 +84,38 @@ async def test_a_blocked_command_delays_no_other_and_takes_nothing_after_its_dea
     await world.until(lambda: not world.servers["n1"].clients.connections, "the command has ended")
     await ann.cache.run("RPUSH", "jobs", "second")
     assert await ann.cache.run("LLEN", "jobs") == 1
+
+
+@pytest.mark.parametrize("db", DATABASES)
+async def test_a_hit_needs_no_task_on_the_node_and_is_counted(world, ann, db):
+    await ann.cache.put("key", "value", ttl=60, db=db)
+    with patch.object(world.servers["n1"].engine.env, "start", side_effect=AssertionError):
+        assert await ann.cache.get("key", db=db) == b"value"
+    assert sum(stats.hits for stats in await ann.cache.stats()) == 1
+
+
+@pytest.mark.parametrize("nodes", [3])
+@pytest.mark.parametrize("db", [DURABLE, BOUND])
+async def test_a_read_returns_no_value_that_a_cut_off_leader_cannot_commit(world, ann, bob, db):
+    for client in (ann, bob):
+        await client.cache.put("key", "committed", db=db)
+    world.partition(world.leader_of(db, "key"))
+    with pytest.raises(UnknownOutcome):
+        await ann.cache.put("key", "uncommitted", db=db, deadline_s=0.05)
+    assert await bob.cache.get("key", db=db) == b"committed"
+
+
+@pytest.mark.parametrize("nodes", [3])
+@pytest.mark.parametrize("db", DATABASES)
+async def test_a_deposed_leader_returns_no_overwritten_value(world, ann, bob, db):
+    await ann.cache.put("key", "old", db=db)
+    deposed = world.leader_of(db, "key")
+    process = world.processes[deposed]
+    world.loop.pause(process)
+    world.partition(deposed)
+    await bob.cache.put("key", "new", db=db)
+    world.loop.resume(process)
+    assert await ann.cache.get("key", db=db) == b"new"
 
 
 async def test_callers_back_off_together_from_a_dead_cluster(world, ann):

@@ -81,6 +81,7 @@ class Database:
         count_subscribers: Callable[[bytes], Awaitable[int]],
     ) -> None:
         self._state = state
+        self.shard = state.replica.shard
         self._env = env
         self._leases = leases
         self._scripts = scripts
@@ -170,6 +171,17 @@ class Database:
             except RolledBack:  # Another request in the same batch failed, so this one must run again.
                 continue
             return outcome.response
+
+    def space_to_read(self, keys: list[bytes]) -> DurableKeyspace | None:
+        """Return the keyspace if a caller with the leader lease may read these keys without waiting for anything."""
+        space = self.space
+        if not self.current or self._exclusive.locked():
+            return None
+        for batch in (space.open_batch, space.committing):
+            if batch is not None and (batch.flushed_generations or not batch.keys.keys().isdisjoint(keys)):
+                return None
+        self._executor.update_clock()
+        return space
 
     @asynccontextmanager
     async def all_keys(self) -> AsyncIterator[list[bytes]]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from tenfold.client.cache.commands import INVALIDATE, UNKNOWN, piece_bytes
 from tenfold.cluster.errors import Code, TenfoldError, invalid
@@ -19,6 +19,7 @@ from tenfold.node.engines.cache.durable.database import Database
 from tenfold.node.engines.cache.durable.messages import RECEIPT_LIFETIME_S, Kind, Request
 from tenfold.node.engines.cache.engine import CacheEngine
 from tenfold.node.engines.cache.environment import DEADLINE_S, RETRY_PAUSE_S
+from tenfold.node.engines.cache.memory.keyspace import Keyspace
 from tenfold.node.engines.cache.native.gateway import CacheTicket
 from tenfold.node.engines.cache.native.sessions import WriteSessions
 from tenfold.node.engines.cache.reply import Context, Reply, wait_for_reply
@@ -26,6 +27,7 @@ from tenfold.node.engines.cache.resp import RESP2, decode
 from tenfold.node.engines.cache.sharding.executor import find_conflict
 from tenfold.node.engines.cache.sharding.shard_operations import invalidate_everywhere
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
+from tenfold.node.engines.cache.wire import ONLY_BYTES
 from tenfold.proto.gen.cache_pb2 import CacheRoute
 
 UNKNOWN_REPLY = b"-%b\r\n" % UNKNOWN.encode()
@@ -66,6 +68,31 @@ class BatchExecutor:
         self._env = engine.env
         self._sessions = WriteSessions(engine.env.random)
         self._reply_bytes_max = piece_bytes(engine.env.limits)
+
+    def get_at_once(self, shard: int, db: int, keys: list[bytes]) -> bytes | None:
+        """Return the replies to GETs if all keys have small, committed strings in memory. Otherwise change nothing.
+
+        This is the fast path of `read`. A key that is in the shard's memory needs no check of its route.
+        """
+        state = self._engine.leases.leased_state(shard)
+        if state is None or state.locks:
+            return None
+        space: Keyspace | None
+        if self._env.is_durable(db):
+            database = self._engine.durable.databases.get(db)
+            space = None if database is None or database.shard != shard else database.space_to_read(keys)
+        else:
+            space = state.spaces.get(db)
+        if space is None or space.suspended or space.flush_to_wait_for(keys) is not None:
+            return None
+        values: list[Any] = list(map(space.data.get, keys))
+        if set(map(type, values)) != ONLY_BYTES or sum(map(len, values)) > self._reply_bytes_max:
+            return None
+        if space.expiries and not all(map(space.is_live_in_memory, keys)):
+            return None
+        for key in keys:
+            space.find(key)  # It counts the hit, also for the eviction policy.
+        return b"".join([b"$%d\r\n%b\r\n" % (len(value), value) for value in values])
 
     async def read(self, batch: Batch) -> list[bytes]:
         """Execute at least the first read, and stop when the replies are large. An empty batch asks for the route."""
