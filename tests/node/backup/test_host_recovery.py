@@ -3,7 +3,6 @@
 import itertools
 import shutil
 from functools import partial
-from pathlib import Path
 
 import msgspec
 import pytest
@@ -24,6 +23,7 @@ from tenfold.node.config import MemberConfig, NodeConfig, TlsConfig
 from tenfold.node.security.sealing import seal
 from tenfold.node.storage.snapshot import PAIR
 from tenfold.proto.gen.node_pb2 import StatusReply
+from tests.node.backup.interruptions import interrupted
 from tests.refused import refused
 
 pytestmark = pytest.mark.long
@@ -138,36 +138,12 @@ async def test_a_second_survivor_is_refused_beside_the_successor_but_not_beside_
     assert (await recover(host)).previous_directory
 
 
-class Killed(BaseException):
-    pass
-
-
-async def run_until_killed(host, steps):
-    """Recover, but end without cleaning up after so many renames and removals. Return whether that happened."""
-    counter = itertools.count()
-
-    def mortal(function):
-        def call(*arguments, **options):
-            if next(counter) >= steps:
-                raise Killed
-            return function(*arguments, **options)
-
-        return call
-
-    with pytest.MonkeyPatch.context() as patch:
-        for owner, name in ((Path, "rename"), (Path, "replace"), (Path, "rmdir"), (shutil, "rmtree")):
-            patch.setattr(owner, name, mortal(getattr(owner, name)))
-        try:
-            await recover(host)
-        except Killed:
-            return True
-    return False
-
-
-async def test_a_recovery_that_is_killed_at_any_step_can_be_repeated(host, tmp_path):
+@pytest.mark.parametrize("fault", ["kill", "error"])
+async def test_a_recovery_that_is_interrupted_at_any_step_can_be_repeated(host, tmp_path, fault):
     for steps in itertools.count():
         copy = HostDirectory(shutil.copytree(host.root, tmp_path / str(steps)))
-        was_killed = await run_until_killed(copy, steps)
+        with interrupted(steps, fault, ["rename", "replace", "rmdir"]) as run:
+            await recover(copy)
         if copy.pending_path.exists():
             with refused(Code.INVALID_ARGUMENT, "a recovery was interrupted"):
                 copy.exists()  # `serve --init` would otherwise create an empty cluster.
@@ -178,6 +154,6 @@ async def test_a_recovery_that_is_killed_at_any_step_can_be_repeated(host, tmp_p
         config = read_node_config(copy.node_directory)
         assert (config.members, config.replication_factor) == (MEMBERS[:1], 5) and config.cluster != CONFIG.cluster
         assert has_value(copy.node_directory) and has_value(previous / "n1")
-        if not was_killed:
+        if not run.was_interrupted:
             break
     assert steps > 5
