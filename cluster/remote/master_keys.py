@@ -43,6 +43,8 @@ async def exchange_with_majority(dial: Dial, addresses: Iterable[str], ring: Rin
         await nodes.close()
     rings = [outcome for outcome in outcomes if outcome is not None]
     if 2 * len(rings) <= len(outcomes):
-        message = f"the master keys need a majority of the nodes, and {len(rings)} of {len(outcomes)} respond"
+        message = f"the master keys need a majority of the nodes, and {len(rings)} of {len(outcomes)} supply them"
+        if not rings:
+            message += "; a cluster of `tenfold up` keeps them in its directory, so name such a cluster with --dir"
         raise TenfoldError(Code.UNAVAILABLE, message)
     return merge(*rings)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, redirect_stdout
 from datetime import UTC, datetime
 from pathlib import Path
 from shlex import quote
@@ -243,6 +243,13 @@ async def recover(
             await cluster.close()
 
 
+@contextmanager
+def _recovery_progress() -> Iterator[ReportProgress]:
+    """Show the progress of a recovery. The nodes' code logs the damage that it meets, which must not mix with JSON."""
+    with redirect_stdout(sys.stderr), _progress("recovery") as report:
+        yield report
+
+
 def _end_with_preview(output: Output, document: JsonObject, text: str, *, may_confirm: bool = True) -> NoReturn:
     output.result({"recovered": False, **document}, text)
     sys.stdout.flush()  # The survey must appear before the error message on stderr.
@@ -254,15 +261,21 @@ async def _recover_local(cluster: LocalCluster, output: Output, *, is_confirmed:
     from tenfold.node.backup.recover import preview_recovery, recover_cluster
     from tenfold.node.backup.survey_view import survey_document, survey_text
 
-    with _progress("recovery") as report:
-        if not is_confirmed:
+    if not is_confirmed:
+        with _recovery_progress():
             preview = await preview_recovery(cluster)
-            text = survey_text(preview)
-            if preview.lost_objects is None:
-                text += "\nStop the nodes with `tenfold down` to see which objects are lost."
-            _end_with_preview(output, survey_document(preview), text)
+        text = survey_text(preview)
+        if preview.lost_objects is None:
+            text += "\nStop the nodes with `tenfold down` to see which objects are lost."
+        _end_with_preview(output, survey_document(preview), text)
+    with _recovery_progress() as report:
         survey, previous_directory = await recover_cluster(cluster, report)
-    document = await _start_new_cluster(cluster.layout.root)
+    try:
+        document = await _start_new_cluster(cluster.layout.root)
+    except BaseException:  # Once a node has started, no later command can report the losses.
+        note(survey_text(survey))
+        note(f"the cluster is recovered, and `tenfold up` starts it; the old node folders are in {previous_directory}")
+        raise
     nodes_are = format_count(len(document["nodes"]), "node is", "nodes are")
     lines = [
         survey_text(survey),
@@ -279,7 +292,7 @@ async def _recover_host(host: HostDirectory, output: Output, *, is_confirmed: bo
     from tenfold.node.backup.host_survey import read_node_config
     from tenfold.node.backup.survey_view import host_survey_document, host_survey_text, survey_text
 
-    with _progress("recovery") as report:
+    with _recovery_progress() as report:
         survey, previous_directory = await recover_host(host, report, is_confirmed=is_confirmed)
     if previous_directory is None:
         text = host_survey_text(survey)

@@ -11,11 +11,7 @@ from tenfold.node.backup.restore import WeakCoding
 
 
 def objects_document(objects: Sequence[ObjectName]) -> list[JsonObject]:
-    """Return each object's bucket, key and version. Only an unfinished multipart upload has the field `upload`."""
-    return [
-        {"bucket": bucket, "key": key, "version": version} | ({"upload": upload} if upload else {})
-        for bucket, key, version, upload in objects
-    ]
+    return [name.document() for name in objects]
 
 
 def lost_objects_text(lost: Sequence[ObjectName]) -> str:
@@ -32,20 +28,16 @@ def degraded_document(weak_codings: Sequence[WeakCoding]) -> JsonObject:
     """Count the degraded objects in all and by reason, as `tenfold status` does."""
     reasons: dict[str, set[ObjectName]] = {}
     for weak in weak_codings:
-        reasons.setdefault(_reason(weak), set()).update(weak.objects)
+        reasons.setdefault(weak.reason, set()).update(weak.objects)
     count = len({name for objects in reasons.values() for name in objects})
     return {"count": count, "reasons": {reason: len(objects) for reason, objects in reasons.items()}}
-
-
-def _reason(weak: WeakCoding) -> str:
-    return f"the coding {weak.coding} needs {weak.needed_nodes} nodes"
 
 
 def weak_coding_text(weak: WeakCoding) -> str:
     """Explain that the new cluster has too few nodes for an erasure code."""
     survived = f"only {format_count(weak.survived_losses, 'lost node')}" if weak.survived_losses else "no lost node"
     return (
-        f"{_reason(weak)} for its full redundancy; until you add nodes, "
+        f"{weak.reason}; until you add nodes, "
         f"{format_count(len(weak.objects), 'object is', 'objects are')} degraded and can survive {survived}: "
         f"{name_objects(weak.objects)}"
     )

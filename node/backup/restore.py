@@ -22,7 +22,13 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from tenfold.cluster.blobs.redundancy import ObjectName, Reference, assess, needed_chunks, promised_losses
+from tenfold.cluster.blobs.redundancy import (
+    ObjectName,
+    Reference,
+    best_redundancy,
+    explain_too_few_nodes,
+    needed_chunks,
+)
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.local.client_tls import TLS_DIRECTORY, ClientTls
@@ -67,13 +73,9 @@ class NewSize(NamedTuple):
 class WeakCoding(NamedTuple):
     """Objects that survive fewer lost nodes than their erasure code promises, because fragments share a node."""
 
-    coding: str
+    reason: str
     survived_losses: int
     objects: list[ObjectName]
-
-    @property
-    def needed_nodes(self) -> int:
-        return fragment_count(self.coding)
 
 
 class RestoreSummary(NamedTuple):
@@ -128,14 +130,12 @@ def _scratch_directory(layout: Layout) -> Path | None:
 def find_weak_codings(references: Iterable[Reference], shard_map: meta_pb2.ShardMap) -> list[WeakCoding]:
     """Return the coded objects that stay degraded in a new cluster, even when it has repaired all of their files."""
     weak: dict[tuple[str, int], set[ObjectName]] = {}
-    for chunk in needed_chunks(references):
-        if (fragment := parse_fragment_name(chunk.files[0])) is None:
-            continue  # A new cluster has enough nodes for its replication factor.
-        holders = {file: chunk_holders(file, shard_map) for file in chunk.files}
-        survived = assess([chunk], holders, zones={})[chunk.name].nodes
-        if survived < promised_losses(chunk.files, shard_map.replication_factor):
-            weak.setdefault((fragment.coding, survived), set()).add(chunk.name)
-    return [WeakCoding(coding, survived, sorted(objects)) for (coding, survived), objects in sorted(weak.items())]
+    nodes, zones = [member.node for member in shard_map.members], zones_of(shard_map)
+    for name, files in needed_chunks(references):
+        if reason := explain_too_few_nodes(files, len(nodes)):
+            survived = best_redundancy(files, nodes, zones, shard_map.replication_factor).nodes
+            weak.setdefault((reason, survived), set()).add(name)
+    return [WeakCoding(reason, survived, sorted(objects)) for (reason, survived), objects in sorted(weak.items())]
 
 
 def _require_no_cluster(layout: Layout) -> None:

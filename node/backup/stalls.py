@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from typing import TypeVar
+
+from tenfold.cluster.progress import next_part
 
 STALL_S = 20.0
 """How long a backup waits for data that no other node can supply. At 128 kbit/s, a block takes 16 s."""
@@ -16,10 +17,7 @@ async def until_stalled(stream: AsyncIterator[T], timeout_s: float) -> AsyncIter
     """Yield the items of `stream`. Raises TimeoutError if one takes `timeout_s`. The caller's time does not count."""
     while True:
         try:
-            async with asyncio.timeout(timeout_s):
-                item = await anext(stream)
+            item = await next_part(anext(stream), timeout_s, "sent nothing")
         except StopAsyncIteration:
             return
-        except TimeoutError:
-            raise TimeoutError(f"no data has arrived for {timeout_s:g} s") from None
         yield item

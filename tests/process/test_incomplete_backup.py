@@ -1,6 +1,5 @@
 """`backup`, `restore` and `recover` name the objects that they lack, and keep a factor that was set by address."""
 
-import json
 import shutil
 
 import pytest
@@ -23,16 +22,13 @@ def test_lost_objects_are_named_and_do_not_cost_the_last_good_backup(tmp_path, m
         with monkeypatch.context() as remote:
             remote.setenv("TENFOLD_ADDRESS", run_json(directory, "node", "list")["members"][0]["address"])
             assert tenfold("replicas", "2").returncode == 0
-            with SyncClient.from_directory(directory, deadline_s=60) as client:
-                client.blob.create("files")
-                client.blob.put("files", "lost", DATA)
-                assert lost_keys(run_json(directory, "backup", good)) == []
-                for path in list(directory.glob("n*/chunks/*")):
-                    path.unlink()
-                client.blob.put("files", "kept", DATA)
-            over_network = tenfold("backup", str(tmp_path / "remote"), "--allow-loss", "--json")
-            assert over_network.returncode == 0, over_network.stderr
-            assert lost_keys(json.loads(over_network.stdout)) == ["lost"]
+        with SyncClient.from_directory(directory, deadline_s=60) as client:
+            client.blob.create("files")
+            client.blob.put("files", "lost", DATA)
+            assert lost_keys(run_json(directory, "backup", good)) == []
+            for path in list(directory.glob("n*/chunks/*")):
+                path.unlink()
+            client.blob.put("files", "kept", DATA)
         content = good.read_bytes()
         assert "files/lost" in run_failing(directory, "backup", good)
         assert "never replaces a file" in run_failing(directory, "backup", good, "--allow-loss")

@@ -107,6 +107,8 @@ def test_one_of_three_hosts_becomes_a_new_cluster_that_refuses_the_old_ones(tmp_
         assert "stop `tenfold serve` first" in run_failing(first.directory, "recover", "--yes")
         survivor.start("--join", first.address, token=old_token)
         check(survivor, fencing_token, has_sql)
+        backup = run_json(survivor.directory, "backup", tmp_path / "backup", "--allow-loss")
+        assert backup["lost_objects"] == result["lost_objects"]
         third.start("--join", survivor.address, token=CHOSEN_TOKEN)
         for host in (first, third):
             host.process.wait(LIMIT_S)

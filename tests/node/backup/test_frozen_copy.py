@@ -70,10 +70,9 @@ def back_up(sample, nodes, tmp_path):
     async def back_up(report=ignore_progress, *, has_keys=True, allow_loss=False):
         frozen = FrozenCluster("id", {1: FrozenShard("n1", FrozenReplica())}, dict(nodes))
         master_keys = parse_ring(sample.master_keys) if has_keys else {}
-        async with asyncio.timeout(FOREVER_S / 2):
-            with write_backup(tmp_path / "backup", MANIFEST) as writer:
-                copy = FrozenCopy(writer, BackupProgress(writer, report), tmp_path)
-                lost = await copy.run(frozen, connect_members, master_keys, allow_loss=allow_loss)
+        with write_backup(tmp_path / "backup", MANIFEST) as writer:
+            copy = FrozenCopy(writer, BackupProgress(writer, report), tmp_path)
+            lost = await copy.run(frozen, connect_members, master_keys, allow_loss=allow_loss)
         with read_backup(tmp_path / "backup") as reader:
             files = [(head.name, list(data)) for head, data in reader.sections() if isinstance(head, ChunkHeading)]
         assert sorted(files) == [(name, sample.blocks_by_file[name]) for name in sorted(copy.chunk_files)]
@@ -124,19 +123,22 @@ async def test_a_node_that_freezes_within_a_file_delays_only_that_file(nodes, ba
     assert any("n1 does not deliver" in text for text in reports)
 
 
-async def test_slow_nodes_are_waited_for_but_hanging_ones_are_not(nodes, back_up):
-    for node in nodes.values():
-        node.delays_s["Read"] = 2 * FIRST_ROUND_STALL_S
+async def test_a_slow_node_is_waited_for_if_it_is_needed(nodes, back_up):
+    nodes["n3"].is_down = True
+    nodes["n1"].delays_s["Read"] = FIRST_ROUND_STALL_S + 1
     assert await back_up() == []
-    for node in nodes.values():
-        node.delays_s["Read"] = FOREVER_S
-    with refused(Code.UNAVAILABLE, "bring back n1, n2, n3"):
+
+
+async def test_a_needed_node_that_hangs_fails_the_backup(nodes, back_up):
+    nodes["n3"].is_down = True
+    nodes["n1"].delays_s["Read"] = FOREVER_S
+    with refused(Code.UNAVAILABLE, "bring back n1, n3"):
         await back_up()
 
 
 async def test_a_shard_that_stalls_is_named_even_if_losses_are_allowed(nodes, back_up):
     nodes["n1"].delays_s["ReadShard"] = FOREVER_S
-    with refused(Code.UNAVAILABLE, "shard 1 from n1: no data has arrived"):
+    with refused(Code.UNAVAILABLE, "shard 1 from n1: .*sent nothing"):
         await back_up(allow_loss=True)
 
 

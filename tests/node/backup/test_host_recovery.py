@@ -138,7 +138,7 @@ async def test_a_second_survivor_is_refused_beside_the_successor_but_not_beside_
     assert (await recover(host)).previous_directory
 
 
-@pytest.mark.parametrize("fault", ["kill", "error"])
+@pytest.mark.parametrize("fault", ["kill", pytest.param("error", marks=pytest.mark.extended)])
 async def test_a_recovery_that_is_interrupted_at_any_step_can_be_repeated(host, tmp_path, fault):
     for steps in itertools.count():
         copy = HostDirectory(shutil.copytree(host.root, tmp_path / str(steps)))

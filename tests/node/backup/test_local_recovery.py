@@ -1,19 +1,20 @@
 """Whole restores and recoveries of a local cluster, on real folders, but without starting a node."""
 
 import itertools
+import json
 import os
 import shutil
-from contextlib import aclosing
 
 import pytest
 
 from tenfold import Code, LocalCluster
 from tenfold.cluster.local.layout import Layout
 from tenfold.node.backup import restore
-from tenfold.node.backup.recover import preview_recovery, recover_cluster
+from tenfold.node.backup.recover import recover_cluster
 from tenfold.node.backup.restore import NewSize, restore_backup
 from tests.node.backup.interruptions import interrupted
 from tests.node.backup.sample import ignore_progress, keys_of
+from tests.process.command import run_text
 from tests.refused import refused
 
 pytestmark = pytest.mark.long
@@ -36,18 +37,22 @@ async def broken(sample, tmp_path):
 
 
 async def recover(root):
-    async with aclosing(LocalCluster(dir=root)) as cluster:
+    cluster = LocalCluster(dir=root)
+    try:
         return await recover_cluster(cluster, ignore_progress)
+    finally:
+        await cluster.close()
 
 
 async def test_the_preview_and_the_result_name_the_same_objects(sample, broken):
     (broken.root / "n1/chunks" / sample.files_by_key["copied"][0]).write_bytes(b"damaged")
     (broken.root / "master-keys").unlink()
     (broken.root / "master-keys").symlink_to("../dead-disk/master-keys")
-    async with aclosing(LocalCluster.at(broken.root)) as cluster:
-        preview = await preview_recovery(cluster)
+    preview = json.loads(run_text(broken.root, "recover", "--json", expect=1))
     survey, _ = await recover(broken.root)
-    assert keys_of(preview.lost_objects) == keys_of(survey.lost_objects) == ["split", "copied", "encrypted"]
+    assert preview["lost_objects"] == [name.document() for name in survey.lost_objects]
+    assert keys_of(survey.lost_objects) == ["split", "copied", "encrypted"]
+    assert (await recover(broken.root))[0] == survey  # Until a node starts, the command only reports again.
 
 
 async def test_a_mount_point_is_refused_before_anything_moves(broken, monkeypatch):
@@ -58,6 +63,7 @@ async def test_a_mount_point_is_refused_before_anything_moves(broken, monkeypatc
     assert broken.read() == before
 
 
+@pytest.mark.extended
 async def test_a_killed_recovery_is_repeated_with_the_same_result(sample, broken, tmp_path):
     without = sample.files_by_key.keys() - {"copied"}  # Each further file would only repeat the same steps.
     for name in (name for key in without for name in sample.files_by_key[key]):
