@@ -31,6 +31,10 @@ class EmbeddedClient(Client):
         """The relay of each node that is not called directly."""
         return self._router.relays.in_use
 
+    def shard_of(self, name: str) -> int:
+        """Return the shard that stores what has this name, such as a consumer group."""
+        return self._router.shard_of(name.encode())
+
     def bulk_channel(self, node: str) -> Channel:
         """Return the connection to `node` for large messages."""
         return self._router.bulk_channel(node)

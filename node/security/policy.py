@@ -37,6 +37,7 @@ LEVELS = {
     "Queues": Level.CLIENT,
     "Streams": Level.CLIENT,
     "Blobs": Level.CLIENT,
+    "Cache": Level.CLIENT,
     "Cluster": Level.CLIENT,
     "MasterKeys": Level.SECRET,
     "PostgresBackup": Level.SECRET,

@@ -97,8 +97,8 @@ def _describe(name: str, resources: Sequence[str | bytes], message: object) -> _
     elif isinstance(message, Message) and not isinstance(message, TxnOp):
         fields = _fields_of(message, SHOWN_FIELDS)
     values = "" if any(key.encode().startswith(SYSTEM_PREFIXES) for key in names) else render_fields(fields)
-    is_exact = name.startswith(("kv.", "lock.", "blob.")) and not name.endswith(
-        (".scan", ".list", ".manage", ".inspect")
+    is_exact = name.startswith(("kv.", "lock.", "blob.", "cache.")) and not name.endswith(
+        (".scan", ".list", ".manage", ".inspect", ".invalidate")
     )
     return _Part(render(name, *names, values), name, names if is_exact else ())
 

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import grpc
 import pytest
+from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message_factory import GetMessageClass
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
@@ -16,6 +17,7 @@ from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoRe
 from tenfold.client.sync import SyncClient
 from tenfold.client.sync_cluster import SyncLocalCluster
 from tenfold.cluster.ring.ring import shard_of
+from tenfold.proto.gen import api_pb2
 
 REPOSITORY = Path(__file__).parents[2]
 TIMEOUT_S = 60
@@ -72,7 +74,9 @@ def native(cluster):
 
 def test_reflection_lists_only_the_public_services(nodes):
     services = [name for name in nodes[0].database.get_services() if name.startswith("tenfold.")]
-    assert sorted(services) == [f"tenfold.api.v1.{name}" for name in ("Blobs", "Keys", "Locks", "Queues", "Streams")]
+    assert sorted(services) == [
+        f"tenfold.api.v1.{name}" for name in ("Blobs", "Cache", "Keys", "Locks", "Queues", "Streams")
+    ]
 
 
 def test_the_schemas_compile_as_shipped(tmp_path):
@@ -217,6 +221,179 @@ def test_an_object_larger_than_a_message_is_streamed_and_a_short_upload_stores_n
         nodes[0]("Blobs.DeleteObject", bucket="photos", key=key)
     assert nodes[0].refusal("Blobs.Download", bucket="photos", key="big")[1].startswith("NoSuchKey")
     nodes[0]("Blobs.DeleteBucket", bucket="photos")
+
+
+def committed(api, topic, group):
+    return {row.partition: row.offset for row in api("Streams.FetchOffsets", topic=topic, group=group).offsets}
+
+
+def test_a_group_shares_its_offsets_with_python_consumers(nodes, native):
+    for topic in ("orders", "orders-1"):
+        native.stream.create(topic, partitions=2)
+        for number in range(3):
+            native.stream.produce(topic, str(number), partition=1)
+    nodes[0]("Streams.CommitOffset", topic="orders-1", group="billing", partition=0, offset=0)
+    assert committed(nodes[0], "orders", "billing") == {}
+    commit = {"topic": "orders", "group": "billing", "partition": 1, "offset": 2}
+    nodes[1]("Streams.CommitOffset", **commit)
+    for change, message in [
+        ({"offset": 4}, "offset: 4, must be 0 to 3"),
+        ({"partition": 2}, "partition: 2, must be 0 to 1"),
+        ({"group": ""}, "group: 0 bytes, must be 1 to 249 without NUL bytes"),
+    ]:
+        assert nodes[2].refusal("Streams.CommitOffset", **commit | change) == ("INVALID_ARGUMENT", message)
+    for method in ("Streams.CommitOffset", "Streams.FetchOffsets"):
+        assert nodes[2].refusal(method, topic="missing", group="billing")[0] == "FAILED_PRECONDITION"
+    assert (committed(nodes[2], "orders", "billing"), committed(nodes[2], "orders", "other")) == ({1: 2}, {})
+    assert [record.value for record in native.stream.consume("orders", group="billing", idle=0.5)] == [b"2"]
+    assert committed(nodes[0], "orders", "billing")[1] == 3
+
+
+@pytest.mark.parametrize("size", [100, 3 << 20], ids=["inline", "in files"])
+def test_a_range_has_exactly_its_bytes(nodes, native, size):
+    content = os.urandom(size)
+    name = {"bucket": "ranges", "key": str(size)}
+    native.blob.create("ranges")
+    etag = native.blob.put(**name, data=content).etag
+    for offset, length in [(0, 1), (7, size // 2), (7, 0), (size - 3, None), (size - 3, 2**64 - 1), (size, 5)]:
+        first, *rest = nodes[1]("Blobs.DownloadRange", **name, offset=offset, length=length, if_etag=etag)
+        assert (first.info.size, b"".join(part.data for part in rest)) == (size, content[offset:][:length])
+    refusal = nodes[1].refusal("Blobs.DownloadRange", **name, offset=size + 1)
+    assert refusal == ("INVALID_ARGUMENT", f"offset: {size + 1}, must be 0 to {size}")
+    native.blob.put(**name, data="replaced")
+    assert nodes[1].refusal("Blobs.DownloadRange", **name, offset=50, if_etag=etag)[0] == "FAILED_PRECONDITION"
+
+
+def test_an_object_changes_only_if_its_condition_holds(nodes, native):
+    native.blob.create("guarded")
+    name = {"bucket": "guarded", "key": "state"}
+
+    def upload(data, **condition):
+        return "Blobs.UploadIf", {"start": name | {"size": len(data)}, "data": data, **condition}
+
+    assert nodes[0].refusal(*upload(b"0", if_etag="*"))[0] == "FAILED_PRECONDITION"
+    outdated = nodes[0](*upload(b"1", if_absent=True)).etag
+    current = nodes[1](*upload(b"2", if_etag=f'"{outdated}"')).etag
+    for condition in ({"if_absent": True}, {"if_etag": outdated}):
+        assert nodes[2].refusal(*upload(b"3", **condition))[0] == "FAILED_PRECONDITION"
+    for condition in ({}, {"if_etag": '""'}, {"if_absent": True, "if_etag": current}):
+        assert nodes[2].refusal(*upload(b"3", **condition))[0] == "INVALID_ARGUMENT"
+    assert nodes[2].refusal(*upload(b"3", if_etag=current), {"if_absent": True})[1].startswith("if_absent: is allowed")
+    assert nodes[2].refusal("Blobs.DeleteObjectIf", **name, if_etag=outdated)[0] == "FAILED_PRECONDITION"
+    assert nodes[2].refusal("Blobs.DeleteObjectIf", **name)[0] == "INVALID_ARGUMENT"
+    assert native.blob.get(**name) == b"2"
+    nodes[0]("Blobs.DeleteObjectIf", **name, if_etag=current)
+    assert native.blob.get(**name) is None
+
+
+@pytest.mark.parametrize("db", [0, 1, 15], ids=["durable", "bound", "in memory"])
+def test_the_cache_has_the_values_of_the_python_client(nodes, native, db):
+    nodes[0]("Cache.Put", key="typed", value=b"\xff", ttl_ms=600_000, db=db)
+    assert native.cache.get("typed", db=db) == b"\xff"
+    assert 500 < native.cache.run("TTL", "typed", db=db) <= 600
+    native.cache.put("typed", b"", db=db)
+    assert [as_fields(api("Cache.Get", key="typed", db=db)) for api in nodes] == [{"found": True}] * 3
+    assert [api("Cache.Delete", key="typed", db=db).found for api in nodes] == [True, False, False]
+    assert not nodes[1]("Cache.Get", key="typed", db=db).found
+
+
+@pytest.mark.parametrize("db", [0, 15], ids=["durable", "in memory"])
+def test_cached_keys_are_invalidated_by_prefix_and_by_tag(nodes, native, db):
+    keys = [*(f"page/{number}" for number in range(8)), "kept"]
+    for key in keys:
+        nodes[0]("Cache.Put", key=key, value=b"1", db=db)
+    native.cache.load("tagged", lambda: b"1", tags=["news"], db=db)
+    assert nodes[1]("Cache.Invalidate", prefix="page/", db=db).count == 8
+    assert nodes[2]("Cache.Invalidate", tag="news", db=db).count == 1
+    assert [key for key in (*keys, "tagged") if native.cache.get(key, db=db)] == ["kept"]
+
+
+def test_the_cache_names_the_field_that_a_database_refuses(nodes, native):
+    native.cache.run("RPUSH", "list", "element")
+    for method, fields, pattern in [
+        ("Cache.Put", {}, "key: 0 bytes, must be 1 to 4096"),
+        ("Cache.Get", {"key": "list"}, "key: WRONGTYPE"),
+        ("Cache.Put", {"key": "k" * 4096, "db": 1}, "key: .* at most 40"),
+        ("Cache.Put", {"key": "k", "value": bytes(2**20 + 1), "db": 1}, "value: .* at most 1048576"),
+        ("Cache.Invalidate", {}, "prefix: .* exactly one"),
+        ("Cache.Invalidate", {"prefix": "a", "tag": "b"}, "prefix: .* exactly one"),
+    ]:
+        status, message = nodes[0].refusal(method, **fields)
+        assert status == "INVALID_ARGUMENT" and re.match(pattern, message), message
+
+
+VALID_FIELDS = {
+    **dict.fromkeys(("key", "name", "queue", "topic", "bucket"), "limits"),
+    **{"receipt": "1.1.", "if_etag": "*", "lease": "1", "token": 1, "hide_ms": 1, "ttl_ms": 1000},
+}
+CHECKED_TOGETHER = {("Produce", "key"): "value", ("CreateQueue", "max_receives"): "dead_letter_queue"}
+EXCESSIVE_VALUES = {
+    FieldDescriptor.TYPE_UINT32: 2**32 - 1,
+    FieldDescriptor.TYPE_UINT64: 2**64 - 1,
+    FieldDescriptor.TYPE_STRING: "x" * 5000,
+    FieldDescriptor.TYPE_BYTES: bytes(5 << 20),
+}
+
+
+def test_an_excessive_field_is_refused_by_its_name_or_is_harmless(nodes, native):
+    """Every scalar field of every request is tried, so a new one cannot be forgotten."""
+    native.stream.create("limits")
+    native.blob.create("limits")
+    native.blob.put("limits", "limits", "1")
+    wrong_refusals = []
+    methods = [method for service in api_pb2.DESCRIPTOR.services_by_name.values() for method in service.methods]
+    for method in (method for method in methods if not method.client_streaming):
+        service = method.containing_service.name
+        defaults = VALID_FIELDS | ({"group": "limits", "key": b"limits"} if service == "Streams" else {})
+        valid = {name: value for name, value in defaults.items() if name in method.input_type.fields_by_name}
+        if method.name == "Invalidate":
+            valid = {"prefix": "limits"}
+        for field in (field for field in method.input_type.fields if field.type in EXCESSIVE_VALUES):
+            try:
+                response = nodes[0](f"{service}.{method.name}", **valid | {field.name: EXCESSIVE_VALUES[field.type]})
+                if method.server_streaming:
+                    next(response)
+                    response.cancel()
+            except grpc.RpcError as error:
+                named_first = CHECKED_TOGETHER.get((method.name, field.name), field.name)
+                is_named = error.code().name == "INVALID_ARGUMENT" and error.details().startswith(f"{named_first}: ")
+                if not is_named and error.code().name != "FAILED_PRECONDITION":
+                    wrong_refusals.append(f"{method.name}.{field.name}: {error.code().name} {error.details()[:100]}")
+    assert not wrong_refusals, "\n".join(wrong_refusals)
+
+
+def test_offsets_conditions_and_the_cache_need_their_rights(cluster, native):
+    native.stream.create("own-topic")
+    credential = native.access.create(
+        "partial", "read:stream:own-", "read:blob:pub/", "read:cache:r/", "admin:cache:w/"
+    )
+    api = Api(next(iter(cluster.addresses.values())), credential.token)
+    with api.channel:
+        api("Streams.CommitOffset", topic="own-topic", group="own-group")
+        assert committed(api, "own-topic", "own-group") == {0: 0}
+        api("Cache.Put", key="w/1")
+        assert not api("Cache.Get", key="r/1").found
+        for method, fields in [
+            ("Streams.CommitOffset", {"topic": "own-topic", "group": "other"}),
+            ("Streams.CommitOffset", {"topic": "other", "group": "own-group"}),
+            ("Streams.FetchOffsets", {"topic": "own-topic", "group": "other"}),
+            ("Blobs.DownloadRange", {"bucket": "other", "key": "a"}),
+            ("Blobs.DeleteObjectIf", {"bucket": "pub", "key": "a", "if_etag": "*"}),
+            ("Cache.Get", {"key": "other"}),
+            ("Cache.Put", {"key": "r/1"}),
+            ("Cache.Delete", {"key": "r/1"}),
+            ("Cache.Invalidate", {"prefix": "w/"}),
+            ("Cache.Invalidate", {"tag": "w/"}),
+        ]:
+            assert api.refusal(method, **fields)[0] == "PERMISSION_DENIED", method
+        upload = {"start": {"bucket": "pub", "key": "a"}, "if_absent": True}
+        assert api.refusal("Blobs.UploadIf", upload)[0] == "PERMISSION_DENIED"
+
+
+def test_a_fault_rule_hits_the_cache(cluster, nodes):
+    with cluster.faults.lose_reply("native", op="cache.put", first=1):
+        assert nodes[0].refusal("Cache.Put", key="lost", value=b"1")[0] == "UNKNOWN"
+    assert nodes[0]("Cache.Get", key="lost").value == b"1"
 
 
 def test_a_lost_reply_reaches_the_caller_after_the_write_took_effect(cluster, nodes):

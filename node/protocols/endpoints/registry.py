@@ -79,7 +79,7 @@ PROTOCOLS_PACKAGE = "tenfold.node.protocols"
 PRINCIPAL = f"{INTERNAL_PRINCIPAL_PREFIX}node"
 CLIENT_MODULES = tuple(
     f"tenfold.client.{name}"
-    for name in ("embedding", "access", "blob", "items", "kv", "lock", "queue", "search", "stream", "txn")
+    for name in ("embedding", "access", "blob", "cache", "items", "kv", "lock", "queue", "search", "stream", "txn")
 )
 """The client would otherwise import each of its native services on the event loop; see node/late_imports.py."""
 CACHE_PROTOCOL = "redis"

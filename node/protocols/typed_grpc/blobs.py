@@ -6,11 +6,16 @@ from collections.abc import AsyncIterator
 
 from tenfold.client.blob.state import Object, object_from_record, validate_key
 from tenfold.client.client import Client
-from tenfold.cluster.errors import invalid
+from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.validation import require_in_range
 from tenfold.node.protocols.typed_grpc.conversions import page_size
 from tenfold.proto.gen import api_pb2 as api
 
 DOWNLOAD_MESSAGE_BYTES = 1 << 20  # gRPC clients accept 4 MiB by default
+ETAG_BYTES_MAX = 256
+ANY_ETAG = "*"
+
+UploadPart = api.UploadRequest | api.UploadIfRequest
 
 
 async def create_bucket(client: Client, request: api.BucketRequest) -> api.BucketResponse:
@@ -30,17 +35,47 @@ async def upload(client: Client, first: api.UploadRequest, rest: AsyncIterator[a
     `first` is the first request, whose `start` has the object's name, size and metadata. `rest` yields the remaining
     requests. Any of them, including the first, may have data.
     """
+    return await _store(client, first, rest)
+
+
+async def upload_if(
+    client: Client, first: api.UploadIfRequest, rest: AsyncIterator[api.UploadIfRequest]
+) -> api.ObjectInfo:
+    """Like `upload`, but fail with the code CONDITION_FAILED unless the condition in `first` holds."""
+    if first.if_absent == bool(first.if_etag):
+        raise invalid("if_absent", "set exactly one of `if_absent` and `if_etag` in the first request")
+    if first.if_absent:
+        return await _store(client, first, rest, if_absent=True)
+    return await _store(client, first, rest, if_etag=_etag(first.if_etag))
+
+
+async def _store(
+    client: Client, first: UploadPart, rest: AsyncIterator[UploadPart], *, if_absent: bool = False, if_etag: str = ""
+) -> api.ObjectInfo:
     start = first.start
     stored = await client.blob.put(
-        start.bucket, start.key, _uploaded_data(first, rest), content_type=start.content_type, meta=dict(start.metadata)
+        start.bucket,
+        start.key,
+        _uploaded_data(first, rest),
+        content_type=start.content_type,
+        meta=dict(start.metadata),
+        if_absent=if_absent,
+        if_etag=if_etag,
     )
     return _object_info(stored)
 
 
-async def _uploaded_data(first: api.UploadRequest, rest: AsyncIterator[api.UploadRequest]) -> AsyncIterator[bytes]:
+def _etag(if_etag: str) -> str:
+    """Return an ETag without S3's quotes. An empty one is refused, because the client takes it for no condition."""
+    etag = if_etag.strip('"')
+    require_in_range("if_etag", len(etag.encode()), 1, ETAG_BYTES_MAX, " bytes")
+    return etag
+
+
+async def _uploaded_data(first: UploadPart, rest: AsyncIterator[UploadPart]) -> AsyncIterator[bytes]:
     """Yield the data of an upload, and raise InvalidArgument unless it has the announced size.
 
-    A request in `rest` that has the field `start` also raises InvalidArgument.
+    A request in `rest` that has any field but `data` also raises InvalidArgument.
 
     A server cannot tell a broken request stream from a complete one, so only the size shows that nothing is missing.
     """
@@ -48,8 +83,9 @@ async def _uploaded_data(first: api.UploadRequest, rest: AsyncIterator[api.Uploa
     received = len(first.data)
     yield first.data
     async for request in rest:
-        if request.HasField("start"):
-            raise invalid("start", "is allowed only in the first request of an upload")
+        for field, _value in request.ListFields():
+            if field.name != "data":
+                raise invalid(field.name, "is allowed only in the first request of an upload")
         received += len(request.data)
         if received > expected:
             break
@@ -58,17 +94,35 @@ async def _uploaded_data(first: api.UploadRequest, rest: AsyncIterator[api.Uploa
         raise invalid("size", f"{expected} bytes were announced, but {received} arrived; nothing was stored")
 
 
-async def download(client: Client, request: api.ObjectRequest) -> AsyncIterator[api.DownloadResponse]:
-    """Stream an object: first a response with its description, and then its data."""
+def download(client: Client, request: api.ObjectRequest) -> AsyncIterator[api.DownloadResponse]:
+    """Stream a whole object."""
+    return download_range(client, api.DownloadRangeRequest(bucket=request.bucket, key=request.key))
+
+
+async def download_range(client: Client, request: api.DownloadRangeRequest) -> AsyncIterator[api.DownloadResponse]:
+    """Stream a part of an object: first a response with the object's description, and then the data."""
+    etag = _etag(request.if_etag) if request.if_etag else ANY_ETAG
     record = await client.blob.find(request.bucket, validate_key(request.key))
+    if etag not in (ANY_ETAG, record.etag):
+        raise TenfoldError(Code.CONDITION_FAILED, f"PreconditionFailed: {request.key!r} has the ETag {record.etag}")
+    start = require_in_range("offset", request.offset, 0, record.size)
+    end = min(start + request.length, record.size) if request.HasField("length") else record.size
     yield api.DownloadResponse(info=_object_info(object_from_record(record)))
-    async for block in client.blob.read_blocks(record):
+    if start == end:
+        return
+    async for block in client.blob.read_blocks(record, start, end):
         for offset in range(0, len(block), DOWNLOAD_MESSAGE_BYTES):
             yield api.DownloadResponse(data=bytes(block[offset : offset + DOWNLOAD_MESSAGE_BYTES]))
 
 
 async def delete_object(client: Client, request: api.ObjectRequest) -> api.DeleteObjectResponse:
     await client.blob.delete(request.bucket, request.key)
+    return api.DeleteObjectResponse()
+
+
+async def delete_object_if(client: Client, request: api.DeleteObjectIfRequest) -> api.DeleteObjectResponse:
+    """Delete an object. Fails with the code CONDITION_FAILED if it is missing or has another ETag."""
+    await client.blob.delete(request.bucket, request.key, if_etag=_etag(request.if_etag))
     return api.DeleteObjectResponse()
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from tenfold.client.core.arguments import DURATION_MS_MAX
 from tenfold.cluster.validation import require_in_range
 
 PAGE_SIZE_DEFAULT = 100
@@ -13,6 +14,6 @@ def page_size(requested: int) -> int:
     return require_in_range("page_size", requested, 0, PAGE_SIZE_MAX) or PAGE_SIZE_DEFAULT
 
 
-def seconds(milliseconds: int) -> float:
-    """Convert a duration from the API's milliseconds into the seconds that the Python client takes."""
-    return milliseconds / 1000
+def seconds(field: str, milliseconds: int, low_ms: int = 0, high_ms: int = DURATION_MS_MAX) -> float:
+    """Convert a duration into the seconds that the Python client takes. Raises InvalidArgument outside the limits."""
+    return require_in_range(field, milliseconds, low_ms, high_ms) / 1000

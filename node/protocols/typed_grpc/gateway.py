@@ -33,13 +33,14 @@ from tenfold.node.faults.table import Request as HookRequest
 from tenfold.node.faults.ticket import Dropped
 from tenfold.node.late_imports import load_module
 from tenfold.node.protocols.endpoints.registry import Endpoints
+from tenfold.node.protocols.typed_grpc.field_names import naming_api_fields
 from tenfold.node.protocols.typed_grpc.rights import ACTIONS, Action, Message, authorize, redact
 from tenfold.node.services.native_hook import FIRST_FAILURE_CODE, INJECTED_CODES
 from tenfold.node.services.native_trace import describe_operations
 from tenfold.node.transport.context import Context
 from tenfold.proto.gen import api_pb2 as api
 
-SERVICES = ("Keys", "Locks", "Queues", "Streams", "Blobs")
+SERVICES = ("Keys", "Locks", "Queues", "Streams", "Blobs", "Cache")
 
 
 class _Call(NamedTuple):
@@ -137,9 +138,10 @@ class TypedGateway:
         credential = self._admit(action, first_request, context)
         self._refuse_ignorable_fence(first_request)
         requests = (first_request, incoming) if method.client_streaming else (first_request,)
-        response = await self._pipeline.answer(
-            _Call(action, first_request, partial(implementation, *requests)), context
-        )
+        with naming_api_fields(method.service):
+            response = await self._pipeline.answer(
+                _Call(action, first_request, partial(implementation, *requests)), context
+            )
         return response if credential is None else redact(credential, response)
 
     async def _serve_stream(
@@ -154,7 +156,7 @@ class TypedGateway:
         credential = self._admit(action, request, context)
         await self._pipeline.answer(_Call(action, request, partial(asyncio.sleep, 0)), context)
         async with aclosing(implementation(request)) as responses:
-            while (response := await self._next_response(responses)) is not None:
+            while (response := await self._next_response(method, responses)) is not None:
                 if credential is None:
                     yield response
                     continue
@@ -162,10 +164,11 @@ class TypedGateway:
                 if (visible := redact(credential, response)) is not None:
                     yield visible
 
-    async def _next_response(self, responses: AsyncIterator[Message]) -> Message | None:
+    async def _next_response(self, method: Method, responses: AsyncIterator[Message]) -> Message | None:
         """Return the next response, or None at the end. A watch must not stay open on a node that misses its events."""
         async with self._endpoints.release.until_replaced():
-            return await anext(responses, None)
+            with naming_api_fields(method.service):
+                return await anext(responses, None)
 
     def _refuse_ignorable_fence(self, request: Message) -> None:
         """Raise InvalidArgument for a fenced read that an older node of this cluster would answer without its fence."""

@@ -12,6 +12,8 @@ from tenfold.client.client import Client
 from tenfold.client.kv.reads import Consistency
 from tenfold.client.kv.watch import Change
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.limits import DEFAULT
+from tenfold.cluster.validation import require_in_range
 from tenfold.node.protocols.typed_grpc.conversions import page_size
 from tenfold.node.protocols.typed_grpc.rights import FenceableRequest
 from tenfold.proto.gen import api_pb2 as api
@@ -72,6 +74,7 @@ async def increment(client: Client, request: api.IncrementRequest) -> api.Increm
 async def scan(client: Client, request: api.ScanRequest) -> api.ScanResponse:
     """Return one page of keys, limited in entries and in bytes, with a token for the next page if there is one."""
     entries_max = page_size(request.page_size)
+    require_in_range("prefix", len(request.prefix.encode()), 0, DEFAULT.key_bytes_max, " bytes")
     key_range = client.kv.scan(
         prefix=request.prefix,
         limit=entries_max + 1,  # The extra key shows whether another page follows.

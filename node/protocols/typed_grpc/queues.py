@@ -9,8 +9,10 @@ from __future__ import annotations
 import re
 
 from tenfold.client.client import Client
+from tenfold.client.queue import RECEIVE_COUNT_MAX, WAIT_MS_MAX
 from tenfold.client.queue.operations import Message
 from tenfold.cluster.errors import invalid
+from tenfold.cluster.validation import require_in_range
 from tenfold.node.protocols.typed_grpc.conversions import seconds
 from tenfold.proto.gen import api_pb2 as api
 
@@ -24,7 +26,7 @@ async def create_queue(client: Client, request: api.CreateQueueRequest) -> api.C
     await client.queue.create(
         request.queue,
         fifo=request.fifo,
-        visibility=seconds(request.visibility_ms or VISIBILITY_DEFAULT_MS),
+        visibility=seconds("visibility_ms", request.visibility_ms or VISIBILITY_DEFAULT_MS),
         max_receives=request.max_receives,
         dead_letters=request.dead_letter_queue or None,
     )
@@ -42,7 +44,7 @@ async def send(client: Client, request: api.SendRequest) -> api.SendResponse:
         request.queue,
         request.body,
         priority=request.priority,
-        delay=seconds(request.delay_ms) if request.HasField("delay_ms") else None,
+        delay=seconds("delay_ms", request.delay_ms) if request.HasField("delay_ms") else None,
         group=request.group,
         dedup_id=request.dedup_id,
     )
@@ -56,9 +58,9 @@ async def receive(client: Client, request: api.ReceiveRequest) -> api.ReceiveRes
     """
     messages = await client.queue.receive(
         request.queue,
-        count=request.max_messages or 1,
-        wait=seconds(request.wait_ms),
-        visibility=seconds(request.visibility_ms) or None,
+        count=require_in_range("max_messages", request.max_messages, 0, RECEIVE_COUNT_MAX) or 1,
+        wait=seconds("wait_ms", request.wait_ms, high_ms=WAIT_MS_MAX),
+        visibility=seconds("visibility_ms", request.visibility_ms) or None,
     )
     response = api.ReceiveResponse()
     for message in messages:
@@ -80,14 +82,17 @@ async def acknowledge(client: Client, request: api.AcknowledgeRequest) -> api.Re
 
 async def extend(client: Client, request: api.VisibilityRequest) -> api.ReceiptResponse:
     """Keep a received message hidden for `hide_ms` from now."""
-    was_current = await client.queue.extend(_parse_receipt(request.queue, request.receipt), seconds(request.hide_ms))
+    message = _parse_receipt(request.queue, request.receipt)
+    was_current = await client.queue.extend(message, seconds("hide_ms", request.hide_ms, low_ms=1))
     return api.ReceiptResponse(was_current=was_current)
 
 
 async def requeue(client: Client, request: api.VisibilityRequest) -> api.ReceiptResponse:
     """Return a received message to its queue, where it becomes available after `hide_ms`."""
     message = _parse_receipt(request.queue, request.receipt)
-    return api.ReceiptResponse(was_current=await client.queue.release(message, delay=seconds(request.hide_ms)))
+    return api.ReceiptResponse(
+        was_current=await client.queue.release(message, delay=seconds("hide_ms", request.hide_ms))
+    )
 
 
 def _parse_receipt(queue: str, receipt: str) -> Message:

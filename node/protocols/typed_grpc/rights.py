@@ -52,7 +52,7 @@ def _whole_bucket(request: api.BucketRequest) -> str:
     return f"{request.bucket}/"
 
 
-def _object_name(request: api.ObjectRequest | api.UploadRequest.Start) -> str:
+def _object_name(request: Message) -> str:
     return f"{request.bucket}/{request.key}"
 
 
@@ -80,12 +80,22 @@ ACTIONS: Mapping[tuple[str, str], Action] = {
     ("Streams", "DescribeTopic"): Action("stream.inspect", Right.READ, _name_from_field("topic")),
     ("Streams", "Produce"): Action("stream.append", Right.WRITE, _name_from_field("topic")),
     ("Streams", "Fetch"): Action("stream.read", Right.READ, _name_from_field("topic")),
+    # As in Kafka, committing an offset is a part of reading.
+    ("Streams", "CommitOffset"): Action("stream.commit", Right.READ, _name_from_field("topic")),
+    ("Streams", "FetchOffsets"): Action("stream.inspect", Right.READ, _name_from_field("topic")),
     ("Blobs", "CreateBucket"): Action("blob.manage", Right.ADMIN, _whole_bucket),
     ("Blobs", "DeleteBucket"): Action("blob.manage", Right.ADMIN, _whole_bucket),
     ("Blobs", "Upload"): Action("blob.put", Right.WRITE, lambda request: _object_name(request.start)),
+    ("Blobs", "UploadIf"): Action("blob.put", Right.WRITE, lambda request: _object_name(request.start)),
     ("Blobs", "Download"): Action("blob.get", Right.READ, _object_name),
+    ("Blobs", "DownloadRange"): Action("blob.get", Right.READ, _object_name),
     ("Blobs", "DeleteObject"): Action("blob.delete", Right.WRITE, _object_name),
+    ("Blobs", "DeleteObjectIf"): Action("blob.delete", Right.WRITE, _object_name),
     ("Blobs", "ListObjects"): Action("blob.list", Right.READ, lambda request: f"{request.bucket}/{request.prefix}"),
+    ("Cache", "Get"): Action("cache.get", Right.READ, _name_from_field("key")),
+    ("Cache", "Put"): Action("cache.put", Right.WRITE, _name_from_field("key")),
+    ("Cache", "Delete"): Action("cache.delete", Right.WRITE, _name_from_field("key")),
+    ("Cache", "Invalidate"): Action("cache.invalidate", Right.ADMIN, _name_from_field("prefix")),
 }
 """The action of each method, by gRPC service and method. A method without one cannot be served."""
 
@@ -104,6 +114,10 @@ def authorize(credential: Credential, action: Action, request: Message) -> None:
         credential.require(Right.WRITE, "lock", request.if_fence.lock)
     if isinstance(request, api.CreateQueueRequest) and request.dead_letter_queue:
         credential.require(Right.WRITE, "queue", request.dead_letter_queue)
+    if isinstance(request, api.CommitOffsetRequest | api.FetchOffsetsRequest):
+        credential.require(Right.READ, "stream", request.group)
+    if isinstance(request, api.CacheInvalidateRequest):  # The Python client and CACHE DROP need the same.
+        credential.require(Right.ADMIN, "cache")
 
 
 def redact(credential: Credential, response: Message) -> Message | None:

@@ -6,8 +6,14 @@ Each function implements the method of the same name by calling the Python clien
 from __future__ import annotations
 
 from tenfold.client.client import Client
+from tenfold.client.embedding import EmbeddedClient
+from tenfold.client.stream.topics import BEYOND_END
+from tenfold.cluster.errors import invalid
+from tenfold.cluster.validation import require_in_range
+from tenfold.node.engines.stream.keys import NAME_BYTES_MAX, is_valid_name
 from tenfold.node.protocols.typed_grpc.conversions import seconds
 from tenfold.proto.gen import api_pb2 as api
+from tenfold.proto.gen.stream_pb2 import StreamOp, StreamQuery
 
 
 async def create_topic(client: Client, request: api.CreateTopicRequest) -> api.CreateTopicResponse:
@@ -15,7 +21,7 @@ async def create_topic(client: Client, request: api.CreateTopicRequest) -> api.C
     await client.stream.create(
         request.topic,
         partitions=request.partitions or 1,
-        retention=seconds(request.retention_ms),
+        retention=seconds("retention_ms", request.retention_ms),
         compacted=request.compacted,
     )
     return api.CreateTopicResponse()
@@ -52,7 +58,7 @@ async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:
     If there is no record yet, the call waits up to `wait_ms` for one.
     """
     records, next_offset = await client.stream.read_page(
-        request.topic, request.partition, request.offset, wait=seconds(request.wait_ms)
+        request.topic, request.partition, request.offset, wait=seconds("wait_ms", request.wait_ms)
     )
     response = api.FetchResponse(next_offset=next_offset)
     for record in records:
@@ -61,3 +67,41 @@ async def fetch(client: Client, request: api.FetchRequest) -> api.FetchResponse:
             offset=record.offset, time_ms=record.time_ms, key=record.key, value=record.value, headers=headers
         )
     return response
+
+
+async def commit_offset(client: EmbeddedClient, request: api.CommitOffsetRequest) -> api.CommitOffsetResponse:
+    """Store the offset at which a group continues in a partition.
+
+    An offset beyond the partition's end is refused, because the group would skip records that are not written yet.
+    """
+    stream = client.stream
+    topic = request.topic
+    group = _group_name(request.group)
+    partition = require_in_range("partition", request.partition, 0, await _partition_count(client, topic) - 1)
+    bounds = await stream.query_partition(StreamQuery(topic=topic, partition=partition, offset=BEYOND_END))
+    offset = require_in_range("offset", request.offset, 0, bounds.end)
+    commit = StreamOp(kind=StreamOp.OFFSET, name=group, topic=topic, partition=partition, offset=offset)
+    await stream.run(client.shard_of(group), commit)
+    return api.CommitOffsetResponse()
+
+
+async def fetch_offsets(client: Client, request: api.FetchOffsetsRequest) -> api.FetchOffsetsResponse:
+    """Return a group's committed offsets in a topic, which must exist."""
+    group = _group_name(request.group)
+    await client.stream.get_catalog_entry(request.topic)
+    response = api.FetchOffsetsResponse()
+    for row in sorted(await client.stream.offsets(group), key=lambda row: row.partition):
+        if row.topic == request.topic and row.offset >= 0:  # A Kafka client can commit -1, which stands for none.
+            response.offsets.add(partition=row.partition, offset=row.offset)
+    return response
+
+
+async def _partition_count(client: Client, topic: str) -> int:
+    """Return the number of a topic's partitions, which the catalog keeps in `partition`. Raises NotFound."""
+    return (await client.stream.get_catalog_entry(topic)).partition
+
+
+def _group_name(group: str) -> str:
+    if not is_valid_name(group):
+        raise invalid("group", f"{len(group.encode())} bytes, must be 1 to {NAME_BYTES_MAX} without NUL bytes")
+    return group
