@@ -195,7 +195,7 @@ class ShardState:
         return space
 
     def _create_space(self, db: int) -> tuple[Keyspace, _Companions]:
-        """Create the kind of keyspace that a database's settings ask for. No other code distinguishes the kinds."""
+        """Create the kind of keyspace that a database's settings ask for."""
         host = self.host
         space: Keyspace
         if db == MEMCACHED_DATABASE:
