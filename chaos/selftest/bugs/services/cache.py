@@ -13,6 +13,7 @@ from tenfold.node.engines.cache.durable.layout import Writes
 from tenfold.node.engines.cache.durable.messages import Request
 from tenfold.node.engines.cache.durable.receipts import Receipts
 from tenfold.node.engines.cache.memory.keyspace import Keyspace
+from tenfold.node.engines.cache.memory.load_leases import LoadLeases
 from tenfold.node.engines.cache.memory.values import Value
 from tenfold.node.engines.cache.persistence.keyspace import PersistedKeyspace
 from tenfold.node.engines.cache.sharding.handover import Handover
@@ -78,6 +79,11 @@ def cache_misses_the_store(keyspace: PersistedKeyspace, key: bytes) -> None:
 def cache_ignores_overwrites(keyspace: Keyspace, key: bytes, value: bytes) -> bool:
     """A plain SET of a key that is in memory is acknowledged without being stored."""
     return key in keyspace.data
+
+
+@plant_in_cache(LoadLeases, "revoke")
+def cache_keeps_load_leases(leases: LoadLeases, *keys: bytes) -> None:
+    """A write or a delete leaves the lease of a running load valid."""
 
 
 @plant_in_cache(PersistedKeyspace, "flush")

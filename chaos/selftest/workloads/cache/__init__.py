@@ -1,1 +1,1 @@
-"""Workloads that use the cache through the Redis protocol."""
+"""Workloads that use the cache through the native protocol and through those of Redis and Memcached."""

@@ -95,13 +95,13 @@ def _command(text: str) -> RedisCommand:
     return tuple(text.encode().split())
 
 
-async def _run(trial: Trial, text: str, database: int = DURABLE_DATABASE) -> RedisReply:
+async def run_redis(trial: Trial, text: str, database: int = DURABLE_DATABASE) -> RedisReply:
     """Send a command, and again on another connection if that one fails."""
     (reply,) = await redis_pool(trial.client).execute(database, _command(text))
     return reply
 
 
-async def _require_durable_database(trial: Trial) -> None:
+async def require_durable_database(trial: Trial) -> None:
     if (await trial.client.cache.settings())[DURABLE_DATABASE].write != "durable":
         raise NoOccasion(f"database {DURABLE_DATABASE} is not durable")
 
@@ -112,7 +112,7 @@ async def _connections(trial: Trial, count: int = 1, *, avoiding: str = "") -> A
 
     Each node except `avoiding` gets the same number. The connections never repeat a command.
     """
-    await _require_durable_database(trial)
+    await require_durable_database(trial)
     addresses = await trial.own_addresses("redis")
     addresses.pop(avoiding, None)
     if not addresses:
@@ -131,7 +131,7 @@ async def _connections(trial: Trial, count: int = 1, *, avoiding: str = "") -> A
 
 
 async def _read_list(trial: Trial, key: str) -> list[str]:
-    return [element.decode() for element in await _run(trial, f"LRANGE {key} 0 -1")]
+    return [element.decode() for element in await run_redis(trial, f"LRANGE {key} 0 -1")]
 
 
 async def _push(connection: Connection, key: str, element: str) -> None:
@@ -156,7 +156,7 @@ async def read_from_deposed_leader(trial: Trial) -> None:
             expect(value, b"new", f"while a deposed leader was cut off, the reply to GET {key}")
 
     async with _connections(trial) as connections:
-        await _run(trial, f"SET {key} old")
+        await run_redis(trial, f"SET {key} old")
         await trial.fail_over()
         running = [connection for connection, node in connections.items() if node != trial.victim]
         if not running or trial.victim not in connections.values():
@@ -208,7 +208,7 @@ async def repeat_commands(trial: Trial) -> None:
     async with _connections(trial, CONNECTIONS, avoiding=trial.victim) as connections:
         writers = [partial(append, connection) for connection in connections]
         await scenarios.write_through_failover(trial, writers, pause_s=0)
-    elements = [element for _, (_, element) in await _run(trial, f"XRANGE {key} - +")]
+    elements = [element for _, (_, element) in await run_redis(trial, f"XRANGE {key} - +")]
     expect(len(elements) - len(set(elements)), 0, f"the number of elements that were added twice to {key}")
     if not has_repeated:
         raise NoOccasion("no command that the old leader had replicated was repeated at the new one")
@@ -233,7 +233,7 @@ async def write_pairs(trial: Trial) -> None:
     async with _connections(trial, PAIR_CONNECTIONS) as (transacting, scripting, *watching):
         for connection in watching:
             await connection.execute(_command(f"WATCH {watched}"))
-        await _run(trial, f"SET {watched} changed")
+        await run_redis(trial, f"SET {watched} changed")
         writers = [partial(push_in_transaction, transacting), partial(push_in_script, scripting)]
         await scenarios.write_through_failover(trial, writers)
         await run_together(map(commit_after_watch, watching))
@@ -247,12 +247,12 @@ async def write_pairs(trial: Trial) -> None:
 
 async def expire_keys(trial: Trial) -> None:
     async def start(key: str, ttl_s: float) -> None:
-        await _run(trial, f"SET {key} held PX {ttl_s * 1000:.0f}")
+        await run_redis(trial, f"SET {key} held PX {ttl_s * 1000:.0f}")
 
     async def has_expired(key: str) -> bool:
-        return await _run(trial, f"GET {key}") is None
+        return await run_redis(trial, f"GET {key}") is None
 
-    await _require_durable_database(trial)
+    await require_durable_database(trial)
     await scenarios.check_timers(trial, "TTL", start, has_expired)
 
 
@@ -265,7 +265,9 @@ async def change_cached_key(trial: Trial) -> None:
 
     async def change_in_store(value: bytes) -> None:
         await kv.put(settings.store + key, value)
-        expect(await _run(trial, f"GET {key}", BOUND_DATABASE), value, f"after a write to the store, the cached {key}")
+        expect(
+            await run_redis(trial, f"GET {key}", BOUND_DATABASE), value, f"after a write to the store, the cached {key}"
+        )
 
     await trial.client.cache.run("SET", key, "cached", db=BOUND_DATABASE)
     stored = await kv.get(settings.store + key)

@@ -43,8 +43,8 @@ class CallRecorder:
         self._formatter.maxlist = SHOWN_ELEMENTS_MAX
 
     def attach(self, client: Client, service: str) -> None:
-        """Record the public coroutine methods of `client.kv` and of `service`, or for the cache every command."""
-        for name in {"kv", service} - {"cache"}:
+        """Record the public coroutine methods of `client.kv` and of `service`, and the cache's Redis commands."""
+        for name in {"kv", service}:
             facade = getattr(client, name)
             for method, _ in inspect.getmembers(type(facade), inspect.iscoroutinefunction):
                 if not method.startswith("_"):

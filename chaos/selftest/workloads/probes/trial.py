@@ -171,8 +171,13 @@ class Trial:
         assert isinstance(channel, InterceptedChannel)
         return channel.inner
 
-    async def lose_reply_in_failover(self, write: Awaitable[R]) -> R:
-        """Await a write whose first reply is lost after its commit, so that the client retries at the next leader."""
+    async def lose_reply_in_failover(
+        self, write: Awaitable[R], meanwhile: Callable[[], Awaitable[None]] | None = None
+    ) -> R:
+        """Await a write whose first reply is lost after its commit, so that the client retries at the next leader.
+
+        `meanwhile` runs between the commit and the fault. It must neither raise nor make native calls with `client`.
+        """
         was_lost = False
 
         async def lose_reply(channel: Channel, request: node_pb2.CallRequest, timeout_s: float) -> node_pb2.CallReply:
@@ -184,6 +189,8 @@ class Trial:
             )
             if not has_committed or self._failover.prepared.has_passed:
                 return reply
+            if meanwhile is not None and not was_lost:
+                await meanwhile()
             was_lost = True
             self._prepared.set()
             await self._failover.ended.wait()

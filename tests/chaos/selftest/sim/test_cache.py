@@ -7,6 +7,7 @@ import pytest
 from tenfold.chaos.selftest.checkers.situations import count_situations
 from tenfold.chaos.selftest.sim.commands.settings import Settings
 from tenfold.chaos.selftest.sim.run import Options, Run
+from tenfold.chaos.selftest.workloads.cache.races.databases import CACHE_PUTS, CACHE_READS, DATABASES, mode_of
 from tests.chaos.selftest.sim.seeds import find_bug
 
 
@@ -16,6 +17,8 @@ def test_a_short_run_evicts_writes_back_and_exercises_every_guarantee():
     assert result.verdict == "ok", result.reasons
     held = {row.name for row in result.guarantees if row.result == "held"}
     assert held >= {"cache-current", "cache-coherent", "cache-writes-back"}
+    succeeded = {(mode_of(op.key), op.f) for op in run.workload.history().operations if op.type == "ok"}
+    assert succeeded >= {(database.write, f) for database in DATABASES for f in (*CACHE_READS, *CACHE_PUTS)}
     situations = count_situations(run.workload.history())
     assert situations["cache_evictions"] and situations["cache_write_backs"]
 

@@ -2,7 +2,8 @@
 
 Values are unique, so a read names its write. A write is *established* once it is acknowledged or has been read. It is
 *replaced* by any operation that begins after that and writes or reads something else. A miss stands for any delete, or
-for the key's initial state. A write of unknown outcome may take effect at any later time.
+for the key's initial state. A write of unknown outcome may take effect at any later time. The same rules hold
+whether an operation has used the native protocol or that of Redis.
 
 Two kinds of database promise less:
 
@@ -28,7 +29,10 @@ from tenfold.chaos.selftest.history import NEVER_NS, History, Operation
 from tenfold.chaos.selftest.workloads.cache.races.databases import (
     CACHE_GET,
     CACHE_PUT,
+    CACHE_PUTS,
+    CACHE_READS,
     DELETES,
+    NATIVE_FORMS,
     PUTS,
     READS,
     STORE_GET,
@@ -97,7 +101,7 @@ def check_races(history: History, path: Path) -> CheckResult:
         elif guarantee is COHERENT:
             occasions[guarantee] += _count_races(succeeded)
         else:
-            occasions[guarantee] += len(_values(succeeded, CACHE_PUT) & _values(succeeded, STORE_GET))
+            occasions[guarantee] += len(_values(succeeded, *CACHE_PUTS) & _values(succeeded, STORE_GET))
             witnesses += breaking(guarantee, _find_unwritten(succeeded))
     return build_result(
         history,
@@ -125,7 +129,7 @@ class _Key:
         self._deletes = [op for op in possible if op.f in DELETES]
         succeeded = [op for op in operations if op.type == "ok"]
         if mode == "none":
-            succeeded = [op for op in succeeded if op.f != CACHE_GET or op.value is not None]
+            succeeded = [op for op in succeeded if op.f not in CACHE_READS or op.value is not None]
         self._reads = [op for op in succeeded if op.f in READS]
         self._established_ns: dict[str | None, int] = {}
         for op in succeeded:
@@ -166,13 +170,16 @@ def _acknowledged_ns(write: Operation) -> int:
 
 
 def _describe(operation: Operation) -> str:
-    place = operation.f.partition("-")[0]
+    is_native = operation.f in NATIVE_FORMS.values()
+    place = "cache" if is_native else operation.f.partition("-")[0]
     if operation.f in READS:
         action = f"the {place} returned {'nothing' if operation.value is None else repr(operation.value)}"
     elif operation.f in PUTS:
         action = f"{operation.value!r} was written to the {place}"
     else:
         action = f"the key was deleted in the {place}"
+    if is_native:
+        action += " through the native protocol"
     return f"{action} at {shown_s(operation.invoked_ns):.3f} s"
 
 
@@ -187,8 +194,8 @@ def _find_unwritten(succeeded: Sequence[Operation]) -> Iterator[Witness]:
         yield Witness(f"{put.key}: {_describe(put)}, and was not in the store {waited_s:.0f} s later", [put, stored])
 
 
-def _values(operations: Sequence[Operation], f: str) -> set[str | None]:
-    return {operation.value for operation in operations if operation.f == f}
+def _values(operations: Sequence[Operation], *names: str) -> set[str | None]:
+    return {operation.value for operation in operations if operation.f in names}
 
 
 def _count_reads_after_faults(succeeded: Sequence[Operation], faults_ns: Sequence[int]) -> int:

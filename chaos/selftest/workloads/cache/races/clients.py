@@ -1,8 +1,11 @@
-"""The clients of the racing writers. They use Tenfold's own client, and never repeat a write to the cache.
+"""The clients of the racing writers, which reach the same keys through the native protocol and through that of Redis.
 
 A *lane* has a few keys of one database and shard. In each *round* it reads a key, writes it twice at once, and reads it
 again. In a bound database, one of the writes often goes straight to the key-value store, and the reads alternate
 between the cache and the store. Every value is unique.
+
+Each writer draws its protocol for a round. A Redis write is never repeated. `client.cache` retries as it does for any
+program, so the history also shows whether a retry has undone another write.
 """
 
 from __future__ import annotations
@@ -21,8 +24,14 @@ from tenfold.chaos.selftest.workloads.cache.races.databases import (
     CACHE_DELETE,
     CACHE_GET,
     CACHE_PUT,
+    CACHE_READS,
     DELETES,
+    NATIVE_DELETE,
+    NATIVE_FORMS,
+    NATIVE_GET,
+    NATIVE_PUT,
     PUTS,
+    READS,
     STORE_DELETE,
     STORE_GET,
     STORE_PUT,
@@ -44,6 +53,8 @@ OPERATIONS_PER_ROUND = 6
 DELETE_SHARE = 0.15
 STORE_SHARE = 0.7
 """The share of a bound database's rounds in which one writer uses the store."""
+NATIVE_SHARE = 0.5
+"""The share of rounds in which a writer uses the native protocol."""
 RECONNECT_SHARE = 0.1
 """The share of rounds that take new connections, which may lead to other nodes."""
 HEAD_STARTS_S = (0.0, 0.0, 0.001, 0.003)
@@ -148,6 +159,8 @@ class _Lane:
         rng = self._rng
         if rng.random() < RECONNECT_SHARE:
             self.disconnect()
+        for caller in (self._first, self._second):
+            caller.is_native = rng.random() < NATIVE_SHARE
         uses_store = self._database.store and rng.random() < STORE_SHARE
         # A read finds each writer a working connection.
         await asyncio.gather(self._first.call(CACHE_GET, key), self._read(STORE_GET if uses_store else CACHE_GET, key))
@@ -180,8 +193,9 @@ class _Lane:
         return reply
 
     async def read_back(self) -> None:
+        self._second.is_native = False  # These reads name their protocol.
         for key in self._keys:
-            for f in (CACHE_GET, STORE_GET) if self._database.store else (CACHE_GET,):
+            for f in READS if self._database.store else CACHE_READS:
                 for _ in range(FINAL_ATTEMPTS):
                     if await self._read(f, key, final=True) is not None:
                         break
@@ -213,6 +227,8 @@ class _Caller:
     def __init__(
         self, owner: BaseWorkload, client: Client, database: Database, shard: int | None, deadline_s: float
     ) -> None:
+        self.is_native = False
+        """Whether it replaces each Redis operation with the native one."""
         self._deadline_s = deadline_s
         self._process = LogicalProcess(owner)
         self._client = client
@@ -222,12 +238,16 @@ class _Caller:
 
     async def call(self, f: str, key: str, value: str = "", *, final: bool = False) -> EventFields | None:
         """Run and record an operation. Return the fields of its completion, or None unless it has succeeded."""
+        if self.is_native:
+            f = NATIVE_FORMS.get(f, f)
         work = self._execute(f, "{" + key + "}", value.encode().ljust(VALUE_BYTES))
         completion = await self._process.call(f, key, work, value=value or None, shard=self._shard, final=final)
         return completion.fields if completion.type == "ok" else None
 
     async def _execute(self, f: str, key: str, value: bytes) -> EventFields:
         kv = self._client.kv
+        cache = self._client.cache
+        db = self._database.number
         stored_key = self._database.store + key
         found = None
         if f == CACHE_GET:
@@ -236,6 +256,12 @@ class _Caller:
             await self._send((b"SET", key.encode(), value), is_write=True)
         elif f == CACHE_DELETE:
             await self._send((b"DEL", key.encode()), is_write=True)
+        elif f == NATIVE_GET:
+            found = await cache.get(key, db=db, deadline_s=self._deadline_s)
+        elif f == NATIVE_PUT:
+            await cache.put(key, value, db=db, deadline_s=self._deadline_s)
+        elif f == NATIVE_DELETE:
+            await cache.delete(key, db=db, deadline_s=self._deadline_s)
         elif f == STORE_PUT:
             await kv.put(stored_key, value, deadline_s=self._deadline_s)
         elif f == STORE_DELETE:

@@ -1,7 +1,12 @@
-"""The databases on which writers race, and the names of their operations in the history."""
+"""The databases on which writers race, and the names of their operations in the history.
+
+An operation that begins with `cache` uses the Redis protocol, and one with `native` uses `client.cache`. One with
+`store` goes straight to the key-value store.
+"""
 
 from __future__ import annotations
 
+from types import MappingProxyType
 from typing import NamedTuple
 
 from tenfold.client.cache.settings import Write
@@ -9,12 +14,18 @@ from tenfold.client.cache.settings import Write
 CACHE_GET = "cache-get"
 CACHE_PUT = "cache-put"
 CACHE_DELETE = "cache-delete"
+NATIVE_GET = "native-get"
+NATIVE_PUT = "native-put"
+NATIVE_DELETE = "native-delete"
 STORE_GET = "store-get"
 STORE_PUT = "store-put"
 STORE_DELETE = "store-delete"
-READS = (CACHE_GET, STORE_GET)
-PUTS = (CACHE_PUT, STORE_PUT)
-DELETES = (CACHE_DELETE, STORE_DELETE)
+NATIVE_FORMS = MappingProxyType({CACHE_GET: NATIVE_GET, CACHE_PUT: NATIVE_PUT, CACHE_DELETE: NATIVE_DELETE})
+CACHE_READS = (CACHE_GET, NATIVE_GET)
+CACHE_PUTS = (CACHE_PUT, NATIVE_PUT)
+READS = (*CACHE_READS, STORE_GET)
+PUTS = (*CACHE_PUTS, STORE_PUT)
+DELETES = (CACHE_DELETE, NATIVE_DELETE, STORE_DELETE)
 STORE_WRITES = (STORE_PUT, STORE_DELETE)
 OPERATIONS = (*READS, *PUTS, *DELETES)
 

@@ -4,7 +4,7 @@ A register is a key that clients put, get and compare-and-set, and the history o
 Here it is a hash with the fields `value` and `version`, which a transaction changes together. An absent register has
 version 0. Its key is wrapped in a hash tag, so that it lands on the shard that the register workload chose.
 
-The racing writers of `../races` run beside the registers.
+The racing writers of `../races` run beside the registers. They and the probes also use the native protocol.
 """
 
 from __future__ import annotations
@@ -20,12 +20,13 @@ from tenfold.chaos.selftest.checkers.register import DURABLE, LINEARIZABLE, chec
 from tenfold.chaos.selftest.checkers.result import CheckResult
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.workloads.cache.canary import RedisLine
+from tenfold.chaos.selftest.workloads.cache.native_probes import NATIVE_PROBES
 from tenfold.chaos.selftest.workloads.cache.probes import NOT_CHECKED, PROBES
 from tenfold.chaos.selftest.workloads.cache.races.checker import GUARANTEES, check_races
 from tenfold.chaos.selftest.workloads.cache.races.clients import RacingWriters
 from tenfold.chaos.selftest.workloads.cache.races.databases import DATABASES, OPERATIONS, WRITE_THROUGH
 from tenfold.chaos.selftest.workloads.cache.redis.connection import connect, transaction
-from tenfold.chaos.selftest.workloads.cache.redis.native import NativeRegisters
+from tenfold.chaos.selftest.workloads.cache.redis.plain import PlainRegisters
 from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadContext, WorkloadSpec
 from tenfold.chaos.selftest.workloads.generic.register import RegisterOptions, RegisterWorkload, Store
@@ -46,7 +47,7 @@ class RedisWorkload(RegisterWorkload):
     def __init__(self, context: WorkloadContext) -> None:
         client = context.slots[0].client
         self._redis = connect(context, DATABASE) if find_spec("redis") else None
-        store: Store = NativeRegisters(client, DATABASE) if self._redis is None else RedisPyRegisters(self._redis)
+        store: Store = PlainRegisters(client, DATABASE) if self._redis is None else RedisPyRegisters(self._redis)
         options = RegisterOptions(rate_per_s=context.rate_per_s * (1 - RACES_RATE_SHARE))
         super().__init__(context.recorder, [store], context.shards, context.seed, options)
         # Configuring a database discards its keys, and only a temporary cluster has small limits.
@@ -135,6 +136,6 @@ WORKLOAD = WorkloadSpec(
         LINEARIZABLE._replace(bug="cache-misses-the-store"),
         *GUARANTEES,
     ),
-    probes=PROBES,
+    probes=(*PROBES, *NATIVE_PROBES),
     not_checked=NOT_CHECKED,
 )

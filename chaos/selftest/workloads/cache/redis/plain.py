@@ -1,4 +1,4 @@
-"""The registers of the `redis` workload through Tenfold's own connection, for an installation without redis-py."""
+"""The registers of the `redis` workload through a plain Redis connection, for an installation without redis-py."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tenfold.client.kv.results import KvValue
 from tenfold.cluster.errors import Code, TenfoldError
 
 
-class NativeRegisters:
+class PlainRegisters:
     """The register workload's `Store`, without retries. The connection's timeout replaces `deadline_s`."""
 
     def __init__(self, client: Client, database: int) -> None:
