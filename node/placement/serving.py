@@ -101,7 +101,9 @@ class Serving:
         silences_s = {peer: self._peers.liveness.silent_s(peer) for peer in self._peers.members()}
         late = {peer for peer, silent_s in silences_s.items() if silent_s > thresholds.late_s}
         long_silent = {peer for peer in late if silences_s[peer] > thresholds.congested_s}
-        return not self.is_replaced and self._is_isolated_without(late) and not self._is_isolated_without(long_silent)
+        if self.is_replaced or late == long_silent:
+            return False
+        return self._is_isolated_without(late) and not self._is_isolated_without(long_silent)
 
     def could_take_over(self, peers: Collection[str]) -> bool:
         """Return whether these peers could run the cluster without this node."""
@@ -116,7 +118,10 @@ class Serving:
         if not lost:
             return False
         in_contact = {self._shards.node, *self._peers.members()} - lost
-        reached = self._shards_with_quorum_in(in_contact) | self._shards_led_from(in_contact, lost)
+        reached = self._shards_with_quorum_in(in_contact)
+        if len(reached) == len(self._shards.map.current.shards):
+            return False
+        reached |= self._shards_led_from(in_contact, lost)
         elsewhere = self._shards_with_quorum_in(lost) - reached
         if META_SHARD in reached:
             return META_SIDE_FACTOR * len(reached - {META_SHARD}) < len(elsewhere)

@@ -21,7 +21,7 @@ def sentences(lines, category):
 
 
 def problems(node):
-    return readiness_problems(SimpleNamespace(node=node, shared=SimpleNamespace(isolated=False)))
+    return readiness_problems(SimpleNamespace(node=node))
 
 
 async def test_a_failover_is_logged_and_counted():

@@ -223,7 +223,7 @@ async def test_a_request_that_waits_for_a_paused_shield_goes_to_the_service():
             await wait_until(
                 lambda: any(connection.queue and connection.queue[0].backend for connection in shop.edge.clients)
             )
-            shop.edge.shared_ports.set_peers(["n2", "n3"], silent=["n2"])
+            shop.edge.shared_ports.set_health(["n2", "n3"], silent=["n2"], can_serve=True)
             sweep(shop.edge, monotonic())
             assert (await request)[0] == (await shop.request("/2"))[0] == 200
 
