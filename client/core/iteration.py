@@ -23,13 +23,25 @@ T = TypeVar("T")
 
 
 class Iteration(AsyncGenerator[T, None]):
-    """An iterator over `items` that never ends silently. `deadline_s` limits each of its requests."""
+    """An iterator over `items` that never ends silently. `deadline_s` limits each of its requests.
 
-    def __init__(self, context: ClientContext, items: AsyncGenerator[T, None], deadline_s: float | None = None) -> None:
+    A generator whose items are cheap sets `guards_own_waits`, and puts each of its unlimited waits in `until_closed`.
+    Doing that here, for every item, would double its cost.
+    """
+
+    def __init__(
+        self,
+        context: ClientContext,
+        items: AsyncGenerator[T, None],
+        deadline_s: float | None = None,
+        *,
+        guards_own_waits: bool = False,
+    ) -> None:
         context.check_deadline(deadline_s)
         self._context = context
         self._items = items
         self._deadline_s = deadline_s
+        self._is_direct = guards_own_waits and deadline_s is None
         self._failure: TenfoldError | None = None
         self._is_waiting = False
 
@@ -41,11 +53,11 @@ class Iteration(AsyncGenerator[T, None]):
             raise invalid("iterator", "another task or thread is waiting for its next item; give each its own iterator")
         self._is_waiting = True
         try:
-            with self._context.tasks.until_closed():
-                if self._deadline_s is None:  # This runs for every item.
-                    return await anext(self._items)
-                with self._context.each_request_within(self._deadline_s):
-                    return await anext(self._items)
+            tasks = self._context.tasks
+            if self._is_direct and not tasks.is_closing and asyncio._get_running_loop() is tasks.owner_loop:
+                return await anext(self._items)
+            with tasks.until_closed(), self._context.each_request_within(self._deadline_s):
+                return await anext(self._items)
         except StopAsyncIteration:
             raise
         except BaseException as error:
@@ -77,10 +89,17 @@ class Deliveries(AsyncGenerator[T, None]):
     """
 
     def __init__(
-        self, context: ClientContext, start: Callable[[], AsyncGenerator[T, None]], deadline_s: float | None = None
+        self,
+        context: ClientContext,
+        start: Callable[[], AsyncGenerator[T, None]],
+        deadline_s: float | None = None,
+        *,
+        guards_own_waits: bool = False,
     ) -> None:
         self._tasks = context.tasks
-        self._start: Callable[[], Iteration[T]] = lambda: Iteration(context, start(), deadline_s)
+        self._start: Callable[[], Iteration[T]] = lambda: Iteration(
+            context, start(), deadline_s, guards_own_waits=guards_own_waits
+        )
         self._items = self._start()
         self._holder: object = None  # identifies the loop that has the current item; None after a plain `anext`
         self._is_abandoned = False

@@ -44,7 +44,7 @@ class Tasks:
         self._running: dict[asyncio.Task[None], None] = {}  # an ordered set, which keeps simulations deterministic
         self.owner_loop: asyncio.AbstractEventLoop | None = None
         self._owner_pid = 0
-        self.close_hooks: dict[Callable[[], Awaitable[None]], None] = {}
+        self._close_hooks: dict[Callable[[], Awaitable[None]], None] = {}
         """An ordered set of functions that release resources before the client closes."""
         self._cleanups: dict[Cleanup, None] = {}
         self._finishing: dict[asyncio.Task[None], None] = {}
@@ -140,7 +140,7 @@ class Tasks:
 
     def on_close(self, hook: Callable[[], Awaitable[None]]) -> None:
         """Have `hook` called when the client closes, after the cleanups. Registering it again has no effect."""
-        self.close_hooks[hook] = None
+        self._close_hooks[hook] = None
 
     async def wind_down(self, timeout_s: float) -> None:
         """Take the first two steps of closing, during which requests can still be sent."""
@@ -151,8 +151,8 @@ class Tasks:
         endings += [cleanup.start() for cleanup in self._cleanups]
         await _wait_for_all(endings, max(CLOSE_STEP_S_MIN, timeout_s))
         give_up_at = max(give_up_at, now() + CLOSE_STEP_S_MIN)
-        while (self.close_hooks or self._finishing) and now() < give_up_at:  # A task may start another.
-            hooks, self.close_hooks = self.close_hooks, {}
+        while (self._close_hooks or self._finishing) and now() < give_up_at:  # A task may start another.
+            hooks, self._close_hooks = self._close_hooks, {}
             for hook in hooks:
                 self.finish(_await_fully(hook()), "close hook")
             if not await _wait_for_all(list(self._finishing), give_up_at - now()):

@@ -595,6 +595,7 @@ class SyncQueue(SyncWrapper[Queue]):
     # Deprecated aliases: the names that these members had in the first release.
     done = ack
     delete = ack
+    all_done = ack_all
 
 
 add_old_names(__name__)

@@ -384,8 +384,9 @@ class Member:
     async def _next_page(self, pages: Pages, timeout_s: float = IDLE_CHECK_INTERVAL_S) -> Page | None:
         """Return the next page, or None after the timeout. Raises the error of a background task."""
         try:
-            async with asyncio.timeout(timeout_s):
-                page = await pages.get()
+            with self._context.tasks.until_closed():
+                async with asyncio.timeout(timeout_s):
+                    page = await pages.get()
         except TimeoutError:
             return None
         if isinstance(page, Exception):
@@ -453,7 +454,7 @@ class Follower(Member):
         """Do nothing, because a follower has no group to commit to."""
 
     def __aiter__(self) -> AsyncGenerator[Record, None]:
-        return Iteration(self._context, self._follow())
+        return Iteration(self._context, self._follow(), guards_own_waits=True)
 
     async def _follow(self) -> AsyncGenerator[Record, None]:
         """Yield records as they arrive, until the idle timeout expires."""
@@ -476,7 +477,7 @@ class Consumer(Member):
     _committed: asyncio.Event | None = None  # set by the next commit, while the program's loop waits for that
 
     def __aiter__(self) -> AsyncGenerator[Record, None]:
-        return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False))
+        return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False), guards_own_waits=True)
 
     def stop(self) -> None:
         """End the loop after the current record. Unlike with `break`, that record counts as processed.
@@ -494,7 +495,7 @@ class Consumer(Member):
         """
         size = as_int(most, "most", low=0)
         if size == 0:  # for compatibility, 0 yields single records instead of lists
-            return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False))
+            return Deliveries(self._context, partial(self._deliver, size=1, as_lists=False), guards_own_waits=True)
         return Deliveries(self._context, partial(self._deliver, size, as_lists=True))
 
     async def _deliver(self, size: int, *, as_lists: bool) -> AsyncGenerator[Any, None]:
@@ -517,7 +518,8 @@ class Consumer(Member):
                 self._processing = share
                 for position in range(0, len(page.records), size):
                     if (time := now()) > self._commit_late_at or time > self._session_valid_until:
-                        await self._catch_up(share)
+                        with self._context.tasks.until_closed():
+                            await self._catch_up(share)
                     if share.is_revoked or share.is_lost or self._is_stopping:
                         break
                     records = page.records[position : position + size]

@@ -169,7 +169,7 @@ class ReadMethods(TransactionMethods):
             async for record in merge_sorted(readers, attrgetter("time_ms")):
                 yield record
 
-        return Iteration(self._context, merge_partitions(), deadline_s)
+        return Iteration(self._context, merge_partitions(), deadline_s, guards_own_waits=True)
 
     async def partitions(self, topic: str, partition: int | None, *, deadline_s: float | None = None) -> Sequence[int]:
         """Return the partition numbers of a topic, or only `partition` if it is given."""

@@ -1,6 +1,7 @@
 """A dump returns nothing until the nodes together have read every shard once, and every protocol that is in use."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
@@ -37,4 +38,5 @@ async def test_an_incomplete_dump_is_read_again(first_reply):
         "n2": ScriptedNode(DumpSettleReply(shards=[2]), first_reply, read("a", [2], ["postgres"])),
     }
     router = SimpleNamespace(shards=2, channel=nodes.get, placement=SimpleNamespace(addresses=nodes))
-    assert [record.key for record in await dump(SimpleNamespace(_router=router))] == ["a", "b"]
+    client = SimpleNamespace(_router=router, _context=SimpleNamespace(retries=AsyncMock))
+    assert [record.key for record in await dump(client)] == ["a", "b"]
