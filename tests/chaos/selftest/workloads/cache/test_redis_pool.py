@@ -21,9 +21,7 @@ async def test_a_connection_is_closed_if_its_handshake_fails(reply, failure):
         return transport
 
     environment = Mock(return_value=["redis://127.0.0.1"])
-    context = SimpleNamespace(
-        environment=environment, tasks=Mock(close_hooks={}), tls_for=Mock(return_value=None), connect=connect
-    )
+    context = SimpleNamespace(environment=environment, tasks=Mock(), tls_for=Mock(return_value=None), connect=connect)
     with pytest.raises(failure):
         async with ConnectionPool(context).borrow(0):
             pytest.fail("the handshake succeeded")
@@ -38,7 +36,7 @@ async def test_a_request_that_reached_no_leader_is_retried_on_another_connection
         protocol.data_received(b"+OK\r\n" + replies.pop(0))
         return Mock(asyncio.Transport)
 
-    context = Mock(connect=connect, tasks=Mock(close_hooks={}), clock=Mock(monotonic=lambda: 0), deadline=lambda _: 10)
+    context = Mock(connect=connect, tasks=Mock(), clock=Mock(monotonic=lambda: 0), deadline=lambda _: 10)
     context.environment.return_value = ["redis://127.0.0.1"]
     request = ConnectionPool(context).execute(0, (b"DEL", b"key"))
     if is_retried:
