@@ -196,7 +196,11 @@ async def find_garbage(blob: Blob, chunks: ChunkService, names: list[str], silen
     """Return the chunk files among `names` that are garbage, except those of `silent_shards`.
 
     A shard that does not answer is added to that set, so that a series of calls waits for it only once.
+
+    During a backup nothing is garbage yet. Such files must stay, so a drain can end only if they move like others.
     """
+    if chunks.is_backing_up():
+        return set()
     names_by_shard: dict[int, list[str]] = defaultdict(list)
     async for batch in chunks.in_slices(names):
         for name in batch:

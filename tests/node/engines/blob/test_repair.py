@@ -221,17 +221,20 @@ async def test_a_reader_keeps_all_parts_of_its_deleted_object_and_no_other_garba
     assert await collector.sweep() == len(kept), "the reader has stopped"
 
 
-async def test_misplaced_garbage_stays_during_a_backup(nodes):
+async def test_garbage_is_kept_during_a_backup_and_moves_like_any_file(nodes):
     nodes.set_voters("n1")
-    blob, service, repairer = nodes.blobs["n1"], nodes.services["n1"], nodes.repairers()[0]
+    blob, collector = nodes.blobs["n1"], nodes.collectors()[0]
+    first, second, _ = nodes.repairers()
     await blob.create("b-1")
     await blob.put("b-1", "k", DATA[:40_000])
-    service.is_backing_up = lambda: True
+    for service in nodes.services.values():
+        service.is_backing_up = lambda: True
     await blob.delete("b-1", "k")
+    for _ in range(2):
+        assert await collector.sweep() == 0
+        nodes.ahead_s += READER_GRACE_S
     nodes.set_voters("n2")
-    assert (await repairer.repair()).removed == 0
-    service.is_backing_up = lambda: False
-    assert (await repairer.repair()).removed == 1
+    assert [await first.repair(), await second.repair(), await first.repair()] == [(0, 0), (1, 0), (0, 1)]
 
 
 @pytest.mark.parametrize("fault", ["duplicate", "noise", "truncated"])
