@@ -15,7 +15,7 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from tenfold import Client
+from tenfold.client.client import Client
 
 TRANSPORTS = ("grpc", "socket")
 SIZES = {"100 B": 100, "100 KB": 100_000, "1 MB": 1_000_000}
@@ -122,7 +122,7 @@ async def measure(directory: str, transport: str, seconds: float, pids: Sequence
     """Measure every case against a new cluster, whose variables are in the environment."""
     values = {size: random.Random(length).randbytes(length) for size, length in SIZES.items()}
     token = os.environ.pop("TENFOLD_TOKEN")  # A client with a token uses gRPC, as if it were on another host.
-    samples = {}
+    samples: dict[str, list[float]] = {}
     async with Client(token=token) if transport == "grpc" else Client.from_directory(directory) as client:
         await client.stream.create("written")
         for value in values.values():

@@ -22,6 +22,7 @@ from tenfold.proto.gen.queue_pb2 import QueueOp
 from tenfold.proto.gen.stream_group_pb2 import GroupOp
 from tenfold.proto.gen.stream_pb2 import StreamCommand
 from tenfold.proto.gen.txn_pb2 import Txn
+from tests.node.engines.database.restored_world import descendants
 from tests.node.engines.database.store_world import StoreWorld
 
 HOUR_MS = 3_600_000
@@ -417,3 +418,13 @@ def test_a_page_of_large_rows_ends_early(monkeypatch):
     bucket.put("b")
     assert bucket.ask(BlobQuery.LIST, count=9).more
     assert (bucket.keys(), bucket.keys(after="a")) == (["a"], ["b"])
+
+
+def test_no_version_id_or_generation_of_an_object_repeats_after_a_restore():
+    bucket = Bucket(versioning="Enabled")
+    versions = []
+    for world in descendants(bucket.world):
+        bucket.world = world
+        bucket.put("key")
+        versions.append(bucket.ask(BlobQuery.GET, key="key").object)
+    assert len({stored.version for stored in versions}) == len({stored.generation for stored in versions}) == 5

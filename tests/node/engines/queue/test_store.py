@@ -11,6 +11,7 @@ from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS
 from tenfold.node.engines.queue.messages import MessageTable
 from tenfold.proto.gen.queue_pb2 import QueueOp, QueueOpResult, QueueQuery, QueueSettings, QueueStates
 from tenfold.proto.gen.txn_pb2 import Txn, TxnCommand, TxnOp
+from tests.node.engines.database.restored_world import YEAR_MS, descendants, restore
 from tests.node.engines.database.skewed_shard import Shard
 from tests.node.engines.database.store_world import StoreWorld
 
@@ -471,3 +472,58 @@ def test_an_expired_backlog_is_neither_counted_nor_in_the_way(world, monkeypatch
     assert counts(world, "q") == (2, 0, 0)
     assert [message.body for message in states(world, peek={"count": 9}).peeked.messages] == [b"high", b"low"]
     assert [message.body for message in receive(world, count=9)] == [b"high", b"low"]
+
+
+@pytest.fixture
+def queues():
+    world = StoreWorld("queue")
+    create_queue(world, kept_ms=10_000, visibility_ms=1000)
+    return world
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_a_receipt_deletes_a_message_only_in_the_cluster_that_issued_it(queues, is_reset):
+    receipts = {}
+    for world in descendants(queues):
+        if is_reset:
+            assert world.txn(Txn(step=Txn.WIPE, wipe={"rows_max": 1000, "final": True})).wiped_in_commit
+            world.leader = StoreWorld("queue").leader  # A new leader knows only what is stored.
+        run_ops(world, send(b"new"))
+        (receipts[world],) = receive(world)
+    for world in receipts:
+        foreign = [delete(receipt) for issuer, receipt in receipts.items() if issuer is not world]
+        assert not any(result.found for result in run_ops(world, *foreign))
+        assert run_ops(world, delete(receipts[world]))[0].found
+
+
+def test_messages_of_every_era_are_retained_exactly_as_long_as_without_a_restore(queues):
+    def count_over_time(world, interrupt):
+        for number in range(1, 4):
+            run_ops(world, send(b"just before"))
+            world = interrupt(world, number * YEAR_MS)
+            run_ops(world, send(b"just after"))
+            world.now_ms += 1000
+        world.now_ms += 7000
+        counts = []
+        for step_ms in [1, 1, 998] * 3:
+            world.now_ms += step_ms
+            counts.append(states(world).queues[0].ready)
+        return counts
+
+    restored_counts = count_over_time(restore(queues, YEAR_MS // 2), restore)
+    assert restored_counts == count_over_time(queues, lambda world, _: world) == [6, 4, 4, 4, 2, 2, 2, 0, 0]
+
+
+def test_a_deduplication_window_continues_across_a_restore(queues):
+    def send_once(world):
+        return run_ops(world, send(b"job", once="job"))[0].id
+
+    first = send_once(queues)
+    world = restore(queues, YEAR_MS)
+    world.now_ms += DEDUPLICATION_WINDOW_MS
+    assert send_once(world) == first
+    world.now_ms += 2
+    second = send_once(world)
+    assert first != second == send_once(world)
+    world.now_ms += DEDUPLICATION_WINDOW_MS + 2
+    assert send_once(world) != second
