@@ -15,7 +15,7 @@ import math
 from collections.abc import AsyncIterable, AsyncIterator, Collection, Iterable
 from functools import partial
 
-from tenfold.client.blob.chunk_download import ChunkDownload
+from tenfold.client.blob.chunk_download import ChunkDownload, SilentHolders
 from tenfold.client.blob.chunk_stores import ChunkStores, UploadProgress
 from tenfold.client.blob.chunk_upload import ChunkUpload, TooFewNodes
 from tenfold.client.blob.coding import ErasureCode, apply_cipher
@@ -86,7 +86,7 @@ class Bodies:
                     return await self.stores.for_node(node).unseal(request)
             except (ChannelBroken, TimeoutError) as error:
                 last_failure = f"{node}: {str(error) or 'no response within the deadline'}"
-        raise TenfoldError(Code.UNAVAILABLE, f"no node could provide the object's encryption key: {last_failure}")
+        raise SilentHolders(Code.UNAVAILABLE, f"no node could provide the object's encryption key: {last_failure}")
 
     # -- writing -------------------------------------------------------------------------------------------------------
 

@@ -17,7 +17,7 @@ from itertools import chain
 from typing import NamedTuple
 
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS, ChunkStores
-from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.errors import Code, TenfoldError, Unavailable
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 
 BLOCK_TIMEOUTS_S = (1.0, 30.0)
@@ -26,6 +26,10 @@ BLOCK_TIMEOUTS_S = (1.0, 30.0)
 All nodes are tried with the short timeout first. The long one then gives a chance to nodes that are only slow."""
 PATIENCE_FACTOR = 3
 """After a late block has won, the next ones may take this many times as long as it did."""
+
+
+class SilentHolders(Unavailable):
+    """A chunk or its key cannot be read, and a node that should have it does not respond. That node may come back."""
 
 
 class Location(NamedTuple):
@@ -126,7 +130,9 @@ class ChunkDownload:
             problem = f"too few erasure-coded fragments of {self._names[0]} are readable"
         else:
             problem = f"no intact replica of {self._names[0]} is readable"
-        raise TenfoldError(Code.UNAVAILABLE, f"{problem}: {', '.join(self._failure_by_node.values())}")
+        holders = [node for name in self._names for node in self._stores.holders(name)]
+        kind = SilentHolders if any(map(self._stores.is_avoided, holders)) else Unavailable
+        raise kind(Code.UNAVAILABLE, f"{problem}: {', '.join(self._failure_by_node.values())}")
 
     async def _wait_for_block(self, source: Source, block_by_name: dict[str, bytes]) -> None:
         """Read from `source` until that ends, is late or is no longer needed. Collect the blocks of all reads."""

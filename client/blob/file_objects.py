@@ -60,7 +60,7 @@ class Reader:
 
     def _next_blocks(self, size: int) -> AsyncIterator[bytes]:
         end = self._record.size if size < 0 else min(self._record.size, self._position + size)
-        return self._blob.read_blocks(self._record, self._position, end)
+        return self._blob._read_with_retries(self._record, self._position, end)
 
     async def read(self, size: int = -1) -> bytes:
         """Return up to `size` bytes, by default the rest of the object. An interrupted read keeps the position."""

@@ -270,7 +270,7 @@ class FileTransfers(BlobOperations):
         with _open_download_target(Path(path), record) as file:
             offset = file.tell() if file.seekable() else 0
             await reporter.add(offset)
-            async for piece in split_into_blocks(self.read_blocks(record, offset), IO_BYTES):
+            async for piece in split_into_blocks(self._read_with_retries(record, offset), IO_BYTES):
                 await asyncio.to_thread(_write_piece, file, piece, path)
                 await reporter.add(len(piece))
 

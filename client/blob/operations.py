@@ -19,6 +19,7 @@ from typing import Any
 from xxhash import xxh3_128
 
 from tenfold.client.blob.bodies import Bodies, split_into_blocks
+from tenfold.client.blob.chunk_download import SilentHolders
 from tenfold.client.blob.coding import apply_cipher, customer_body_key
 from tenfold.client.blob.sources import Pieces
 from tenfold.client.blob.state import Object, object_from_result, s3_error_name, validate_key
@@ -305,6 +306,27 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
                 async for block in blocks:
                     yield block
             body_start = body_end
+
+    async def _read_with_retries(
+        self, record: BlobObject, start: int = 0, end: int | None = None
+    ) -> AsyncIterator[bytes]:
+        """Yield what `read_blocks` does, and wait up to one deadline for each block whose nodes do not respond."""
+        context = self.context
+        blocks = self.read_blocks(record, start, end)
+        while True:
+            retries = context.retries(context.clock.monotonic() + context.request_s, writes=False)
+            block = None
+            with context.within(self.bodies.stores.request_limit_s):
+                while block is None:
+                    try:
+                        block = await anext(blocks)
+                    except StopAsyncIteration:
+                        return
+                    except SilentHolders as error:
+                        await retries.after(error)
+                        blocks = self.read_blocks(record, start, end)
+            start += len(block)
+            yield block
 
     # Deprecated aliases: the names that these members had in the first release.
     tell = execute

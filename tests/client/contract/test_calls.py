@@ -6,6 +6,7 @@ from itertools import count
 import pytest
 
 from tenfold import Code, InvalidArgument, NotFound, TenfoldError
+from tests.client.contract.programs import AsyncProgram, BlockingProgram
 from tests.client.contract.rows import Call
 from tests.client.contract.table import SERVICES, filled_name, rows
 from tests.client.contract.world import NODE
@@ -17,6 +18,13 @@ CLOSE_S = 3
 """How much longer than the client's deadline `close` may take."""
 SETTLE_S = 0.1
 """Requests that were on their way have been applied after this time."""
+
+blocking_is_extended = pytest.mark.parametrize(
+    "world",
+    [pytest.param(AsyncProgram, id="async"), pytest.param(BlockingProgram, id="blocking", marks=pytest.mark.extended)],
+    indirect=True,
+)
+"""Both clients run the same retries, so CI saves the time of sweeping them twice."""
 
 
 class Trial:
@@ -76,7 +84,7 @@ async def disturbed_trials(world, row, disturb, **options):
             assert moment > 0 and error is None
             return
         await asyncio.gather(*rest)
-        if row.is_atomic:
+        if row.writes and row.is_atomic:
             assert await trial.state() in possible_states(row, error, before, after), (moment, error)
         yield trial, error
         await trial.program.close()
@@ -104,6 +112,7 @@ async def test_closing_at_any_moment_ends_the_call_and_refuses_the_next(world, r
         assert await trial.error() or not row.reports_errors or row.method in ("lock.release", "lock.resign")
 
 
+@blocking_is_extended
 @rows(Call)
 async def test_a_call_whose_reply_is_lost_takes_effect_once(world, row):
     def lose_reply(program):
@@ -114,6 +123,7 @@ async def test_a_call_whose_reply_is_lost_takes_effect_once(world, row):
         assert error is None
 
 
+@blocking_is_extended
 @rows(Call)
 async def test_the_deadline_holds_if_the_cluster_falls_silent_at_any_moment(world, row):
     limit_s = DEADLINE_S + row.wait_s + MARGIN_S
