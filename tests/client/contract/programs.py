@@ -18,6 +18,7 @@ from functools import partial
 from unittest.mock import patch
 
 from tenfold import SyncClient
+from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
 from tenfold.client import sync
 from tenfold.client.core.sync_wrapper import Loop
 from tenfold.client.core.tasks import await_shielded, run_in_thread
@@ -40,6 +41,10 @@ class LockstepLoop(VirtualLoop):
 
     def call_soon_threadsafe(self, callback, *args, context=None):
         self._from_threads.append((callback, args, context or copy_context()))
+
+    def run_in_executor(self, executor, call, *args):
+        is_in_node = PROCESS.get() is not None
+        return super().run_in_executor(executor, call, *args) if is_in_node else run_in_thread(call, *args)
 
     def stop(self):
         self._is_stopped = True

@@ -24,6 +24,10 @@ class Given(NamedTuple):
     obtain: Callable
 
 
+class Several(list):
+    """The result of a `Given` that stands for several arguments."""
+
+
 @dataclass
 class Row:
     method: str
@@ -48,7 +52,8 @@ class Row:
             if isinstance(value, Given):
                 return await value.obtain(world, program, name)
             if isinstance(value, list):
-                return [await resolve(member) for member in value]
+                members = [await resolve(member) for member in value]
+                return [part for member in members for part in (member if isinstance(member, Several) else [member])]
             return value.format(name) if isinstance(value, str) else value
 
         options = {option: await resolve(value) for option, value in self.options.items()}
@@ -63,6 +68,9 @@ class Call(Row):
     is_atomic: bool = True
     """False if it is documented to take several steps, of which an interruption can leave some undone."""
     reports_errors: bool = True
+    """False if it returns its errors, or is documented to ignore them."""
+    acts_once: bool = False
+    """Whether a second call with the same arguments returns without a request."""
     body: Callable | None = None
     wait_s: float = 0
     """The wait that the arguments request."""

@@ -13,7 +13,7 @@ import pytest
 from tenfold.client.kv import Increment
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
-from tests.client.contract.rows import Call, Given, Items, Service
+from tests.client.contract.rows import Call, Given, Items, Service, Several
 
 VALUES = [b"1", b"2", b"3"]
 LARGE = bytes(range(251)) * (BLOCK_BYTES // 200)
@@ -67,7 +67,7 @@ KEYS = [
         "kv.watch",
         [],
         {"prefix": "{}", "token": token_before_a_fill},
-        value=attrgetter("value"),
+        value=lambda event: event.value or None,  # A reset reports deletions first.
         expected=VALUES,
         is_endless=True,
     ),
@@ -95,9 +95,9 @@ async def token(world, program, name):
 
 
 @Given
-async def lease(world, program, name):
-    state, _ = await world.admin.lock._calls.get_state(name, None)
-    return state.holders[0].lease
+async def token_and_lease(world, program, name):
+    lock = await world.admin.lock.acquire(f"{name}-own", ttl=LONG_S)
+    return Several([lock.token, lock.lease])
 
 
 def leader_value(holder):
@@ -111,9 +111,9 @@ LOCKS = [
     Call("lock.campaign", ["{}-new", "value"], {"ttl": LONG_S, "wait": 1}, writes=True, wait_s=1),
     Call("lock.hold", ["{}-new"], {"ttl": LONG_S, "wait": 1}, body=attrgetter("token"), wait_s=1, is_atomic=False),
     Call("lock.renew", [held]),
-    Call("lock.renew_token", ["{}", token, lease], {"ttl": LONG_S}),
-    Call("lock.release", [held], writes=True),
-    Call("lock.resign", [held], writes=True),
+    Call("lock.renew_token", ["{}-own", token_and_lease], {"ttl": LONG_S}),
+    Call("lock.release", [held], writes=True, acts_once=True),
+    Call("lock.resign", [held], writes=True, acts_once=True),
     Call("lock.release_token", ["{}", token], writes=True),
     Call("lock.force_release", ["{}"], writes=True),
     Items("lock.observe", ["{}"], value=leader_value, expected=[b"leader"], is_endless=True),
@@ -179,6 +179,11 @@ STREAMS = [
     Call("stream.describe", ["{}"], needs_data=True),
     Call("stream.read", ["{}", 0, 0], needs_data=True),
     Call("stream.read", ["{}", 0, len(VALUES)], {"wait": 3}, wait_s=3, variant="waiting"),
+    Call("stream.read_page", ["{}", 0, 0], needs_data=True),
+    Call("stream.resolve_offset", ["{}", 0, "latest"], needs_data=True),
+    Call("stream.partitions", ["{}", None], needs_data=True),
+    Call("stream.partition_count", ["{}"]),
+    Call("stream.offsets", ["{}"]),
     Call("stream.events", ["{}", "1"], needs_data=True),
     Call("stream.replay", ["{}", lambda total, record: total + 1, 0], needs_data=True),
     Call("stream.create", ["{}-new"], writes=True),
@@ -288,8 +293,7 @@ EXCLUDED = {
     LOW_LEVEL: {
         "queue": "ask do op query raw_states read run wait_for_message",
         "stream": """ask create_if_absent edit_settings finish_transaction get_catalog_entry leader list_catalog_entries
-            mark_as_event_store offsets offsets_and_pending partition_count partitions query_partition read_page
-            resolve_offset run shard_of sweep update_topic""",
+            mark_as_event_store offsets_and_pending query_partition run shard_of sweep update_topic""",
         "blob": """ask bucket_rows cached_settings commit copy_record do execute execute_all find op query read
             read_blocks run run_query shard_of upload_and_commit upload_body""",
     },

@@ -109,7 +109,7 @@ async def test_closing_at_any_moment_ends_the_call_and_refuses_the_next(world, r
     async for trial, error in disturbed_trials(world, row, lambda program: program.close()):
         assert not isinstance(error, InterruptedError)
         assert trial.elapsed_s < row.wait_s + MARGIN_S
-        assert await trial.error() or not row.reports_errors or row.method in ("lock.release", "lock.resign")
+        assert await trial.error() or not row.reports_errors or row.acts_once
 
 
 @blocking_is_extended
@@ -148,7 +148,7 @@ async def test_a_backlog_on_a_dead_cluster_fails_within_one_deadline_and_the_cli
     backlog = 3 if trial.program.is_blocking else 100
     async with asyncio.timeout(DEADLINE_S + row.wait_s + MARGIN_S):
         errors = await asyncio.gather(*(trial.error() for _ in range(backlog)))
-    assert all(errors) or not row.reports_errors
+    assert (any(errors) if row.acts_once else all(errors)) or not row.reports_errors
     async with asyncio.timeout(DEADLINE_S + CLOSE_S):
         await trial.program.close()
 

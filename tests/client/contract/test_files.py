@@ -80,10 +80,11 @@ async def test_a_bad_source_stores_nothing(world, program):
 
 
 @only_blocking
-async def test_a_generator_may_call_its_client(world, program):
+async def test_a_source_may_call_its_client(world, program):
     blob = program.client.blob
     await program.call(blob.put, *OBJECT, (blob.get(*OBJECT) for _ in range(2)))
-    assert await stored(world) == b"oldold"
+    await program.call(lambda: blob.put("bucket", "copy", blob.open(*OBJECT)))
+    assert await world.admin.blob.get("bucket", "copy") == b"oldold"
 
 
 @only_async
