@@ -65,7 +65,7 @@ async def acquire_all(
             await _Acquisition(lease, attempt, options, wait_until).run()
             actor.grants[attempt] = None  # `grants` is a dict that is used as an ordered set.
         if lease.remaining_s < lease.ttl_ms / 1000 * GRANTED_TTL_FRACTION_MIN:
-            await lease.renew()
+            await lease.renew(accepts_recent=True)
         lease.check_alive()
         for attempt in attempts:
             if attempt.error is not None:

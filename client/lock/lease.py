@@ -231,16 +231,21 @@ class Lease:
         # A renewal in flight sets the next timer itself. Until then, only the end of the lease needs one.
         self._set_timer(shard_lease, NEVER if is_renewal_due else renew_at)
 
-    async def renew(self) -> None:
+    async def renew(self, *, accepts_recent: bool = False) -> None:
         """Renew the lease in all of its shards concurrently.
 
-        Raises LeaseLost, or fails with DEADLINE_EXCEEDED if a shard did not answer in time.
+        Raises LeaseLost, or fails with DEADLINE_EXCEEDED if a shard did not answer in time. With `accepts_recent`,
+        an earlier renewal in that shard is enough if it is recent.
         """
         self.context.tasks.require_loop()
         self.check_alive()
-        await asyncio.gather(*map(self._renew_in_shard, self.shards.values()))
+        began_at = self.now()
+        asked = list(self.shards.values())
+        await asyncio.gather(*map(self._renew_in_shard, asked))
         self.check_alive()
-        if any(not self.is_recent_enough(shard_lease.renewed_at) for shard_lease in self.shards.values()):
+        renewals = [shard_lease.renewed_at for shard_lease in asked if shard_lease in self.shards.values()]
+        has_failed = not accepts_recent and any(renewed_at < began_at for renewed_at in renewals)
+        if has_failed or not all(map(self.is_recent_enough, renewals)):
             message = "a shard did not answer the lease renewal in time; the lease may expire"
             raise TenfoldError(Code.DEADLINE_EXCEEDED, message)
 

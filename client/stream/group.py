@@ -16,8 +16,8 @@ partition or commits its progress.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from contextlib import AbstractContextManager, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from functools import partial
 from math import inf
 from typing import Any, NamedTuple
@@ -167,12 +167,12 @@ class Member:
     def _new_id(self) -> str:
         return f"{self._context.identity.randrange(0, 1 << 64):016x}"
 
-    @asynccontextmanager
-    async def _membership(self, *background: Callable[[], Coroutine[Any, Any, None]]) -> AsyncIterator[Pages]:
-        """Be a member of the group during the block: track the assignment, and run the functions `background`.
+    async def _join(self, *background: Callable[[], Coroutine[Any, Any, None]]) -> tuple[Pages, Cleanup]:
+        """Become a member of the group: track the assignment, and run the functions `background`.
 
-        The member leaves the group when the block ends, when another loop begins, or when the client closes. A subclass
-        iterates inside this block.
+        A subclass reads the pages inside `async with departure`. The member leaves the group when that block ends, when
+        another loop begins, or when the client closes. This is no generator, because a closing event loop would
+        finalize it independently of the subclass's.
         """
         async with self._joining:
             await self._end_membership()  # Python may not have finalized the generator of the previous loop yet.
@@ -180,8 +180,7 @@ class Member:
             self._task_error = None
             self._tasks = [self._start_task(work) for work in (self._track_assignment, *background)]
             self._departure = self._context.tasks.cleanup(self._leave)
-        async with self._departure:
-            yield self._pages
+            return self._pages, self._departure
 
     async def _end_membership(self) -> None:
         if self._departure is not None:
@@ -458,7 +457,8 @@ class Follower(Member):
 
     async def _follow(self) -> AsyncGenerator[Record, None]:
         """Yield records as they arrive, until the idle timeout expires."""
-        async with self._membership() as pages:
+        pages, departure = await self._join()
+        async with departure:
             while True:
                 page = await self._next_page(pages)
                 if page is not None:
@@ -507,7 +507,8 @@ class Consumer(Member):
         One generator serves both forms, because a second one around it would slow down every record.
         """
         now = asyncio.get_running_loop().time
-        async with self._membership(self._commit_periodically) as pages:
+        pages, departure = await self._join(self._commit_periodically)
+        async with departure:
             while not self._is_stopping:
                 page = await self._next_page(pages)
                 if page is None:

@@ -114,7 +114,8 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         delivering_partition = TopicPartition(self._topics[0], 0)  # its owner delivers the windows of the whole group
         checked_at = 0.0
         may_have_more = False  # the last check found closed windows, so the next one is due at once
-        async with self._membership() as pages:
+        pages, departure = await self._join()
+        async with departure:
             while True:
                 page = await self._next_page(pages, timeout_s=0 if may_have_more else IDLE_CHECK_INTERVAL_S)
                 if page is not None:

@@ -286,11 +286,12 @@ ROWS = [*KEYS, *LOCKS, *QUEUES, *STREAMS, *BLOBS]
 
 LOW_LEVEL = "It is a step of the other methods and of the nodes' protocols, and SyncClient does not offer it."
 EXCLUDED = {
-    "It sends no request.": {"lock": "with_owner", "blob": "presign"},
+    "It sends no request.": {"blob": "presign"},
     "It only waits for releases that other calls have started.": {"lock": "wait_for_releases"},
     "It only groups locks under one lease, which `acquire` and `hold` then use.": {"lock": "session"},
     "It never returns, so test_callbacks.py tests it.": {"lock": "run_once_every"},
     LOW_LEVEL: {
+        "lock": "with_owner",
         "queue": "ask do op query raw_states read run wait_for_message",
         "stream": """ask create_if_absent edit_settings finish_transaction get_catalog_entry leader list_catalog_entries
             mark_as_event_store offsets_and_pending query_partition run shard_of sweep update_topic""",
