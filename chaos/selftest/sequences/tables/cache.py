@@ -236,7 +236,8 @@ class StoredKeys(CacheTable):
 
     @operation(Role.DRAINS, 0.5, key=KEYS)
     async def delete(self, key: str) -> object:
-        return await self.cache.delete(self._name(key), db=self.db)
+        existed = await self.cache.delete(self._name(key), db=self.db)
+        return existed, await self.cache.get_many([self._name(key)], db=self.db)
 
     @operation(Role.CHANGES, key=KEYS, target=KEYS)
     async def restore(self, key: str, target: str) -> object:
@@ -256,6 +257,7 @@ class DurableKeys(StoredKeys):
     databases = (MAIN_DATABASE, SMALL_DURABLE_DATABASE)
     excluded = MappingProxyType(
         {
+            "CACHE": "`invalidate` runs the same code",
             "stats commands": "They describe the nodes, and not the data.",
             "load.stale load.ahead": "It needs a timer that ends during the run.",
             "EVALSHA": "It is EVAL, unless a restart has emptied the cache of scripts.",

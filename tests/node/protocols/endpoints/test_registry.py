@@ -253,7 +253,7 @@ async def test_no_socket_goes_to_or_comes_from_another_user(host, monkeypatch):
 
 async def test_a_node_is_behind_until_its_protocols_in_use_have_started_and_caught_up():
     endpoints = Endpoints(HOST, ProtocolSettings(["redis", "sqs"]), {}, {"redis"})
-    node = SimpleNamespace(faults=None, reports=Reports())
+    node = SimpleNamespace(faults=None, reports=Reports(), cache_gateway=SimpleNamespace())
     endpoints.open(node, lambda work, name: work.close())
     assert node.reports.protocols_not_ready() == ["redis"], "SQS had no clients"
     endpoints._stops["redis"] = lambda: asyncio.sleep(0)
@@ -276,7 +276,7 @@ async def test_a_protocol_that_starts_for_its_first_client_holds_up_a_rolling_re
     await host.start("n1", serve=False)
     endpoints = host.nodes["n1"]
     monkeypatch.setattr(endpoints, "_on_started", lambda name: None)
-    node = SimpleNamespace(faults=None, stopping=False, reports=Reports())
+    node = SimpleNamespace(faults=None, stopping=False, reports=Reports(), cache_gateway=SimpleNamespace())
     endpoints.open(node, lambda work, name: work.close())
     with socket.create_connection((HOST, endpoints.ports["redis"])):
         await endpoints._start_protocol("redis", endpoints._sockets["redis"])
