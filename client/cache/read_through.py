@@ -241,7 +241,8 @@ class ReadThrough:
                     request, STORE, token, load.value, b"%d" % ttl_ms, *request.tags
                 )
                 release.discard()
-        await release.run()
+                return
+        release.start()  # The callers do not wait, because in an outage this takes another deadline.
 
     async def _renew(self, request: LoadRequest, token: bytes) -> None:
         """Keep other clients from taking the lease over, until it is revoked or this task is cancelled."""

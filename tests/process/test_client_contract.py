@@ -25,6 +25,8 @@ def calls(client):
         lambda: client.lock.check("lock"),
         lambda: client.queue.send("queue", "body"),
         lambda: client.stream.produce("topic", "value"),
+        lambda: client.cache.put("key", "value"),
+        lambda: client.cache.run("GET", "key"),
         lambda: client.blob.create("bucket"),
         lambda: client.blob.put("bucket", "key", bytes(100_000)),
         lambda: client.blob.get("bucket", "key"),

@@ -67,6 +67,8 @@ class Call(Row):
     writes: bool = False
     is_atomic: bool = True
     """False if it is documented to take several steps, of which an interruption can leave some undone."""
+    is_retried: bool = True
+    """False if it is documented to report an unknown outcome when its reply is lost."""
     reports_errors: bool = True
     """False if it returns its errors, or is documented to ignore them."""
     acts_once: bool = False

@@ -273,6 +273,35 @@ BLOBS = [
     Items("blob.scan", ["{}"], value=lambda entry: entry.key.encode(), expected=VALUES, needs_data=True),
 ]
 
+# -- the cache ---------------------------------------------------------------------------------------------------------
+
+
+async def fill_cache(client, name):
+    await client.cache.put(name, "1")
+    await client.cache.configure(CONFIGURED_DATABASE, policy="fifo")
+
+
+async def state_of_cache(client, name):
+    settings = await client.cache.settings()
+    return await client.cache.get_many([name, f"{name}/loaded"]), settings[CONFIGURED_DATABASE].policy
+
+
+CONFIGURED_DATABASE = 2
+CACHE = [
+    Call("cache.get", ["{}"]),
+    Call("cache.get_many", [["{}", "missing"]]),
+    Call("cache.put", ["{}", "new"], writes=True),
+    Call("cache.delete", ["{}"], writes=True),
+    Call("cache.invalidate", [], {"prefix": "{}"}, writes=True),
+    Call("cache.load", ["{}", lambda: "new"], variant="hit"),
+    Call("cache.load", ["{}/loaded", lambda: "new"], writes=True, is_atomic=False, variant="miss"),
+    Call("cache.run", ["INCR", "{}"], writes=True, is_retried=False),
+    Call("cache.configure", [CONFIGURED_DATABASE], {"policy": "lru"}, writes=True),
+    Call("cache.settings"),
+    Call("cache.stats"),
+    Call("cache.commands"),
+]
+
 # -- the table ---------------------------------------------------------------------------------------------------------
 
 SERVICES = {
@@ -281,8 +310,9 @@ SERVICES = {
     "queue": Service(fill_queue, state_of_queues),
     "stream": Service(fill_topic, state_of_topics),
     "blob": Service(fill_bucket, state_of_buckets),
+    "cache": Service(fill_cache, state_of_cache),
 }
-ROWS = [*KEYS, *LOCKS, *QUEUES, *STREAMS, *BLOBS]
+ROWS = [*KEYS, *LOCKS, *QUEUES, *STREAMS, *BLOBS, *CACHE]
 
 LOW_LEVEL = "It is a step of the other methods and of the nodes' protocols, and SyncClient does not offer it."
 EXCLUDED = {

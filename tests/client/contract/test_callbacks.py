@@ -41,7 +41,11 @@ async def lost_lock(world, program, callback):
     await program.call(hold.__exit__ if program.is_blocking else hold.__aexit__, None, None, None)
 
 
-CALLERS = [upload_progress, download_progress, queue_handler, periodic_work, lost_lock]
+async def cache_loader(world, program, callback):
+    await program.call(program.client.cache.load, "key", callback)
+
+
+CALLERS = [cache_loader, upload_progress, download_progress, queue_handler, periodic_work, lost_lock]
 """Each makes the client call `callback` at least once."""
 
 

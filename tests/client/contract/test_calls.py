@@ -120,7 +120,7 @@ async def test_a_call_whose_reply_is_lost_takes_effect_once(world, row):
         return recover_after(world, SETTLE_S)
 
     async for _, error in disturbed_trials(world, row, lose_reply):
-        assert error is None
+        assert error is None or (not row.is_retried and not error.definite)
 
 
 @blocking_is_extended

@@ -1,4 +1,4 @@
-"""One real node in virtual time, with the engines that serve chunk files and resets."""
+"""One real node in virtual time, with the engines that serve the cache, chunk files and resets."""
 
 import asyncio
 import random
@@ -13,14 +13,14 @@ from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.engines.reset.background import ResetTasks
 from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
-from tests.node.cluster_world import ClusterWorld
+from tests.client.cache.cache_world import CacheWorld
 
 NODE = "n1"
 PROGRAMS_HOST = "programs"
 TIMEOUT_S = 900
 
 
-class ContractWorld(ClusterWorld):
+class ContractWorld(CacheWorld):
     """`admin` is a client that prepares and inspects data. It is never the one under test."""
 
     def __init__(self, folder, program_class):
@@ -55,7 +55,7 @@ class ContractWorld(ClusterWorld):
 
     async def _start_node(self, name, node):
         await super()._start_node(name, node)
-        host = SimpleNamespace(node=node, reset_hooks={}, responsive_peers=list)
+        host = SimpleNamespace(node=node, reset_hooks=self.reset_hooks[name], responsive_peers=list)
         node.ports.spawn(self._resets.run(host), "resets")
 
     async def program(self, **options):

@@ -257,7 +257,7 @@ class DurableKeys(StoredKeys):
     databases = (MAIN_DATABASE, SMALL_DURABLE_DATABASE)
     excluded = MappingProxyType(
         {
-            "CACHE": "`invalidate` runs the same code",
+            "CACHE": "`invalidate` runs the same code.",
             "stats commands": "They describe the nodes, and not the data.",
             "load.stale load.ahead": "It needs a timer that ends during the run.",
             "EVALSHA": "It is EVAL, unless a restart has emptied the cache of scripts.",
