@@ -27,7 +27,7 @@ TOPICS = {
     "clients": Topic(
         "Clients",
         "services/python-client",
-        {"client.client": "Client", "client.sync": "SyncClient", "cluster.errors": "TenfoldError"},
+        {"client.client": "Client", "client.sync": "SyncClient", "cluster.errors": "TenfoldError NotFound"},
     ),
     "clusters": Topic(
         "Local clusters",

@@ -2,7 +2,10 @@
 
 import asyncio
 import gc
+import socket
 import threading
+
+import pytest
 
 from tenfold.client.client import Client
 from tenfold.client.sync import SyncClient
@@ -16,8 +19,16 @@ from tests.refused import refused
 POLLER = "_poll_wrapper"
 
 
-async def test_the_engine_outlives_its_last_channel():
-    channel = dial("127.0.0.1:1")
+@pytest.fixture
+def address():
+    """Reserve a port on which nothing listens."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
+
+
+async def test_the_engine_outlives_its_last_channel(address):
+    channel = dial(address)
     channel._multicallable("Node", "Status")  # The channel of gRPC is created only when a call needs it.
     await channel.close()
     del channel
@@ -25,18 +36,18 @@ async def test_the_engine_outlives_its_last_channel():
     assert [thread for thread in threading.enumerate() if POLLER in thread.name]
 
 
-async def test_a_forked_child_that_needs_grpc_is_told_what_to_do():
+async def test_a_forked_child_that_needs_grpc_is_told_what_to_do(address):
     async def call_with_grpc():
-        await dial("127.0.0.1:1").call("Node", "Status", StatusRequest(), timeout_s=1)
+        await dial(address).call("Node", "Status", StatusRequest(), timeout_s=1)
 
     ensure_started()
     assert error_in_forked_child(lambda: asyncio.run(call_with_grpc())) == f"client: {LOST_IN_FORK}"
-    assert FORK_EARLIER in error_in_forked_child(SyncClient("127.0.0.1:1", deadline_s=0.3).start)
+    assert FORK_EARLIER in error_in_forked_child(SyncClient(address, deadline_s=0.3).start)
 
 
-async def test_unreachable_node_gives_a_clear_error():
+async def test_unreachable_node_gives_a_clear_error(address):
     """The error arrives within the deadline, without a gRPC traceback."""
-    expected = r"^no node could be reached at 127\.0\.0\.1:1 \(.+\); run `tenfold status`"
+    expected = rf"^no node could be reached at {address} \(.+\); run `tenfold status`"
     with refused(Code.UNREACHABLE, expected):
-        async with Client(["127.0.0.1:1"], deadline_s=0.3, dial=dial):
+        async with Client([address], deadline_s=0.3, dial=dial):
             pass
