@@ -15,7 +15,7 @@ from tenfold.proto.gen import api_pb2 as api
 async def get(client: Client, request: api.CacheGetRequest) -> api.CacheGetResponse:
     """Return a key's value, or `found=False`."""
     value = await client.cache.get(_name("key", request.key), db=request.db)
-    return api.CacheGetResponse(found=value is not None, value=value)
+    return api.CacheGetResponse(found=value is not None, value=value or b"")
 
 
 async def put(client: Client, request: api.CachePutRequest) -> api.CachePutResponse:

@@ -79,6 +79,9 @@ async def _delete_during_load(trial: Trial, db: int, then: Callable[[], Awaitabl
         await may_return.wait()
         return "outdated"
 
+    async def load() -> None:
+        await trial.client.cache.load(key, loader, db=db)
+
     async def delete() -> None:
         await is_loading.wait()
         await run_redis(trial, f"DEL {key}", db)
@@ -86,7 +89,7 @@ async def _delete_during_load(trial: Trial, db: int, then: Callable[[], Awaitabl
             await then()
         may_return.set()
 
-    await run_together([trial.client.cache.load(key, loader, db=db), delete()])
+    await run_together([load(), delete()])
     expect(await trial.client.cache.get(key, db=db), None, f"after a delete during its load, {key} in database {db}")
 
 
