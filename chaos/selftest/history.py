@@ -176,6 +176,15 @@ class AssertionFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """The client and the start time of each recorded operation among the variables."""
 
 
+class WaitFacts(msgspec.Struct, omit_defaults=True, gc=False):
+    """Where a step of a workload file waited when it was cancelled."""
+
+    places: list[str] = []
+    """For each of its tasks, the user's line with its callers, as in `locks.py:4 from bank.py:12`."""
+    timeout_s: float = 0
+    """The longest timeout that its process has passed to the client, or that the step was waiting for."""
+
+
 class Event(msgspec.Struct, omit_defaults=True, gc=False):
     """One line of a history. A field has one meaning: a new kind of fact gets a new field."""
 
@@ -229,6 +238,7 @@ class Event(msgspec.Struct, omit_defaults=True, gc=False):
     assertions: int = 0
     request: RequestFacts | None = None
     assertion: AssertionFacts | None = None
+    wait: WaitFacts | None = None
 
     # Events of `NEMESIS`.
     joint_fault: str | None = None

@@ -5,19 +5,21 @@ Every workload file imports this module through `tenfold.experiment`, so it load
 
 from __future__ import annotations
 
+import warnings
 from pathlib import Path
 
 from tenfold.cluster.errors import invalid
 
 
-def simulate(path: str | Path, runs: int = 20) -> None:
+def simulate(path: str | Path, runs: int = 60) -> None:
     """Search for a bug in a workload file, with the first `runs` seeds of `tenfold sim run --workload FILE.py`.
 
         def test_no_seat_is_sold_twice():
             simulate(Path(__file__).with_name("seats.py"))
 
     The result is the same on every machine. The file runs in another process, which inherits the environment. What the
-    search has covered is printed to stderr, and a failing case is saved under `build/sim`.
+    search has covered is printed to stderr, and a failing case is saved under `build/sim`. A possible deadlock is also
+    reported as a RuntimeWarning, because pytest hides the output of a test that passes.
 
     Raises AssertionError with the story of the failure unless the verdict is `ok`, and InvalidArgument if the file
     cannot be loaded.
@@ -43,3 +45,5 @@ def simulate(path: str | Path, runs: int = 20) -> None:
     if report.worst_verdict() is not Verdict.OK:
         reasons = finding.lines or report.doubts() or report.results[-1].reasons
         raise AssertionError("\n".join([report.summary(), *reasons]))
+    for warning in report.evidence.deadlock_warnings() if report.evidence else ():
+        warnings.warn(warning, RuntimeWarning, stacklevel=2)

@@ -19,6 +19,7 @@ from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, LINEARIZABLE
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.client.cli.output import Exit, note
 from tenfold.cluster.formats.counts import format_count
@@ -126,6 +127,13 @@ class RunReport:
         if self.evidence is not None:
             fields["warnings"] = self.warnings()
             fields["undecided"] = self.doubts()
+            fields["tried"] = {
+                "steps": sum(self.evidence.returned_steps.values()),
+                "requests": self.evidence.requests,
+                "client_faults": self.evidence.client_faults,
+                "operations": self.evidence.succeeded_operations,
+                "writes": self.evidence.writes_by_line,
+            }
         return fields
 
     def warnings(self) -> list[str]:
@@ -167,7 +175,12 @@ class RunReport:
         return int(EXIT_CODES[self.worst_verdict()])
 
     def final_text(self) -> str:
-        return "\n".join([*self._table(), "", self.summary()])
+        return "\n".join([*self._table(), *self._describe_work(), "", self.summary()])
+
+    def _describe_work(self) -> list[str]:
+        if self.evidence is None or self.has_stopped:
+            return []
+        return ["", *(f"tried: {line}" for line in self.evidence.describe_work())]
 
     def _table(self) -> list[str]:
         """Return the guarantees, with the warnings below them."""
@@ -176,7 +189,10 @@ class RunReport:
         return [*table, "", *warnings] if warnings else table
 
     def _guarantees(self) -> list[Assessment]:
-        """Return each guarantee with the evidence of the first seed that decides its result."""
+        """Return each guarantee with the evidence of the first seed that decides its result.
+
+        For a workload file, a guarantee that held has the sum of all seeds instead.
+        """
         deciding: dict[str, Assessment] = {}
         is_conclusive = self.evidence is not None and not self._gaps()
         for result in sorted(self.results, key=lambda result: result.seed):
@@ -187,7 +203,21 @@ class RunReport:
                     labelled = msgspec.structs.replace(labelled, result=GuaranteeResult.NOT_EXERCISED)
                 candidates = (deciding.get(row.name, labelled), labelled)
                 deciding[row.name] = min(candidates, key=lambda row: MOST_TELLING_FIRST.index(row.result))
-        return list(deciding.values())
+        if self.evidence is None or len(self.results) == 1:
+            return list(deciding.values())
+        return [self._sum_up(row) if row.result is GuaranteeResult.HELD else row for row in deciding.values()]
+
+    def _sum_up(self, first: Assessment) -> Assessment:
+        rows = (row for result in self.results for row in result.guarantees if row.name == first.name)
+        occasions = [row.occasions for row in rows if row.result is GuaranteeResult.HELD]
+        total, seeds = sum(occasions), f"in {len(occasions)} of {len(self.results)} seeds"
+        if first.name == f"{ASSERTIONS.service}-{ASSERTIONS.name}":
+            evidence = f"{format_count(total, 'assertion')} held {seeds}"
+        elif first.name == f"{LINEARIZABLE.service}-{LINEARIZABLE.name}":
+            evidence = f"the model agrees with {format_count(total, 'result')} {seeds}"
+        else:
+            evidence = f"checked {format_count(total, 'time')} {seeds}"
+        return msgspec.structs.replace(first, occasions=total, evidence=evidence)
 
     def summary(self) -> str:
         """Return one line with the overall verdict and the totals."""

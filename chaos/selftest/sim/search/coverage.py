@@ -15,12 +15,10 @@ import msgspec
 from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.workloads.user.aiming import Moment, Point
 from tenfold.chaos.selftest.workloads.user.calls import Call
+from tenfold.chaos.selftest.workloads.user.waits import EXPIRING_ARGUMENTS, WAITING_ARGUMENTS
 from tenfold.client.queue.arguments import DEFAULT_VISIBILITY_S
 from tenfold.node.engines.queue.deduplication import DEDUPLICATION_WINDOW_MS
 
-EXPIRING_ARGUMENTS = ("ttl", "visibility", "seconds", "delay", "retention", "silence", "stale", "every", "backoff")
-"""The client's parameters for a time after which the cluster changes something."""
-WAITING_ARGUMENTS = ("deadline_s", "wait", "idle")
 WAITING_FUNCTIONS = {"sleep": (0, "delay"), "timeout": (0, "delay"), "wait_for": (1, "timeout")}
 """The functions of asyncio, with the position and the name of their duration."""
 

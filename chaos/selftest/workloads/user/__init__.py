@@ -5,6 +5,7 @@ history.py    the `history` argument of its functions
 program.py    one process that runs those functions, real or simulated
 rewriting.py  makes its assertions report; `assertion_watch.py` follows those that fail
 calls.py      the record of its requests, which `interception.py` finds and `accesses.py` interprets
+waits.py      the lines at which a cancelled step waits; `hangs.py` finds for how long, and possible deadlocks
 story/        the explanation of a violation
 aiming.py     the moment at which a fault hits such a process
 processes.py  the real processes and their faults; `worker.py` is their main module

@@ -1,4 +1,4 @@
-"""Says which objects a call of the client reads and writes: keys, locks, messages, records, blobs and tables.
+"""Says which objects a call of the client reads and writes: keys, locks, messages, records, blobs and items.
 
 A story uses that to find the requests that belong together, and the TTLs that ran out. Each service has one function.
 It is asked when a call starts, with the result `PENDING`, and again with the result. In doubt, a call writes.
@@ -6,13 +6,15 @@ It is asked when a call starts, with the result `PENDING`, and again with the re
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 from zlib import crc32
 
 from tenfold.chaos.selftest.history import Access
 
 PENDING: Any = object()
+SCHEMAS = "schema cache"
+"""The calls of a table have the client's cache of schemas as a further argument of this name."""
 ACCESSES_MAX = 100
 NAME_CHARACTERS_MAX = 200
 READING_COMMANDS = frozenset(
@@ -174,7 +176,24 @@ def _of_command(space: str, words: list[str], result: Any) -> Iterator[Access]:
 
 
 def _of_items(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:
-    yield Access("table", _text(arguments["name"]), method in ("put", "update", "delete", "batch"))
+    """An item is named by its keys. The whole table stands in for it while the client does not know the schema."""
+    table = _text(arguments["name"])
+    space, writes = f"item of {table}", method in ("put", "update", "delete", "batch")
+    # `peek` might start a refresh, which would change what a seed does.
+    _, schema = arguments[SCHEMAS].entries.get(table, (0, None)) if SCHEMAS in arguments else (0, None)
+    if method in ("get", "update", "delete") and "key" in arguments:
+        yield Access(space, _name_item(arguments["key"]), writes)
+    elif method == "put" and schema:
+        yield Access(space, _name_item(arguments["item"][key] for key in schema.keys), writes)
+    elif method == "query" and not arguments["index"]:
+        yield Access(space, _name_item([arguments["partition"]]), is_prefix=True)
+    else:
+        yield Access(space, "", writes, is_prefix=True)
+
+
+def _name_item(keys: Iterable[object]) -> str:
+    """Each key ends with a slash, so that a partition is a prefix of only its own items."""
+    return "".join(f"{_text(key)}/" for key in keys)
 
 
 def _of_transaction(method: str, arguments: Arguments, result: Any) -> Iterator[Access]:

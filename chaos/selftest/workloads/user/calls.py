@@ -98,7 +98,6 @@ class CallLog:
         call.number = next(self._numbers)
         call.accesses = find_accesses(call.name, call.arguments)
         if call.buffered is not None:
-            call.buffered += [access for access in call.accesses if access.writes]
             reads = [access for access in call.accesses if not access.writes]
             call.accesses = call.buffered if call.name.endswith(".exit") else reads
         facts = RequestFacts(call.number, call.name, call.line, list(call.lines[1:]), call.text, call.accesses)
@@ -108,6 +107,8 @@ class CallLog:
             listener(call)
 
     def record_result(self, call: Call, result: object, text: str, occurred_ns: int | None = None) -> None:
+        if call.buffered is not None:
+            call.buffered += [access for access in find_accesses(call.name, call.arguments) if access.writes]
         accesses = find_accesses(call.name, call.arguments, result) if call.buffered is None else call.accesses
         facts = RequestFacts(call.number, result=text, accesses=None if accesses == call.accesses else accesses)
         self._record("ok", "request", request=facts, occurred_ns=occurred_ns)
@@ -116,6 +117,8 @@ class CallLog:
     def record_error(self, call: Call, error: BaseException) -> None:
         is_definite = isinstance(error, TenfoldError) and error.definite
         facts = RequestFacts(call.number, result=shorten(to_one_line(str(error)), TEXT_CHARACTERS_MAX))
+        if call.buffered is None and (accesses := find_accesses(call.name, call.arguments)) != call.accesses:
+            facts.accesses = accesses  # The client has learnt a table's schema meanwhile.
         self._record("fail" if is_definite else "info", "request", request=facts, error=type(error).__name__)
         self._end(call)
 

@@ -113,7 +113,7 @@ def check_and_draw(history: History, path: Path) -> tuple[CheckResult, Run]:
     check.result.weak = bool(warnings)
     check = replace(
         check,
-        figures=list(_figures(history, run)),
+        figures=list(_figures(history, run, evidence)),
         result=FileResult(**asdict(check.result), warnings=warnings),
         low_confidence_reasons=warnings,
         low_confidence_label="warning",
@@ -164,12 +164,15 @@ def _check_model(history: History, operations: list[Operation]) -> ModelCheck:
     return ModelCheck(undecided=[MODEL_MISSING] if name else [])
 
 
-def _figures(history: History, run: Run) -> Iterator[tuple[str, object]]:
+def _figures(history: History, run: Run, evidence: Evidence) -> Iterator[tuple[str, object]]:
     steps = Counter(step.type for step in events(history, "step"))
     outcomes = Counter(operation.outcome for operation in run.operations)
     of_clients = sum(fault.client is not None for fault in run.faults)
     yield "steps", f"{steps['ok']} returned, {steps['info']} raised"
     yield "operations", f"{outcomes['ok']} ok, {outcomes['failed']} failed, {outcomes['unknown']} unknown"
+    if evidence.writes_by_line:
+        count, line = min((count, line) for line, count in evidence.writes_by_line.items())
+        yield "rarest write", f"{format_count(count, 'time')} at {line}"
     yield "faults", f"{len(run.faults) - of_clients} of nodes, {of_clients} of clients"
     if run.leases:
         yield "locks", f"{len(run.leases)} held, {sum(lease.expired for lease in run.leases)} ran out"

@@ -14,12 +14,15 @@ from typing import TypeVar
 import msgspec
 
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
-from tenfold.chaos.selftest.history import Event, EventType, History
+from tenfold.chaos.selftest.history import Event, EventType, History, RequestFacts
 from tenfold.chaos.selftest.models.check import NO_RESULT, NO_SUCCESS, ModelCheck
+from tenfold.chaos.selftest.workloads.user.hangs import Hang, describe_deadlock, find_hangs
 from tenfold.cluster.formats.counts import format_count
 
 RAISES_MIN = 3
 """Something has kept raising if it did so this often."""
+LISTED_MAX = 4
+"""How many places or operations one line of output names."""
 
 K = TypeVar("K")
 
@@ -32,6 +35,16 @@ class Errors(msgspec.Struct):
 
     def __add__(self, other: Errors) -> Errors:
         return Errors(self.count + other.count, self.first)
+
+
+class Waits(msgspec.Struct):
+    """A number of cancelled steps, and the longest time for which one had made no progress."""
+
+    count: int
+    longest_s: float
+
+    def __add__(self, other: Waits) -> Waits:
+        return Waits(self.count + other.count, max(self.longest_s, other.longest_s))
 
 
 class Evidence(msgspec.Struct):
@@ -49,7 +62,14 @@ class Evidence(msgspec.Struct):
     errors_by_line: dict[str, Errors] = {}
     """Both count the errors that have ended steps."""
     cancelled_steps: int = 0
-    succeeded_operations: list[str] = []
+    waits: dict[str, Waits] = {}
+    """By what the cancelled steps did, and where."""
+    deadlocks: list[str] = []
+    """A description of each run that may have ended in one."""
+    requests: int = 0
+    writes_by_line: dict[str, int] = {}
+    """Both count only the steps' requests, and the writes only if they succeeded."""
+    succeeded_operations: dict[str, int] = {}
     raising_operations: dict[str, Errors] = {}
     """By name, the undeclared errors that no fault explains."""
     cross_shard: dict[str, Errors] = {}
@@ -74,6 +94,22 @@ class Evidence(msgspec.Struct):
     def unreached_assertions(self) -> list[str]:
         return [line for line in self.assertion_lines if line not in self.reached_lines]
 
+    def describe_work(self) -> Iterator[str]:
+        """Yield how much the steps did. The rarest parts come first, because they limit what an `ok` means."""
+        steps = format_count(sum(self.returned_steps.values()), "completed step")
+        requests, faults = format_count(self.requests, "request"), format_count(self.client_faults, "fault")
+        yield f"{steps}, {requests}, {faults} of clients"
+        for label, template, counts in (
+            ("successful operations", "{:,} {!r}", self.succeeded_operations),
+            ("successful writes", "{:,} at {}", self.writes_by_line),
+        ):
+            if rarest_first := sorted((count, name) for name, count in counts.items()):
+                yield f"{label}, the rarest first: {_list([template.format(*pair) for pair in rarest_first])}"
+
+    def deadlock_warnings(self) -> list[str]:
+        runs = format_count(len(self.deadlocks), "run")
+        return [f"possible deadlock in {runs}: {first}" for first in self.deadlocks[:1]]
+
     def gaps(self) -> Iterator[str]:
         """Yield the reasons why the absence of a violation means nothing."""
         if not self.working_runs:
@@ -96,6 +132,7 @@ class Evidence(msgspec.Struct):
 
     def warnings(self) -> Iterator[str]:
         """Yield what the runs have left untested, the most serious first."""
+        yield from self.deadlock_warnings()
         yield from (f"{errors.first}; the file caught this" for errors in self.caught_assertions.values())
         yield from self.ignored_names
         if self.unreached_assertions:
@@ -116,11 +153,19 @@ class Evidence(msgspec.Struct):
                 if client not in self.returned_steps and errors.count >= RAISES_MIN:
                     yield f"no step of client {client} returned, and {errors.count} raised, first at {errors.first}"
         if self.cancelled_steps:
-            yield f"{format_count(self.cancelled_steps, 'step')} had to be cancelled at the end of a run"
+            steps = format_count(self.cancelled_steps, "step")
+            yield f"{steps} had to be cancelled at the end of a run{self._describe_waits()}"
+
+    def _describe_waits(self) -> str:
+        longest_first = sorted(self.waits.items(), key=lambda item: -item[1].longest_s)
+        clauses = [
+            f"{waits.count} had {activity} for up to {waits.longest_s:.0f} s" for activity, waits in longest_first
+        ]
+        return f": {_list(clauses)}" if clauses else ""
 
     def _explain_lack_of_work(self) -> str:
         if self.cancelled_steps:
-            return "; steps were still running at the end of the run"
+            return f"; steps were still running at the end of the run{self._describe_waits()}"
         return f"; most ended at {self._usual_error()}" if self.errors_by_line else ""
 
     def _usual_error(self) -> str:
@@ -133,6 +178,8 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
     cancelled = {event.client: event.index for event in events(history, "cancelled")}
     errors = [event for event in events(history, "step", "info") if event.index < cancelled.get(event.client, inf)]
     has_worked = bool(returned) or not cancelled.keys().isdisjoint(_find_working_clients(history))
+    hangs = find_hangs(history)
+    deadlock = describe_deadlock(history, hangs)
     return Evidence(
         working_runs=int(has_worked),
         checks=count_held_assertions(history) + model_check.observations if has_worked else 0,
@@ -142,7 +189,11 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
         errors_by_client=_count_by(lambda event: event.client, errors),
         errors_by_line=_count_by(line_of, errors),
         cancelled_steps=len(events(history, "cancelled")),
-        succeeded_operations=sorted({operation.f for operation in history.operations if operation.type == "ok"}),
+        waits=_count_waits(hangs),
+        deadlocks=[deadlock] if deadlock else [],
+        requests=sum(bool(event.client) for event in events(history, "request", "invoke")),
+        writes_by_line=dict(Counter(_find_lines_of_writes(history))),
+        succeeded_operations=dict(Counter(operation.f for operation in history.operations if operation.type == "ok")),
         raising_operations=_count_by(lambda event: event.key or "", _find_unexplained_raises(history)),
         cross_shard=_count_by(line_of, events(history, "cross-shard")),
         assertion_lines=[line_of(event) for event in events(history, "assert", "invoke")],
@@ -151,6 +202,32 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
         caught_assertions=_count_by(line_of, events(history, "assert", "info")),
         ignored_names=[event.note or "" for event in events(history, "warning")],
     )
+
+
+def _list(clauses: list[str]) -> str:
+    rest = f" and {len(clauses) - LISTED_MAX} more" if len(clauses) > LISTED_MAX else ""
+    return ", ".join(clauses[:LISTED_MAX]) + rest
+
+
+def _count_waits(hangs: Iterable[Hang]) -> dict[str, Waits]:
+    waits: dict[str, Waits] = {}
+    for hang in hangs:
+        waits[hang.activity] = waits.get(hang.activity, Waits(0, 0)) + Waits(1, hang.seconds)
+    return waits
+
+
+def _find_lines_of_writes(history: History) -> Iterator[str]:
+    """Yield the line of each successful write of a step."""
+    started: dict[tuple[int, int], RequestFacts] = {}
+    for event in history.program:
+        if (request := event.request) is None or not event.client:
+            continue
+        if event.type == "invoke":
+            started[event.client, request.number] = request
+        elif (start := started.pop((event.client, request.number), None)) and start.line and event.type == "ok":
+            accesses = start.accesses if request.accesses is None else request.accesses
+            if any(access.writes for access in accesses or ()):
+                yield start.line
 
 
 def _find_working_clients(history: History) -> set[int]:

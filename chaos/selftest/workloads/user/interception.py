@@ -19,10 +19,11 @@ from functools import cache, partial
 from types import FrameType
 from typing import Any
 
-from tenfold.chaos.selftest.workloads.user.accesses import SERVICES
+from tenfold.chaos.selftest.workloads.user.accesses import SCHEMAS, SERVICES
 from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
 from tenfold.chaos.selftest.workloads.user.values import FIRST_ELEMENTS, LAST_ELEMENTS, show_elements, show_value
 from tenfold.client.client import Client
+from tenfold.client.items.table import Table
 
 ORIGIN = "_intercepted_origin"
 """The attribute in which a handle keeps its log and its origin."""
@@ -144,6 +145,8 @@ class _Method:
         text = f"{self._name}({', '.join(shown)})"
         if isinstance(handle, Client):
             return Call("transaction.begin", text, dict(arguments), lines, buffered=[])
+        if isinstance(handle, Table):
+            arguments.append((SCHEMAS, handle._items.schema_cache))
         name = f"{origin.name}.{self._name}"
         return Call(name, f"{origin.text}.{text}", {**origin.arguments, **dict(arguments)}, lines, origin.buffered)
 

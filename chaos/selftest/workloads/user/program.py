@@ -6,7 +6,7 @@ Besides the user's operations, it records these events of the process `PROGRAM`,
 | load | ok | `setup` has ended. `note` names the model, and is `OWN_MODEL` unless it is a built-in one |
 | step, check | ok | the function returned. `assertions` counts the assertions that held in it |
 | step | info | an expected error ended it |
-| cancelled | info | a step was still running `STOP_GRACE_S` after the faults had ended |
+| cancelled | info | the step that began at `occurred_ns` was still running at the end of the run; `wait` says where |
 | assertion | fail | an assertion failed at `occurred_ns`; `note` and `assertion` describe it |
 | assert | invoke | no assertion has run yet at the line `note` when `setup` ends |
 | assert | ok, fail, info | for the first time in its process, one has held, failed, or been caught |
@@ -39,6 +39,7 @@ from tenfold.chaos.selftest.workloads.user.calls import Call, CallLog
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile
 from tenfold.chaos.selftest.workloads.user.history import History
 from tenfold.chaos.selftest.workloads.user.interception import intercept_calls
+from tenfold.chaos.selftest.workloads.user.waits import WaitWatch
 from tenfold.chaos.selftest.workloads.user.write_faults import WriteFaults
 from tenfold.client.client import Client
 from tenfold.cluster.errors import Code, InvalidArgument, TenfoldError
@@ -82,6 +83,7 @@ class Program:
         self._requests_of_step = 0
         self._assertions_recorded = 0
         self.calls = CallLog(file, self._record, workload.recorder.now_ns)
+        self._waits = WaitWatch(self.calls)
         self._assertions = AssertionWatch(file, self._record, self.calls, self._report)
         file.set_hooks(self._assertions)
         self._step_began_ns = workload.recorder.now_ns()
@@ -142,7 +144,9 @@ class Program:
         while not await _ends_within(steps, 0.0 if self._has_failed else STOP_GRACE_S) and may_go_on(waited_s):
             waited_s += STOP_GRACE_S
         if not steps.done():
-            self._record("info", "cancelled")
+            # After a failure, the run ends early, so a wait says nothing.
+            wait = None if self._has_failed else self._waits.describe(steps)
+            self._record("info", "cancelled", wait=wait, occurred_ns=self._step_began_ns)
             steps.cancel()
             self._ignores_cancellation = not await _ends_within(steps, CLEANUP_S)
 

@@ -15,6 +15,8 @@ WORD = re.compile(r"\w+(?:\}?[-/:.@]\{?\w+)*")
 QUOTED = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*\"""")
 COLLECTION = re.compile(r"[\[{][^\[{]*")
 DECORATION = re.compile(r"""\(called from \S+\)|… \d+ more …|\bb(?=['"])|\w+(?=[(=])|\b(?:None|True|False)\b""")
+LABEL = re.compile(r"\b(?:version|id|offset|partition|delivery_count|ttl|wait|visibility|client)[ =]$")
+UNIT = re.compile(r" m?s\b")
 COUNT_DIGITS_MAX = 4
 
 
@@ -30,6 +32,13 @@ class Clue:
         """Return whether it is in the name of an object. The cluster names messages and records, and not the user."""
         named = (access for access in action.accesses if not access.space.startswith(("message", "record")))
         return any(self._pattern.search(access.name) for access in named)
+
+    def find_spans(self, text: str) -> list[tuple[int, int]]:
+        """Return where a text has the word, except as a number that the cluster has chosen, or as a duration."""
+        spans = [match.span() for match in self._pattern.finditer(text)]
+        if not self._word.isdigit():
+            return spans
+        return [(start, end) for start, end in spans if not (LABEL.search(text[:start]) or UNIT.match(text, end))]
 
     def is_in(self, action: Action) -> bool:
         text = f"{action.text} {action.result}"

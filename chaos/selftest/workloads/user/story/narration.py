@@ -15,7 +15,7 @@ from tenfold.chaos.base.report.markup import format_count, format_duration
 from tenfold.chaos.selftest.history import AssertionFacts, Event, History
 from tenfold.chaos.selftest.models.operation import show_name
 from tenfold.chaos.selftest.models.page import Fault, Run, fault_events
-from tenfold.chaos.selftest.workloads.user.story.clues import find_clues
+from tenfold.chaos.selftest.workloads.user.story.clues import Clue, find_clues
 from tenfold.chaos.selftest.workloads.user.story.expiries import find_expiries
 from tenfold.chaos.selftest.workloads.user.story.selection import Selection
 from tenfold.chaos.selftest.workloads.user.story.trace import NEVER, Action, Moment, Trace, to_object
@@ -35,6 +35,8 @@ class Entry(NamedTuple):
     text: str
     code: str = ""
     lines: Sequence[str] = ()
+    is_named: bool = False
+    """Whether it is an operation that the violation names."""
 
     @property
     def place(self) -> str:
@@ -55,6 +57,8 @@ class Story(NamedTuple):
     faults: Sequence[Fault]
     extent: str
     """A sentence on how much of the history it shows."""
+    clues: Sequence[Clue]
+    """The values of the assertion by which its requests were chosen."""
 
     @property
     def sentences(self) -> list[str]:
@@ -117,7 +121,8 @@ def _narrate(headline: str, trace: Trace, selection: Selection, named: Sequence[
     shown = sum(action in actions for action in counted)
     of_faults = f" and {len(faults)} of {format_count(len(trace.faults), 'fault')}" if trace.faults else ""
     extent = f"This shows {shown} of {format_count(len(counted), noun)}{of_faults} until then."
-    return Story(headline, entries, faults, extent if trace.faults else f"{extent} No fault was recorded.")
+    extent += "" if trace.faults else " No fault was recorded."
+    return Story(headline, entries, faults, extent, selection.followed_clues)
 
 
 def _name_actor(client: int, step: int) -> str:
@@ -127,10 +132,10 @@ def _name_actor(client: int, step: int) -> str:
 def _describe_operation(trace: Trace, action: Action, *, is_named: bool) -> Entry:
     actor, code = _name_actor(action.client, action.step), f"operation {action.text}"
     if action.end > trace.failure:
-        return Entry(action.start, "operation", actor, "begins", code)
+        return Entry(action.start, "operation", actor, "begins", code, is_named=is_named)
     text = f"is recorded {'as' if action.result == action.outcome else 'with the result'} {action.result}"
     beginning = f" (it began at {show_time(action.start)})" if is_named else ""
-    return Entry(action.end, "operation", actor, text + beginning, code)
+    return Entry(action.end, "operation", actor, text + beginning, code, is_named=is_named)
 
 
 def _describe_request(trace: Trace, request: Action, shown: Collection[Action]) -> Iterator[Entry]:
@@ -143,7 +148,7 @@ def _describe_request(trace: Trace, request: Action, shown: Collection[Action]) 
         text = "is called, but never sent" if is_killed and request.outcome == "failed" else text
         yield call._replace(kind="error" if is_killed else "read", text=text)
         return
-    text = _describe_end(request)
+    text = _describe_end(request) + (" (a redelivery)" if trace.is_redelivery(request) else "")
     pause = trace.pause_before(request)
     if request.outcome == "unknown" or any(fault != pause for fault in faults):
         caveat = " (a retry after a broken connection would apply it again)" if request.name in REPEATED_WRITES else ""
@@ -156,10 +161,10 @@ def _describe_request(trace: Trace, request: Action, shown: Collection[Action]) 
 def _describe_end(request: Action) -> str:
     if request.outcome != "ok":
         return f"raises {request.error}" + (f": {request.result}" if request.result else "")
-    service, *_, method = request.name.split(".")
-    if service == "transaction" and method in ("put", "update", "delete", "send", "ack"):
+    if request.is_buffered:
         return "is buffered until the commit"
-    if method in ("exit", "abort"):  # The exit from a lock's block ignores errors, so it need not have succeeded.
+    # The exit from a lock's block ignores errors, so it need not have succeeded.
+    if request.name.endswith((".exit", ".abort")):
         return "completes"
     return f"returns {request.result}" if request.result else "succeeds"
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 
-from tenfold.chaos.base.report.markup import Html, details, element, section, shorten
+from tenfold.chaos.base.report.markup import Content, Html, details, element, section, shorten
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.nemesis.faults.clients import ClientFault
 from tenfold.chaos.selftest.history import History
 from tenfold.chaos.selftest.models.page import Run, history_sections
+from tenfold.chaos.selftest.workloads.user.story.clues import Clue
 from tenfold.chaos.selftest.workloads.user.story.narration import Entry, Story, show_time, tell_story
 
 NEARBY_LINES = 30
@@ -18,7 +19,7 @@ LINE_CHARACTERS_MAX = 300
 TONES = {"write": "0", "error": "warning", "operation": "1", "fault": "warning", "expiry": "2", "failure": "bad"}
 INTRODUCTION = (
     "Time runs downwards, and is not to scale. A request appears when it returns, so it may have taken effect earlier. "
-    "Writes are blue, and a client's column is hatched during its fault."
+    "Writes are blue, what the violation names is highlighted, and a client's column is hatched during its fault."
 )
 
 
@@ -53,11 +54,13 @@ def _draw(story: Story) -> Html:
 
 
 def _draw_cells(story: Story, entry: Entry, columns: Sequence[str]) -> Iterator[Html]:
+    clues = story.clues if entry.code else ()
+    code = element("mark", entry.code) if entry.is_named else _mark(entry.code, clues)
     box = element(
         f"div.entry.is-{entry.kind}.tone-{TONES.get(entry.kind, 'muted')}",
         [element("small", " · ".join(filter(None, [entry.actor, entry.place]))), " "] if entry.code else None,
-        [element("code", entry.code), " "] if entry.code else None,
-        element("span", entry.text),
+        [element("code", code), " "] if entry.code else None,
+        element("span", _mark(entry.text, clues)),
     )
     if entry.actor not in columns:
         yield element("td", box, colspan=str(len(columns)))
@@ -66,6 +69,15 @@ def _draw_cells(story: Story, entry: Entry, columns: Sequence[str]) -> Iterator[
     faulty = {f"client {fault.client}" for fault in active if fault.label != ClientFault.CLOCK}
     for name in columns:
         yield element("td.in-fault" if name in faulty else "td", box if name == entry.actor else None)
+
+
+def _mark(text: str, clues: Sequence[Clue]) -> Iterator[Content]:
+    position = 0
+    for start, end in sorted(span for clue in clues for span in clue.find_spans(text)):
+        if start >= position:
+            yield [text[position:start], element("mark", text[start:end])]
+            position = end
+    yield text[position:]
 
 
 def _list_sources(story: Story, sources: Mapping[str, str]) -> Iterator[Html]:

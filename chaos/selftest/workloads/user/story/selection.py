@@ -1,15 +1,20 @@
 """Chooses the few actions and faults that a story shows. Each round adds to the earlier ones, while there is room:
 
 1. the *subjects*: the operations of a proof, the end of the failing step, and what the assertion names
-2. the last write before each of their reads
+2. the redeliveries of their messages, and the last write before each of their reads
 3. the *suspects*: steps on the same objects that a fault hit, or else that lost a race between a read and a write
 4. what other clients wrote to the objects of all these steps while they ran, or did next after a fault
+
+A clue is *rare* if a story has room for all its writes, and otherwise *busy*, like the ID of an order with many stages.
+Of a busy clue, a story shows a sample that has each site, and each unusual thing that happened there.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cached_property
+from itertools import zip_longest
 
 from tenfold.chaos.nemesis.faults.clients import ClientFault
 from tenfold.chaos.selftest.history import Access
@@ -21,7 +26,12 @@ ACTIONS_MAX = 36
 SUBJECTS_MAX = 22
 """The subjects and their contexts leave the rest of the room to the later rounds."""
 MATCHES_MAX = 12
-"""A clue that is in more writes and operations identifies none of them."""
+"""A clue that is in more writes and operations is busy."""
+SOURCES_MAX = 30
+"""The first two rounds leave the rest of the room to the suspects."""
+LAST_WRITES = 2
+"""An object's last write, and the one that it replaced."""
+REFUSALS_MAX = 4
 SHORT_PROOF = 3
 CHECK_REQUESTS_MAX = 4
 SUSPECTS_MAX = 2
@@ -40,13 +50,18 @@ class Selection:
         self._horizon = max((operation.end for operation in operations), default=NEVER)
         """Whatever began after the named operations had ended cannot have changed their results."""
         self.actions: dict[Action, None] = dict.fromkeys(operations)
+        self.followed_clues: list[Clue] = []
         # A long proof is a sum, whose terms all look alike.
         self._add_contexts(reversed(operations if len(operations) <= SHORT_PROOF else operations[-1:]))
         if client:
             self._add_end_of_step(client)
+        if operations and client == 0:
+            self._add_effects_of_operations()
         is_named = bool(operations) or self._add_named()
-        self._room = ACTIONS_MAX
+        self._room = SOURCES_MAX
+        self._add_redeliveries()
         self._add_sources(with_contexts=not self._faults_of_clients())
+        self._room = ACTIONS_MAX
         if client == 0:
             self._add_requests_of_check(is_named)
         self._add_suspects(is_named)
@@ -112,17 +127,77 @@ class Selection:
                 self._add([action for action in ended if action.site == last.site][-2:])
 
     def _add_named(self) -> bool:
-        """Add the actions of the first clue that identifies a few, and return whether there is one."""
-        effective = [a for a in self._trace.actions if a.client and (a.writes or a.operation) and a.outcome != "failed"]
-        for clue in sorted(self._clues, key=lambda clue: clue.may_be_count):
-            matches = list(filter(clue.is_in, effective))
-            is_repeated = len({action.site for action in matches}) < len(matches)
-            is_identifier = not clue.may_be_count or is_repeated or any(map(clue.is_in_name, matches))
-            if is_identifier and 0 < len(matches) <= MATCHES_MAX:
-                self._add(matches)
-                self._add_contexts(sorted(matches, key=lambda action: action not in self._trace.hits.values()))
-                return not clue.may_be_count
-        return False
+        """Follow the first rare clue, and a busy one before it. Return whether they identify anything."""
+        matches = {clue: self._find_matches(clue) for clue in sorted(self._clues, key=lambda clue: clue.may_be_count)}
+        clues = [clue for clue in matches if _is_identifier(clue, matches[clue])]
+        rare = next((clue for clue in clues if _is_rare(matches[clue])), None)
+        busy = clues[: clues.index(rare)] if rare else clues
+        names = [clue for clue in busy if any(map(clue.is_in_name, matches[clue]))]
+        if rare and not rare.may_be_count:
+            for clue in names[:1]:
+                self.followed_clues.append(clue)
+                self._add(_last_writes(clue, matches[clue]))
+            self._follow(rare, matches[rare])
+            return True
+        # A word that most writes have, such as the name of a field, identifies none of them.
+        values = [clue for clue in busy if not clue.may_be_count and 2 * len(matches[clue]) <= len(self._attempts)]
+        for clue in [*(names or values)[:1], *([rare] if rare else [])]:
+            self._follow(clue, matches[clue])
+        return any(not clue.may_be_count for clue in self.followed_clues)
+
+    def _add_effects_of_operations(self) -> None:
+        """If `check` compares an operation with stored data, add what became of the operation's value afterwards."""
+        if any(action.step and not action.client for action in self._trace.actions):
+            for clue in self._clues:
+                if not clue.may_be_count and any(clue.is_in(action) and action.writes for action in self.actions):
+                    self._follow(clue, self._find_matches(clue))
+                    return
+
+    @cached_property
+    def _attempts(self) -> list[Action]:
+        """The steps' writes, including those that were refused, and their operations."""
+        return [
+            action
+            for action in self._trace.actions
+            if action.client and (action.writes or action.is_refused or action.is_buffered or _may_have_worked(action))
+        ]
+
+    def _find_matches(self, clue: Clue) -> list[Action]:
+        return [action for action in self._attempts if clue.is_in(action) or clue.is_in_name(action)]
+
+    def _follow(self, clue: Clue, matches: list[Action]) -> None:
+        self.followed_clues.append(clue)
+        if _is_rare(matches):
+            refusals = self._sample([action for action in matches if action.is_refused])[:REFUSALS_MAX]
+            chosen = anchors = [action for action in matches if not action.is_refused or action in refusals]
+        else:
+            last_writes = _last_writes(clue, matches)
+            chosen = [*dict.fromkeys([*last_writes, *self._sample(matches)])][:MATCHES_MAX]
+            anchors = [action for action in chosen if action in last_writes or any(self._peculiarities(action))]
+        self._add(chosen)
+        self._add_contexts(sorted(anchors, key=self._peculiarities, reverse=True))
+
+    def _sample(self, actions: Sequence[Action]) -> list[Action]:
+        """Return the last action of each kind, and then the one before it. Unusual kinds and small ones come first."""
+        kinds: dict[tuple[object, ...], list[Action]] = defaultdict(list)
+        for action in reversed(actions):
+            kinds[action.site, self._peculiarities(action)].append(action)
+        ranked = sorted(kinds.values(), key=lambda kind: (not any(self._peculiarities(kind[0])), len(kind)))
+        return [action for layer in zip_longest(*(kind[:LAST_WRITES] for kind in ranked)) for action in layer if action]
+
+    def _peculiarities(self, action: Action) -> tuple[bool, ...]:
+        """Return in which ways an action is unusual, the most telling first."""
+        is_hit = action in self._trace.hits.values()
+        return is_hit, self._trace.is_redelivery(action), action in self._lost_races, action.is_refused
+
+    def _add_redeliveries(self) -> None:
+        """Add the first redelivery of each chosen message or record, and the delivery that it repeats."""
+        for access in dict.fromkeys(to_object(access) for action in self._of_clients() for access in action.writes):
+            deliveries = [action for action in self._trace.deliveries(access) if action.start < self._horizon]
+            if again := next(filter(self._trace.is_redelivery, deliveries), None):
+                first = next(action for action in deliveries if action.text == again.text)
+                self._add([first, again])
+                self._add_contexts([again, first])
 
     def _add_requests_of_check(self, is_named: bool) -> None:
         """Add the last requests of `check`, or of `setup` if that failed. In a loop, prefer those on chosen objects."""
@@ -171,7 +246,7 @@ class Selection:
         related.sort(key=lambda hit: (self._has_clue(hit), self._harm(hit), hit.start), reverse=True)
         self._add_contexts(related[:SUSPECTS_MAX])
         if not any(map(self._harm, related)):
-            races = [write for write in self._find_lost_races() if not objects or write.touches(objects)]
+            races = [write for write in self._lost_races if not objects or write.touches(objects)]
             if not any(write in self.actions for write in races):
                 self._add_contexts(races[-1:])
 
@@ -200,6 +275,10 @@ class Selection:
         )
         writes_on = any(access.space != "lock" for action in later for access in action.writes)
         return 2 * is_half_done + (is_in_doubt or is_overtaken) * (3 if writes_on else 1)
+
+    @cached_property
+    def _lost_races(self) -> dict[Action, None]:
+        return dict.fromkeys(self._find_lost_races())
 
     def _find_lost_races(self) -> Iterator[Action]:
         """Yield the writes to objects that another client has written since their own step read them."""
@@ -236,11 +315,30 @@ class Selection:
         self._add(replaced)
 
 
+def _may_have_worked(action: Action) -> bool:
+    return action.operation is not None and action.outcome != "failed"
+
+
+def _is_identifier(clue: Clue, matches: Sequence[Action]) -> bool:
+    is_repeated = len({action.site for action in matches}) < len(matches)
+    return bool(matches) and (not clue.may_be_count or is_repeated or any(map(clue.is_in_name, matches)))
+
+
+def _is_rare(matches: Sequence[Action]) -> bool:
+    """Refusals do not count, because a client may retry a write any number of times."""
+    return sum(not action.is_refused for action in matches) <= MATCHES_MAX
+
+
+def _last_writes(clue: Clue, matches: Sequence[Action]) -> list[Action]:
+    """Return the last writes to the data that a clue names."""
+    writes = [a for a in matches if clue.is_in_name(a) and any(access.space != "lock" for access in a.writes)]
+    return sorted(writes, key=lambda write: write.moment)[-LAST_WRITES:]
+
+
 def _is_claim(action: Action, access: Access) -> bool:
     """Return whether a request has taken something that passes to another client if this one is gone for long."""
     is_created_with_ttl = bool(access.ttl_s) and access.found is False
-    is_delivery = bool(access.delivery) or action.name.startswith("stream.consume")
-    return is_created_with_ttl or is_delivery or access.space == "lock"
+    return is_created_with_ttl or access in action.deliveries or access.space == "lock"
 
 
 def _was_in_trouble(action: Action, sent: Moment) -> bool:

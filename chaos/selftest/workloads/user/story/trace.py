@@ -79,6 +79,27 @@ class Action:
             return []
         return [access for access in self.accesses if access.writes]
 
+    @property
+    def is_refused(self) -> bool:
+        """Whether it is a write that was answered, and had no effect. Some calls return that instead of raising it."""
+        if self.outcome == "failed":
+            return self.end != NEVER and any(access.writes for access in self.accesses)
+        if self.name == "cache.run":  # SET with NX
+            return self.result == "None" and any(access.found for access in self.accesses)
+        return self.name == "kv.transaction" and "(succeeded=False" in self.result
+
+    @property
+    def is_buffered(self) -> bool:
+        """Whether it is a write of a transaction, whose accesses belong to the commit."""
+        return self.name.startswith("transaction.") and self.name.endswith(
+            (".put", ".update", ".delete", ".send", ".ack")
+        )
+
+    @property
+    def deliveries(self) -> list[Access]:
+        """The messages and records that it has received as a consumer."""
+        return [access for access in self.writes if access.delivery or self.name.startswith("stream.consume")]
+
     def touches(self, accesses: Iterable[Access]) -> bool:
         return any(overlap(own, other) for other in accesses for own in self.accesses)
 
@@ -172,6 +193,17 @@ class Trace:
             self._writes[subject] = [a for a in actions if any(overlap(subject, write) for write in a.writes)]
         writes = self._writes[subject]
         return writes[bisect_left(writes, start, key=_moment) : bisect_left(writes, end, key=_moment)]
+
+    def deliveries(self, access: Access) -> list[Action]:
+        """Return the requests that have received the message or the record of an access."""
+        return [write for write in self.writes(access) if any(overlap(access, other) for other in write.deliveries)]
+
+    def is_redelivery(self, action: Action) -> bool:
+        """A record has no delivery count, and goes to every group, so only the same call can receive it again."""
+        return any(
+            access.delivery > 1 or any(a.text == action.text and a.end < action.end for a in self.deliveries(access))
+            for access in action.deliveries
+        )
 
     def _read_requests(self, history: History) -> Iterator[Action]:
         started: dict[tuple[int, int], Action] = {}  # A new process of a client uses the numbers again.

@@ -151,6 +151,58 @@ def test_a_fault_after_the_named_operation_is_left_out():
     assert "b'stale'" in story and "is killed" not in story
 
 
+def write_others(script):
+    for number in range(20):
+        script.call(3, 2, "kv.put", 1, key=f"other/{number}")
+        script.end_step(3)
+
+
+def test_a_busy_id_has_its_last_writes_and_each_of_its_stages():
+    script = Script()
+    for line, value in [(1, "created"), *[(2, "touched")] * 15, (3, "shipped"), (3, "placed")]:
+        script.call(1, line, "kv.put", 1, key="order-7", value=value)
+        script.end_step(1)
+    write_others(script)
+    story = script.fail("order-7 went back")
+    assert all(value in story for value in ("created", "shipped", "placed")) and story.count("touched") < 5
+
+
+@pytest.mark.parametrize(
+    "refusal",
+    [
+        {"name": "kv.put", "outcome": "fail", "key": "order-7"},
+        {"name": "cache.run", "db": 0, "words": ("SET", "order-7", "paid", "NX")},
+    ],
+)
+def test_refused_writes_are_shown_and_do_not_crowd_out_the_others(refusal):
+    script = Script()
+    script.call(1, 1, "kv.put", 1, key="order-7")
+    for _ in range(30):
+        script.call(2, 5, **refusal)
+        script.end_step(2)
+    write_others(script)
+    story = script.fail("order-7 is unpaid")
+    assert "a.py:1" in story and story.count("a.py:5") == 2
+
+
+def test_a_redelivery_is_shown_although_the_assertion_does_not_name_its_message():
+    script, message = Script(), Message("jobs", 7, 0, 1, b"job-a")
+    script.call(1, 1, "queue.receive", message, queue="jobs")
+    script.call(1, 2, "kv.put", 1, key="order-7")
+    script.call(2, 1, "queue.receive", message._replace(receives=2), queue="jobs")
+    write_others(script)
+    (line,) = [line for line in script.fail("order-7 is wrong").splitlines() if "(a redelivery)" in line]
+    assert "client 2" in line
+
+
+def test_the_page_marks_the_named_value_and_no_longer_one():
+    script = Script()
+    script.call(1, 1, "kv.put", 1, key="seat/1", value="<b>seat/10")
+    script.fail("twice: seat/1")
+    page = render(script.check.page_sections(Page(1, [])))
+    assert re.findall("<mark>(.*?)</mark>", page) == ["seat/1"] * 2 and "<b>seat" not in page
+
+
 def test_the_page_has_the_story_and_the_code_as_text():
     script, markup = Script(), "<img src=x>"
     script.recorder.record(PROGRAM, "info", "source", key="a.py", value=f"code = {markup}")

@@ -1,5 +1,6 @@
 """The verdicts and warnings of workload files, for one run and for a sweep. One simulated node serves them."""
 
+import re
 import sys
 from pathlib import Path
 from textwrap import dedent, indent
@@ -18,7 +19,7 @@ pytestmark = pytest.mark.long
 
 PRELUDE = """
 import asyncio
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from tenfold import TenfoldError, VersionMismatch
 from tenfold.client.kv.results import Put
 async def fail(after=0):
@@ -186,3 +187,70 @@ def test_a_sweep_is_unknown_if_no_seed_supplies_it(sweep, steps):
 def test_an_endless_step_that_records_nothing_must_keep_writing(sweep, call, verdict):
     step = f"await client.kv.put('a', '1')\nwhile True:\n  await client.kv.{call}\n  await asyncio.sleep(5)"
     assert sweep(step).worst_verdict() == verdict
+
+
+WAITS = f"""
+async def wait():
+    await asyncio.Future()
+@asynccontextmanager
+async def locked():
+    yield await wait()
+{CHECK}"""
+
+
+def after_a_step(body, header="with history.record('move'):"):
+    return "if not history.operations:\n  with history.record('open'): return\n" + inside(header, body)
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        "await asyncio.gather(wait(), wait())",
+        "async with locked(): pass",
+        "async with asyncio.TaskGroup() as group: group.create_task(wait())",
+    ],
+)
+def test_a_deadlock_is_named_with_its_innermost_line(sweep, body):
+    report = sweep(after_a_step(body), rest=WAITS, duration_s=2)
+    deadlock, cancelled, _ = report.warnings()
+    assert report.worst_verdict() == "ok"
+    assert re.match(r"possible deadlock.*clients 1, 2 waited at design.py:19 from .*:15 in 'move'", deadlock)
+    assert re.search(r"2 had waited at design.py:19 .* for up to 2\d s", cancelled)
+
+
+@pytest.mark.parametrize(
+    ("step", "is_deadlock"),
+    [
+        (after_a_step("while await client.kv.put('beat', '1'): await asyncio.sleep(2)"), True),
+        (after_a_step("while await client.kv.put('beat', '1', ttl=90): await asyncio.sleep(2)"), False),
+        (after_a_step("for n in range(99): await client.kv.put(str(n), ''), await asyncio.sleep(2)"), False),
+        (after_a_step("await asyncio.sleep(90)"), False),
+        (after_a_step("async with asyncio.timeout(30): await wait()"), False),
+        (after_a_step("if history.client == 1: await wait()"), False),
+        (after_a_step("await wait()", header="if True:"), False),
+    ],
+)
+def test_a_deadlock_needs_all_clients_in_an_operation_without_progress_beyond_the_timeouts(sweep, step, is_deadlock):
+    text = sweep(step, rest=WAITS, duration_s=2).final_text()
+    assert "design.py:15 for up to" in text
+    assert ("possible deadlock" in text) == is_deadlock
+
+
+def test_an_ok_sums_up_its_seeds(sweep):
+    step = "if not history.operations:\n  with history.record('flush'): await client.kv.put('a', '1')"
+    report = sweep(step, step, duration_s=2)
+    assert "2 assertions held in 2 of 2 seeds" in report.final_text() and "4 at design.py:13" in report.final_text()
+    assert report.document()["tried"]["operations"] == {"flush": 4}
+
+
+def test_each_item_of_a_table_is_an_object_of_its_own(sweep):
+    step = """
+    async with client.transaction() as transaction:
+        await transaction.table("view").put({"stage": 1, "at": 2, "id": "a"})
+    await client.items.table("view").get("b", 3)
+    """
+    setup = "async def setup(client): await client.items.create('view', partition='id', sort='at')"
+    history = sweep(step, rest=f"{setup}\n{CHECK}", duration_s=2).history
+    requests = [event.request for event in history.program if event.request and event.client]
+    accesses = {(access.name, access.writes) for request in requests for access in request.accesses or ()}
+    assert accesses == {("a/2/", True), ("b/3/", False)}
