@@ -128,12 +128,12 @@ class Selection:
 
     def _add_named(self) -> bool:
         """Follow the first rare clue, and a busy one before it. Return whether they identify anything."""
-        matches = {clue: self._find_matches(clue) for clue in sorted(self._clues, key=lambda clue: clue.may_be_count)}
+        matches = {clue: self._find_matches(clue) for clue in sorted(self._clues, key=self._is_name, reverse=True)}
         clues = [clue for clue in matches if _is_identifier(clue, matches[clue])]
         rare = next((clue for clue in clues if _is_rare(matches[clue])), None)
         busy = clues[: clues.index(rare)] if rare else clues
         names = [clue for clue in busy if any(map(clue.is_in_name, matches[clue]))]
-        if rare and not rare.may_be_count:
+        if rare and self._is_name(rare):
             for clue in names[:1]:
                 self.followed_clues.append(clue)
                 self._add(_last_writes(clue, matches[clue]))
@@ -143,24 +143,29 @@ class Selection:
         values = [clue for clue in busy if not clue.may_be_count and 2 * len(matches[clue]) <= len(self._attempts)]
         for clue in [*(names or values)[:1], *([rare] if rare else [])]:
             self._follow(clue, matches[clue])
-        return any(not clue.may_be_count for clue in self.followed_clues)
+        return any(map(self._is_name, self.followed_clues))
 
     def _add_effects_of_operations(self) -> None:
         """If `check` compares an operation with stored data, add what became of the operation's value afterwards."""
-        if any(action.step and not action.client for action in self._trace.actions):
-            for clue in self._clues:
-                if not clue.may_be_count and any(clue.is_in(action) and action.writes for action in self.actions):
-                    self._follow(clue, self._find_matches(clue))
-                    return
+        written = [clue for clue in self._clues if any(action.writes and clue.is_in(action) for action in self.actions)]
+        matches = {clue: self._find_matches(clue) for clue in written if self._is_name(clue)}
+        if matches and self._requests_of_check:
+            rarest = min(matches, key=lambda clue: len(matches[clue]))
+            self._follow(rarest, matches[rarest])
+
+    def _is_name(self, clue: Clue) -> bool:
+        """A small number is no count if `check` has just looked it up."""
+        return not clue.may_be_count or any(map(clue.is_in_name, self._requests_of_check[-1:]))
+
+    @cached_property
+    def _requests_of_check(self) -> list[Action]:
+        return [action for action in self._trace.actions if action.step and not action.client]
 
     @cached_property
     def _attempts(self) -> list[Action]:
-        """The steps' writes, including those that were refused, and their operations."""
-        return [
-            action
-            for action in self._trace.actions
-            if action.client and (action.writes or action.is_refused or action.is_buffered or _may_have_worked(action))
-        ]
+        """The operations and the writes, even refused ones. Those of `check` count, because it may drain a queue."""
+        after_setup = (action for action in self._trace.actions if action.client or action.step)
+        return [a for a in after_setup if a.writes or a.is_refused or a.is_buffered or _may_have_worked(a)]
 
     def _find_matches(self, clue: Clue) -> list[Action]:
         return [action for action in self._attempts if clue.is_in(action) or clue.is_in_name(action)]

@@ -195,6 +195,18 @@ def test_a_redelivery_is_shown_although_the_assertion_does_not_name_its_message(
     assert "client 2" in line
 
 
+def test_the_rarest_value_of_a_named_operation_is_followed_into_check():
+    script = Script()
+    script.recorder.record(1, "invoke", "other", key="", client=1)
+    script.call(1, 1, "queue.send", 7, queue="jobs", body="other pay-7")
+    script.recorder.record(1, "ok", "other", key="", client=1)
+    write_others(script)
+    script.call(0, 5, "kv.put", outcome="fail", key="pay-7")
+    for number in range(5):
+        script.call(0, 10 + number, "kv.get", None, key="report")
+    assert "a.py:5" in script.fail("other pay-7", assertion=AssertionFacts(operations=[(1, 0)]))
+
+
 def test_the_page_marks_the_named_value_and_no_longer_one():
     script = Script()
     script.call(1, 1, "kv.put", 1, key="seat/1", value="<b>seat/10")

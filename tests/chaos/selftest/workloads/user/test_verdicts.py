@@ -246,8 +246,8 @@ def test_an_ok_sums_up_its_seeds(sweep):
 def test_each_item_of_a_table_is_an_object_of_its_own(sweep):
     step = """
     async with client.transaction() as transaction:
-        await transaction.table("view").put({"stage": 1, "at": 2, "id": "a"})
-    await client.items.table("view").get("b", 3)
+        await transaction.table("view").put({"stage": 1, "at": "2", "id": "a"})
+    await client.items.table("view").get("b", "3")
     """
     setup = "async def setup(client): await client.items.create('view', partition='id', sort='at')"
     history = sweep(step, rest=f"{setup}\n{CHECK}", duration_s=2).history
