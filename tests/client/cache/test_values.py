@@ -123,3 +123,13 @@ async def test_callers_back_off_together_from_a_dead_cluster(world, ann):
     errors = await asyncio.gather(*(ann.cache.get("key", deadline_s=5) for _ in range(50)), return_exceptions=True)
     assert {type(error) for error in errors} == {Unavailable}
     assert ann.calls < 60
+
+
+@pytest.mark.parametrize("db", DATABASES)
+async def test_a_read_that_deletes_an_expired_key_does_not_answer_later_reads(world, ann, bob, db):
+    await ann.cache.put("ann", "ann's", db=db)
+    await bob.cache.put("bob", "bob's", db=db)
+    await ann.cache.put("brief", "", ttl=0.02, db=db)
+    while await ann.cache.get_many(["ann", "brief"], db=db) != [b"ann's", None]:
+        await asyncio.sleep(0.001)
+    assert await bob.cache.get_many(["missing", "bob"], db=db) == [None, b"bob's"]

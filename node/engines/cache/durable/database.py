@@ -292,7 +292,8 @@ class Database:
             response = Response(None)
         # A repeated request gets a receipt even if it wrote nothing, so that a delayed earlier attempt has no effect.
         if self.space.write_count != writes_before or request.repeated:
-            self.receipts.record(request, response)
+            if request.session:  # A read without a session also writes, if it finds an expired key.
+                self.receipts.record(request, response)
             self.space.dependency = self.space.open_batch
         if self._env.memory.over_limit:
             self._env.memory.evict()

@@ -52,7 +52,7 @@ class Request(msgspec.Struct, array_like=True):
     watched: list[tuple[bytes, int]] = []
     """The keys and tokens that WATCH returned."""
     session: bytes = b""
-    """16 random bytes that identify the connection. It has one request in flight at a time."""
+    """16 random bytes that identify the connection, which has one request in flight. It is empty for native reads."""
     sequence: int = 0
     """Numbers the requests of a session. A repetition has the same number."""
     repeated: bool = False
