@@ -158,7 +158,7 @@ class Buckets(Table):
     async def create(self, versions: bool, encrypted: bool = False, is_coded: bool = False) -> None:
         encrypted &= not self.side.conditions.is_simulated  # The master key is a file.
         await self.client.blob.create(self.prefix + "main", versions=versions, encrypted=encrypted)
-        await self.client.blob.create(self.prefix + "other")
+        await self.client.blob.create(self.prefix + "other", exist_ok=True)
         if is_coded:
             await self.set_up("main", {"coding": "2+1"})
 
@@ -205,12 +205,13 @@ class Buckets(Table):
     @operation(Role.DRAINS, 0.5, bucket=BUCKETS, versions=(False, True))
     async def recreate(self, bucket: str, versions: bool) -> None:
         await self.empty(bucket, drops=True)
-        await self.client.blob.create(self.prefix + bucket, versions=versions)
+        await self.client.blob.create(self.prefix + bucket, versions=versions, exist_ok=False)
 
     @operation(Role.READS, bucket=BUCKETS, prefix=PREFIXES, delimiter=Maybe("/"), after=Maybe(KEYS), limit=(1, 3, 200))
     async def list_objects(self, bucket: str, **options: Any) -> object:
         buckets = [entry for entry in await self.client.blob.buckets() if entry.name.startswith(self.prefix)]
-        return buckets, await self.client.blob.list(self.prefix + bucket, **options)
+        scanned = [entry async for entry in self.client.blob.scan(self.prefix + bucket, **options)]
+        return buckets, scanned, await self.client.blob.list(self.prefix + bucket, **options)
 
     # -- objects -------------------------------------------------------------------------------------------------------
 

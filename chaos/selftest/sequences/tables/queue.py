@@ -131,7 +131,7 @@ class Queues(QueueTable):
     )
     async def create(self, creates_dead_letters: bool = False, **settings: Any) -> None:
         if creates_dead_letters:
-            await self.client.queue.create(self.prefix + "dead", fifo=self._is_fifo)
+            await self.client.queue.create(self.prefix + "dead", fifo=self._is_fifo, exist_ok=self.number % 3 != 0)
         dead_letters = self.prefix + "dead" if settings["max_receives"] else None
         await self.client.queue.create(self.prefix + "jobs", fifo=self._is_fifo, dead_letters=dead_letters, **settings)
         self._visibilities["jobs"] = settings["visibility"]

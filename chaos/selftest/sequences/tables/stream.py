@@ -203,7 +203,9 @@ class Topics(TopicTable):
 
     @operation(Role.READS, partition=PARTITIONS, offset=COUNT, wait=Maybe([0.01]))
     async def read(self, partition: int, offset: int, **options: Any) -> object:
-        return await self.client.stream.read(self.topic, await self._existing(partition), offset, **options)
+        partition = await self._existing(partition)
+        page = await self.client.stream.read(self.topic, partition, offset, **options)
+        return page, [record.offset async for record in self.client.stream.records(self.topic, partition=partition)]
 
     @operation(Role.READS, 3, partition=PARTITIONS, time=moment)
     async def seek(self, partition: int, time: int) -> object:
@@ -224,7 +226,8 @@ class Topics(TopicTable):
     @operation(Role.CHANGES, 2, partition=PARTITIONS, offset=(-1, 0, 1, 2, 50), metadata=payload(100))
     async def set_offset(self, partition: int, offset: int, metadata: str) -> object:
         fields = {"topic": self.topic, "partition": await self._existing(partition), "data": expand(metadata)}
-        return await self._run_by_name(self.group, kind=StreamOp.OFFSET, offset=offset, **fields)
+        result = await self._run_by_name(self.group, kind=StreamOp.OFFSET, offset=offset, **fields)
+        return result, await self.client.stream.offsets(self.group)
 
     @operation(Role.CHANGES, 2, member=MEMBERS)
     async def heartbeat(self, member: str) -> object:
@@ -305,7 +308,7 @@ class Producers(TopicTable):
 
     @operation(Role.CHANGES, 0.1)
     async def create(self) -> None:
-        await self.client.stream.create(self.topic, partitions=2)
+        await self.client.stream.create(self.topic, partitions=2, exist_ok=self.number % 2 == 0)
 
     @operation(Role.CHANGES, producer=MEMBERS, stays_behind=FLAG)
     async def initialise(self, producer: str, stays_behind: bool = False) -> object:
