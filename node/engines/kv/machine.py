@@ -57,7 +57,7 @@ _EXPIRING_HEADER = struct.Struct(">BQQ")
 
 # Feed events other than puts.
 _DELETED = b"D"
-_EXPIRED = b"E"
+EXPIRED_EVENT = b"E"
 
 # Key ranges in the view.
 _DATA_PREFIX = b"d"
@@ -129,7 +129,7 @@ def event_message(index: int, key: bytes, event: bytes) -> KvEvent:
     """Convert a change that the log entry `index` wrote to the feed into the message that a watch returns."""
     if event == _DELETED:
         return KvEvent(kind=KvEvent.DELETE, key=key, version=index)
-    if event == _EXPIRED:
+    if event == EXPIRED_EVENT:
         return KvEvent(kind=KvEvent.EXPIRE, key=key, version=index)
     version, _, value = decode(event)
     return KvEvent(kind=KvEvent.PUT, key=key, value=value, version=version)
@@ -479,7 +479,7 @@ class KvMachine:
             _, expires_ms = self._read_header(key, view)
             if expires_ms == from_ms:  # Otherwise a later put has made this entry stale.
                 view.delete(_DATA_PREFIX + key)
-                expired.append((key, _EXPIRED))
+                expired.append((key, EXPIRED_EVENT))
         stamp.changes += expired
         self._update_caches(expired)
         self._load_earliest_expiry(view, from_ms)

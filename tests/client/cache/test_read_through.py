@@ -20,6 +20,8 @@ CHANGES = {
     "delete": (lambda cache, db: cache.delete("key", db=db), None),
     "DEL": (lambda cache, db: cache.run("DEL", *"abcd", "key", db=db), None),
     "GETDEL": (lambda cache, db: cache.run("GETDEL", "key", db=db), None),
+    "EXPIRE": (lambda cache, db: cache.run("EXPIRE", "key", "0", db=db), None),
+    "SET XX": (lambda cache, db: cache.run("SET", "key", "new", "XX", db=db), None),
     "FLUSHDB": (lambda cache, db: cache.run("FLUSHDB", db=db), None),
     "prefix": (lambda cache, db: cache.invalidate(prefix="k", db=db), None),
     "tag": (lambda cache, db: cache.invalidate(tag="users", db=db), None),
@@ -48,6 +50,32 @@ async def test_so_does_a_change_in_the_store_or_a_new_leader(world, ann, bob):
     assert await value_after_load(ann, BOUND, bob.kv.put("redis/key", "new")) == b"new"
     assert await value_after_load(ann, BOUND, bob.kv.delete("redis/key")) is None
     assert await value_after_load(ann, DURABLE, world.restart("n1")) is None
+
+
+@pytest.mark.parametrize("other_keys", ["", "abcd"])
+async def test_so_does_a_delete_in_a_transaction(ann, bob, other_keys):
+    async def delete():
+        async with bob.transaction() as transaction:
+            for key in (*other_keys, "redis/key"):
+                await transaction.delete(key)
+
+    assert await value_after_load(ann, BOUND, delete()) is None
+
+
+@pytest.mark.parametrize("nodes", [3])
+async def test_so_does_an_empty_result_from_another_node(world, ann, bob):
+    assert len({world.leader_of(IN_MEMORY, key) for key in "abcd"}) > 1
+    assert await value_after_load(ann, IN_MEMORY, bob.cache.run("SUNIONSTORE", "key", *"abcd", db=IN_MEMORY)) is None
+
+
+async def test_an_expiry_in_the_store_does_not_affect_a_load(world, ann, bob):
+    await bob.kv.put("redis/key", "old", ttl=1)
+    loader = HeldLoader()
+    reloading = await loader.start(ann, "key", ttl=10, stale=10, db=BOUND)
+    while await bob.kv.get("redis/key") is not None:
+        await world.advance_time(0.1)
+    loader.finish()
+    assert await reloading == await bob.cache.get("key", db=BOUND) == b"loaded"
 
 
 async def test_a_crowd_runs_one_slow_loader_in_a_full_cache(world, ann, bob):

@@ -138,6 +138,8 @@ def _expire(
     base_ms = UNIX_EPOCH_MS if is_unix_time else space.clock()
     expiry_ms = expiry_time(integer(time), unit_ms, base_ms, name)
     if space.find(key) is None:
+        if expiry_ms <= space.clock():  # This is a way to delete a key.
+            space.revoke_lease(key)
         return 0
     current = space.expiry_ms(key) or inf  # A key without an expiry time lives forever.
     holds = {b"NX": current == inf, b"XX": current != inf, b"GT": expiry_ms > current, b"LT": expiry_ms < current}

@@ -96,6 +96,8 @@ def set_value(space: Keyspace, key: bytes, value: bytes, *words: bytes) -> bytes
     if b"NX" in options or b"XX" in options or b"KEEPTTL" in options:
         # KEEPTTL needs this lookup too: it loads a persisted key's expiry time, and deletes a key that has expired.
         exists = space.find(key) is not None
+        if b"XX" in options:  # The client has a newer value than a loader's, even if it is not stored.
+            space.revoke_lease(key)
         if (b"NX" in options and exists) or (b"XX" in options and not exists):
             return previous  # Without GET, this is the null reply that means that nothing was stored.
         if b"KEEPTTL" in options:

@@ -306,7 +306,7 @@ class Keyspace:
         self.mark_modified(key, replaced=True)
 
     def revoke_lease(self, key: bytes) -> None:
-        """Keep a value that is being loaded from being stored, because a client has deleted its missing key."""
+        """Keep a value that is being loaded from being stored, because a client has tried to change its key."""
         self.load_leases.revoke(key)
 
     def _drop_unasked(self, key: bytes) -> None:

@@ -16,7 +16,10 @@ from tenfold.node.engines.cache.memory.values import Value
 
 
 class ScratchKeyspace(Keyspace):
-    """A keyspace that also reports changes of consumer groups to `on_change`, so that its owner can write them back."""
+    """A keyspace that reports to `on_change` everything that its owner must write back, not only changed values."""
+
+    def revoke_lease(self, key: bytes) -> None:
+        self.on_change(self.db, key)
 
     def groups_changed(self, key: bytes, parts: Iterable[GroupPart]) -> None:
         self.on_change(self.db, key)
