@@ -29,6 +29,7 @@ from tenfold.node.protocols.redis.dispatch import CONNECTION_COMMANDS
 from tenfold.node.protocols.s3.operations import OPERATIONS as S3_OPERATIONS
 from tenfold.node.protocols.sns.shapes import SHAPES as SNS_SHAPES
 from tenfold.node.protocols.sqs.shapes import SHAPES as SQS_SHAPES
+from tenfold.node.protocols.typed_grpc import rights as typed_rights
 from tenfold.node.services import operation_names
 
 REDIS_COMMANDS_WITHOUT_FAULTS = """AUTH CACHE CLIENT COMMAND CONFIG DISCARD HELLO INFO MONITOR MULTI PSUBSCRIBE PUBSUB
@@ -103,6 +104,7 @@ def test_graphs_have_every_kind_of_statement_and_the_commit():
 def test_the_native_protocol_has_the_operations_that_the_node_names():
     source = Path(operation_names.__file__).read_text()
     named = set(re.findall(r'"((?:kv|lock|queue|items|blob|stream)\.\w+)"', source))
+    named |= {action.operation for action in typed_rights.ACTIONS.values()}
     assert CATALOGUES["native"].operations.keys() == named | set(operation_names.KV_NAMES.values())
 
 
