@@ -386,7 +386,7 @@ def is_valid_batch(data: bytes | None, *, control: bool = False) -> bool:
     )
 
 
-def check_records(batch: bytes) -> None:
+def check_records(batch: bytes) -> Pieces[None]:
     """Raise ValueError unless the records of a produced batch can be decoded and have consecutive offsets."""
     header = read_header(batch)
     if header.record_count > RECORDS_MAX:
@@ -397,6 +397,8 @@ def check_records(batch: bytes) -> None:
         for offset, record in enumerate(records, header.base_offset):
             if record.offset != offset:
                 raise ValueError(f"record {offset} has the offset {record.offset}")
+            if (offset + 1) % PIECE_RECORDS == 0:
+                yield
 
 
 def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
@@ -405,6 +407,8 @@ def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
     This is the usual case of `check_records`. It runs for every produced record, so it decodes varints inline, and
     keeps them in zigzag form: 1 stands for None, and any other odd number is negative.
     """
+    if 2 * header.record_count > _SHORT_VARINT_MAX:
+        return False
     position = HEADER.size
     try:
         for expected_delta in range(0, 2 * header.record_count, 2):
@@ -435,8 +439,7 @@ def _has_only_plain_records(batch: bytes, header: BatchHeader) -> bool:
                 return False
     except IndexError:
         return False
-    has_short_deltas = 2 * header.record_count <= _SHORT_VARINT_MAX
-    return position == len(batch) and has_short_deltas and abs(header.base_time_ms) < _INT64_MAX - _SHORT_VARINT_MAX
+    return position == len(batch) and abs(header.base_time_ms) < _INT64_MAX - _SHORT_VARINT_MAX
 
 
 def has_valid_checksum(batch: bytes) -> bool:

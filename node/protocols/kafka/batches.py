@@ -17,6 +17,7 @@ from tenfold.cluster.formats.record_batches import (
     ZSTD,
     BatchHeader,
     Record,
+    check_records,
     has_valid_checksum,
     is_valid_batch,
     read_header,
@@ -35,9 +36,8 @@ FIRST_VERSION_WITH_ZSTD = 7
 def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings) -> Pieces[bytes]:
     """Raise KafkaError if Kafka would refuse this batch of a Produce request.
 
-    `settings` are those of the batch's topic. The records are unpacked only if the topic is compacted or has its own
-    limits for timestamps, or if the header lacks the highest timestamp. The result is the batch with that timestamp
-    filled in, because searches by time rely on it.
+    `settings` are those of the batch's topic. The result is the batch with its highest timestamp filled in, because
+    searches by time rely on it.
     """
     overrides = configs.stored_configs(settings)
     bytes_max = int(configs.value_of(overrides, configs.MAX_MESSAGE_BYTES))
@@ -63,6 +63,10 @@ def check_batch(batch: bytes, request: ProduceRequest, settings: StreamSettings)
             raise KafkaError(ErrorCode.corrupt_message, str(error)) from None
         if len(times_ms) < header.record_count:
             raise KafkaError(ErrorCode.invalid_record, "a compacted topic cannot accept a record without a key")
+    try:
+        yield from check_records(batch)  # One undecodable batch would stop every reader of its partition.
+    except ValueError as error:
+        raise KafkaError(ErrorCode.invalid_record, str(error)) from None
     if not configs.uses_append_time(settings):
         _check_timestamps(times_ms, overrides)
     return with_max_time(batch, max(times_ms)) if _lacks_max_time(header) else batch

@@ -106,7 +106,7 @@ def test_a_truncated_header_raises_value_error():
 
 def test_the_quick_check_of_records_agrees_with_the_decoder():
     batch = pack([(1, None, b"a", ()), (200, b"k", bytes(70), ()), (1, b"", b"", ())])
-    check_records(batch)
+    run_at_once(check_records(batch))
     for position, byte in product(range(HEADER.size, len(batch)), [0, 1, 2, 3, 0x7F, 0x80, 0x81, 0xFF]):
         changed = batch[:position] + bytes([byte]) + batch[position + 1 :]
         try:
@@ -114,4 +114,4 @@ def test_the_quick_check_of_records_agrees_with_the_decoder():
         except ValueError:
             is_readable = False
         with nullcontext() if is_readable else pytest.raises(ValueError, match="cannot be decoded"):
-            check_records(changed)
+            run_at_once(check_records(changed))

@@ -15,10 +15,6 @@ KNOWN_DIFFERENCES = {
         # Refused by name. Kafka clears the flag without a word.
         "append time set by the producer": error("NONE", "INVALID_TIMESTAMP"),
     },
-    "records_that_contradict_their_header": {
-        # Decoding every record would take most of a node's time. The consumer reports the batch.
-        "more records than counted": error("INVALID_RECORD", "NONE"),
-    },
     "idempotence": {
         # For 90 seconds after an election, the missing batch may still be on its way to the old leader.
         "gap": error("OUT_OF_ORDER_SEQUENCE_NUMBER", "NOT_LEADER_OR_FOLLOWER"),

@@ -7,9 +7,11 @@ import time
 from functools import partial
 
 import pytest
+from kio.schema.errors import ErrorCode
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.formats.record_batches import GZIP, HEADER, LZ4, SNAPPY, ZSTD, _encode_batch, pack, read_header
+from tenfold.node.protocols.kafka import batches
 from tenfold.node.protocols.kafka.messages import ApiKey
 from tenfold.node.protocols.kinesis import service
 from tenfold.node.protocols.kinesis.shapes import RECORD_BYTES_MAX
@@ -142,11 +144,14 @@ async def test_records_of_kafka_are_readable_whatever_their_keys_headers_times_a
         ] == [(0, FIRST_SHARD, b"no key"), (253_402_128_000, "\\xff", b""), (1.5, "ü", b"")] * len(codecs)
 
 
-async def test_a_batch_that_cannot_be_decoded_is_reported_with_the_number_at_which_to_continue():
+async def test_a_batch_that_cannot_be_decoded_is_reported_with_the_number_at_which_to_continue(monkeypatch):
     async with kinesis_world() as (kinesis, kafka):
         await kinesis.put("in", b"before")
         valid = batch(1, 2, codec=GZIP)
-        assert not await kafka.produce("in", _encode_batch(read_header(valid), valid[HEADER.size + 1 :]))
+        undecodable = _encode_batch(read_header(valid), valid[HEADER.size + 1 :])
+        assert await kafka.produce("in", undecodable) == ErrorCode.invalid_record
+        monkeypatch.setattr(batches, "check_records", lambda batch: ())  # Releases up to 0.9.0 stored it.
+        assert not await kafka.produce("in", undecodable)
         await kinesis.put("in", b"after")
         response = await kinesis.call("GetRecords", ShardIterator=await kinesis.iterator("in"))
         assert len(response["Records"]) == 1 and response["MillisBehindLatest"]
