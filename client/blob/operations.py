@@ -28,7 +28,7 @@ from tenfold.client.core.context import ClientContext
 from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.txn import Transactions
 from tenfold.client.txn.service import StoreClient
-from tenfold.cluster.errors import Code, TenfoldError, invalid
+from tenfold.cluster.errors import TenfoldError, invalid
 from tenfold.proto.gen.blob_pb2 import (
     BlobAbout,
     BlobAnswer,
@@ -46,8 +46,6 @@ Fields = Mapping[str, Any]
 
 SETTINGS_CACHE_S = 5.0
 """How long a client caches the settings of a bucket."""
-ERROR_MARGIN_S = 0.1
-"""Lets a request that has reached its deadline report the cause."""
 NOT_MD5_SUFFIX = "-1"
 """Makes an ETag look like that of a multipart upload, so that no S3 client takes it for an MD5 digest.
 
@@ -68,19 +66,12 @@ class BlobOperations(StoreClient[BlobOp, BlobResult, BlobQuery, BlobAnswer]):
         self._transfer_slots = TransferSlots(context)
         self.now_ms = context.clock.wall_ms
         self._key_parameter = "bucket"  # what the base class's error messages call the key that selects the shard
-        self._settings_cache = MetadataCache(self._read_settings, SETTINGS_CACHE_S, context.tasks)
+        self._settings_cache = MetadataCache(self._read_settings, SETTINGS_CACHE_S, context)
         self.known = self._settings_cache.get  # a deprecated alias of `cached_settings`
 
     async def cached_settings(self, bucket: str) -> BlobSettings:
         """Return the settings of a bucket, which may be a few seconds old."""
-        if (settings := self._settings_cache.peek(bucket)) is not None:
-            return settings
-        # Concurrent callers take turns to read them, and their deadlines must not add up.
-        limit_s = self.context.request_s
-        with suppress(TimeoutError), self.context.within(limit_s):
-            async with asyncio.timeout(limit_s + ERROR_MARGIN_S):
-                return await self._settings_cache.get(bucket)
-        raise TenfoldError(Code.DEADLINE_PASSED, f"bucket {bucket!r} did not answer in time; run `tenfold status`")
+        return await self._settings_cache.get(bucket)
 
     async def execute(
         self, kind: BlobOp.Kind.ValueType, /, bucket: str, *, token: bytes = b"", **fields: Any

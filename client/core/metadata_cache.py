@@ -8,11 +8,13 @@ from contextlib import suppress
 from typing import Generic, TypeVar
 from weakref import WeakValueDictionary
 
-from tenfold.client.core.tasks import Tasks
-from tenfold.cluster.errors import TenfoldError
+from tenfold.client.core.context import ClientContext
+from tenfold.cluster.errors import Code, TenfoldError
 
 T = TypeVar("T")
 
+ERROR_MARGIN_S = 0.1
+"""Lets a request that has reached its deadline report the cause."""
 _MISSING = (-1.0, None)  # behaves like an entry that has already expired
 
 
@@ -22,23 +24,34 @@ class MetadataCache(Generic[T]):
     Concurrent misses share one fetch. An entry that is used in the second half of its lifetime is refreshed in the
     background (refresh-ahead), so that callers rarely wait. `fetch` must not return None, which stands for a miss.
 
-    `tasks` runs the refreshes, and empties the cache when `tenfold reset` has deleted the cluster's data.
+    The cache is emptied when `tenfold reset` has deleted the cluster's data.
     """
 
-    def __init__(self, fetch: Callable[[str], Awaitable[T]], ttl_s: float, tasks: Tasks) -> None:
+    def __init__(self, fetch: Callable[[str], Awaitable[T]], ttl_s: float, context: ClientContext) -> None:
         self._fetch = fetch
         self._ttl_s = ttl_s
-        self._tasks = tasks
+        self._context = context
+        self._tasks = context.tasks
         self.entries: dict[str, tuple[float, T]] = {}
         """The expiry time and the value, by name."""
         self._fetch_locks = WeakValueDictionary[str, asyncio.Lock]()
         self._refreshing: set[str] = set()
-        tasks.reset_hooks.append(self.forget_all)
+        context.tasks.reset_hooks.append(self.forget_all)
 
     async def get(self, name: str, *, fresh: bool = False) -> T:
         """Return a value that is at most `ttl_s` old. With `fresh`, always fetch it."""
         if not fresh and (value := self.peek(name)) is not None:
             return value
+        # Concurrent callers take turns, and their deadlines must not add up while the fetches fail.
+        limit_s = self._context.request_s
+        with suppress(TimeoutError), self._context.within(limit_s):
+            async with asyncio.timeout(limit_s + ERROR_MARGIN_S):
+                return await self._fetch_in_turn(name, fresh=fresh)
+        raise TenfoldError(
+            Code.DEADLINE_PASSED, f"the settings of {name!r} were not read in time; run `tenfold status`"
+        )
+
+    async def _fetch_in_turn(self, name: str, *, fresh: bool) -> T:
         lock = self._fetch_locks.setdefault(name, asyncio.Lock())
         async with lock:
             if not fresh and (value := self.peek(name)) is not None:  # Another caller fetched it in the meantime.

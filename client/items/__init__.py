@@ -74,7 +74,7 @@ class Items(StoreClient[ItemOp, ItemResult, ItemQuery, ItemAnswer]):
     def __init__(self, transactions: Transactions) -> None:
         super().__init__(transactions)
         self.transactions = transactions  # the public name of the base class's `_transactions`
-        self.schema_cache = MetadataCache(self._load_live_schema, SCHEMA_CACHE_S, transactions.tasks)
+        self.schema_cache = MetadataCache(self._load_live_schema, SCHEMA_CACHE_S, transactions.context)
         self.known = self.schema_cache  # a deprecated alias from the first release
 
     @property

@@ -62,8 +62,8 @@ class ShardMethods:
         It returns None if it cannot answer at once. The default always does, because only a node has replicas.
         """
         self.tasks = context.tasks
-        """The client's background tasks, to which the Elasticsearch endpoint adds those of its own caches."""
-        self._leased_positions = MetadataCache(self._request_lease, LEASE_S, context.tasks)
+        """The client's background tasks."""
+        self._leased_positions = MetadataCache(self._request_lease, LEASE_S, context)
 
     @property
     def shards(self) -> int:

@@ -162,7 +162,7 @@ class IndexCatalog:
     def __init__(self, search: Search, templates: TemplateStore, all_support: Callable[[str], bool]) -> None:
         self._templates = templates
         self._search = search
-        self._name_cache = MetadataCache(self._select_cacheable, LEASE_S, search.tasks)
+        self._name_cache = MetadataCache(self._select_cacheable, LEASE_S, search._context)
         self._all_support = all_support
 
     def all_nodes_upgraded(self) -> bool:

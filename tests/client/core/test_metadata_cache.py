@@ -1,9 +1,32 @@
-"""Invalidation of the metadata cache. The tests of items cover its background refresh."""
+"""Invalidation and deadlines of the metadata cache. The tests of items cover its background refresh."""
 
 import asyncio
 
+import pytest
+
+from tenfold.client.core.context import ClientContext
 from tenfold.client.core.metadata_cache import MetadataCache
-from tenfold.client.core.tasks import Tasks
+from tenfold.client.core.tasks import LoopClock, Tasks
+from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.limits import DEFAULT
+
+DEADLINE_S = 2
+
+
+def new_cache(fetch):
+    return MetadataCache(fetch, 60, ClientContext(None, None, Tasks(), LoopClock(), None, DEFAULT, DEADLINE_S, None))
+
+
+@pytest.mark.virtual_time
+async def test_the_deadlines_of_concurrent_misses_do_not_add_up():
+    async def fetch(name):
+        await asyncio.sleep(DEADLINE_S)
+        raise TenfoldError(Code.DEADLINE_PASSED, "no node has answered")
+
+    cache = new_cache(fetch)
+    async with asyncio.timeout(DEADLINE_S + 0.5):
+        errors = await asyncio.gather(*(cache.get("x") for _ in range(10)), return_exceptions=True)
+    assert {error.code for error in errors} == {Code.DEADLINE_PASSED}
 
 
 async def test_a_value_invalidated_during_its_fetch_is_not_cached():
@@ -14,7 +37,7 @@ async def test_a_value_invalidated_during_its_fetch_is_not_cached():
         await may_return.wait()
         return answer
 
-    cache = MetadataCache(fetch, 60, Tasks())
+    cache = new_cache(fetch)
     first_get = asyncio.create_task(cache.get("x"))
     await asyncio.sleep(0)
     cache.forget("x")
