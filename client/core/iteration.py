@@ -101,7 +101,7 @@ class Deliveries(AsyncGenerator[T, None]):
             context, start(), deadline_s, guards_own_waits=guards_own_waits
         )
         self._items = self._start()
-        self._holder: object = None  # identifies the loop that has the current item; None after a plain `anext`
+        self._holder: object = None  # identifies the loop that has the current item; None outside a loop
         self._is_abandoned = False
         self._turn = asyncio.Lock()  # An abandoned generator is closed before the next one starts.
 
@@ -110,6 +110,8 @@ class Deliveries(AsyncGenerator[T, None]):
 
     async def next_for(self, loop_id: object = None, /) -> T:
         """Return the next item to the loop that `loop_id` identifies."""
+        if loop_id is None and not self._is_abandoned:
+            loop_id = self._holder  # A plain `anext` in the body of a loop continues that loop.
         if self._holder is not None and self._holder is not loop_id:
             self._is_abandoned = True
         if self._is_abandoned or self._items.has_failed:

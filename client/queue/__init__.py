@@ -35,7 +35,16 @@ from tenfold.client.queue.arguments import (
 )
 from tenfold.client.queue.batching import plan_ack_rounds
 from tenfold.client.queue.consumer import Consumer, Handler
-from tenfold.client.queue.operations import Message, ack_op, build_queue_op, delete_key_op, send_op, write_key_op
+from tenfold.client.queue.in_flight import InFlightMessages
+from tenfold.client.queue.operations import (
+    Message,
+    ack_op,
+    build_queue_op,
+    check_received,
+    delete_key_op,
+    send_op,
+    write_key_op,
+)
 from tenfold.client.queue.partitions import PartitionRouter
 from tenfold.client.queue.peek import PEEK_COUNT_MAX, PeekedMessage, PeekedPage, peek_page
 from tenfold.client.queue.receiver import Receiver, ReceiveRequest
@@ -105,6 +114,7 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         self._requests = QueueRequests(transactions, self._router)
         self._sender = Sender(transactions, self._requests, self._router)
         self._receiver = Receiver(transactions, self._requests, self._router)
+        self._holders: set[InFlightMessages] = set()  # one for each running consumer
 
     async def run(
         self, *ops: TxnOp, shard: int = SHARD_OF_KEY, token: bytes = b"", deadline_s: float | None = None
@@ -484,9 +494,12 @@ class Queue(StoreClient[QueueOp, QueueOpResult, QueueQuery, QueueStates]):
         """Return a message to the queue for redelivery after `delay` seconds, by default the queue's backoff.
 
         With `tried=False`, this delivery does not count towards `max_receives`. Returns False if the visibility timeout
-        had already expired.
+        had already expired. If the message came from this client's `consume`, that no longer acknowledges it.
         """
         delay_ms = optional_ms(delay, "delay")
+        check_received(message)
+        for holder in self._holders:
+            holder.forget(message)
         return await self._requests.change_visibility(message, delay_ms, deadline_s, is_attempt=tried)
 
     # Deprecated aliases: the names that these members had in the first release.

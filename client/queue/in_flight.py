@@ -29,6 +29,7 @@ class MessageSource(Protocol):
     """The methods of `Queue` that a consumer uses."""
 
     _context: ClientContext
+    _holders: set[InFlightMessages]
 
     async def receive(
         self, queue: str, *, count: int, wait: float, visibility: float, deadline_s: float | None
@@ -57,6 +58,7 @@ class InFlightMessages:
         self._ack_tasks: dict[asyncio.Task[None], None] = {}  # Used as an ordered set, for determinism.
         self._last_extended_at = 0.0  # The loop's time when `_keep_hidden` last began a round.
         self._extender = self._context.tasks(self._keep_hidden(), f"extensions in queue {queue}")
+        source._holders.add(self)
 
     async def receive(self, count: int, wait_until: float) -> Sequence[Message]:
         """Receive and hold up to `count` messages, retrying through outages.
@@ -89,9 +91,14 @@ class InFlightMessages:
         """Record that the program has seen a message, so that `close` counts its delivery as an attempt."""
         self._held[message] = True
 
-    def ack(self, message: Message) -> None:
-        """Acknowledge a message in the background, in one batch with the others that finish before it is sent."""
+    def forget(self, message: Message) -> None:
+        """Stop holding a message that is being released. Its receipt stays valid, so an `ack` would still delete it."""
         self._held.pop(message, None)
+
+    def ack(self, message: Message) -> None:
+        """Acknowledge a held message in the background, in one batch with the others that finish before it is sent."""
+        if self._held.pop(message, None) is None:
+            return
         self._unsent_acks.append(message)
         # A program may cancel all its tasks, including one that has not started.
         if self._next_ack_task is None or self._next_ack_task.cancelling():
@@ -143,5 +150,6 @@ class InFlightMessages:
     async def close(self) -> None:
         """Finish the pending acknowledgements and release all other messages."""
         await cancel_and_wait([self._extender])
+        self._source._holders.discard(self)
         releases = [self.release(message, tried=tried) for message, tried in self._held.items()]
         await asyncio.gather(self._wait_for_acks(), self._send_acks(), *releases)

@@ -172,3 +172,28 @@ async def test_closing_commits_what_was_processed_and_releases_the_rest(world, r
     await leave_at_second_item(program, row, items, ending)
     await program.close()
     assert await remaining_values(world, row, name, wait_s=2) == row.expected[1:]
+
+
+@rows(Items, lambda row: row.consumes)
+async def test_a_loop_may_take_a_further_item_with_next(world, row):
+    program = await world.program()
+    items = await row.open(world, program, await filled_name(world, row))
+    kept = items if program.is_blocking else aiter(items)
+    loop = program.iterate(kept)
+    assert [row.value(await program.next(iterator)) for iterator in (loop, kept)] == row.expected[:2]
+    del loop  # The loop fails, so the item that it took last is not processed.
+    assert row.value(await program.next(kept)) == row.expected[1]
+
+
+@pytest.mark.parametrize("form", ["loop", "handler"])
+async def test_a_consumer_does_not_acknowledge_a_message_that_the_program_has_released(world, form):
+    program = await world.program()
+    queue = program.client.queue
+    await world.admin.queue.send("jobs", "retry later")
+    if form == "handler":
+        await program.call(queue.consume, "jobs", lambda job: queue.release(job, delay=5), idle=1)
+    else:
+        jobs = program.iterate(await program.create(queue.consume, "jobs", idle=1))
+        assert await program.call(queue.release, await program.next(jobs), delay=5)
+        assert await program.next(jobs) is END
+    assert await world.admin.queue.receive("jobs", wait=10)
