@@ -126,7 +126,7 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
                 checked_at = loop.time()
                 await self._commit_idle_and_revoked()
                 should_deliver = yield_windows and delivering_partition in self._shares
-                deliveries = await self._undelivered() if should_deliver else []
+                deliveries = await self._context.retry_forever(self._undelivered) if should_deliver else []
                 may_have_more = bool(deliveries)
                 for delivery in deliveries:
                     yield delivery.window
@@ -153,6 +153,10 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         computed with another `definition`.
         """
         await super()._seek(share)
+        await self._context.retry_forever(self._restore_panes, share)
+
+    async def _restore_panes(self, share: OwnedPartition) -> None:
+        """Load the panes of a partition whose offset is set. After a failure, this can start again."""
         panes = self._create_panes(share.offset, share.checkpoint)
         topic, partition = share.id
         was_reset = panes.offset != share.offset
@@ -274,7 +278,7 @@ class WindowWorker(Member, ABC, Generic[WindowType]):
         has_more = True
         while has_more:
             query = self._groups.query(self._group, kind=GroupQuery.ROWS, first=start, last=end, **filters)
-            answer = await self._context.retry_forever(self._groups.ask, query)
+            answer = await self._groups.ask(query)
             has_more = answer.more
             if answer.rows:
                 start = answer.rows[-1].name + b"\0"  # the next possible key

@@ -122,7 +122,7 @@ class Windowed(WindowWorker[Window]):
         This is the event time of the slowest partition, minus the allowed lateness. Idle partitions, which have had no
         records for a while, are left out. If all partitions are idle, the wall clock serves as the event time.
         """
-        states = await self._context.retry_forever(self._groups.partition_states, self._group)
+        states = await self._groups.partition_states(self._group)
         checkpoints = [Checkpoint.decode(state.about) for state in states]  # `about` holds the checkpoint
         if not checkpoints:
             return MIN_TIME_MS

@@ -35,6 +35,8 @@ class Row:
     options: dict = field(default_factory=dict)
     _: KW_ONLY
     variant: str = ""
+    of: Given | None = None
+    """The returned object that has the method, which is then named `service.Class.method`."""
     needs_data: bool = False
     """Whether it raises NotFound for a name that was never filled."""
 
@@ -57,7 +59,11 @@ class Row:
             return value.format(name) if isinstance(value, str) else value
 
         options = {option: await resolve(value) for option, value in self.options.items()}
-        return partial(attrgetter(self.method)(program.client), *await resolve(self.arguments), **options)
+        if self.of is None:
+            method = attrgetter(self.method)(program.client)
+        else:
+            method = getattr(await resolve(self.of), self.method.rpartition(".")[2])
+        return partial(method, *await resolve(self.arguments), **options)
 
 
 @dataclass(kw_only=True)

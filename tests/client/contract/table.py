@@ -11,6 +11,16 @@ from pathlib import Path
 import pytest
 
 from tenfold.client.kv import Increment
+from tenfold.client.kv.scan import Scan, SyncScan
+from tenfold.client.kv.watch import SyncWatch, Watch
+from tenfold.client.lock.held import Held
+from tenfold.client.lock.inspection import LockWatch
+from tenfold.client.lock.session import LockSession
+from tenfold.client.lock.sync import SyncHeld, SyncLockSession, SyncLockWatch
+from tenfold.client.stream.count_windowed import CountWindowed
+from tenfold.client.stream.group import Consumer
+from tenfold.client.stream.sync import SyncConsumer, SyncCountWindowed, SyncWindowed
+from tenfold.client.stream.windowed import Windowed
 from tenfold.client.stream.windows import count, tumbling
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tests.client.contract.rows import Call, Given, Items, Service, Several
@@ -100,6 +110,18 @@ async def token_and_lease(world, program, name):
     return Several([lock.token, lock.lease])
 
 
+@Given
+async def session(world, program, name):
+    session = await program.create(program.client.lock.session, ttl=LONG_S)
+    await program.call(session.acquire, f"{name}-own")
+    return session
+
+
+@Given
+async def increment_beside_the_lock(world, program, name):
+    return Increment(f"{{{name}-own}}")
+
+
 def leader_value(holder):
     return holder and holder.metadata
 
@@ -116,6 +138,11 @@ LOCKS = [
     Call("lock.resign", [held], writes=True, acts_once=True),
     Call("lock.release_token", ["{}", token], writes=True),
     Call("lock.force_release", ["{}"], writes=True),
+    Call("lock.Held.confirm", [[increment_beside_the_lock]], of=held, writes=True),
+    Call("lock.Held.renew_and_let_expire", of=held),
+    Call("lock.LockSession.acquire", ["{}-new"], of=session, writes=True),
+    Call("lock.LockSession.renew", of=session),
+    Call("lock.LockSession.end", of=session, writes=True, reports_errors=False),
     Items("lock.observe", ["{}"], value=leader_value, expected=[b"leader"], is_endless=True),
     Items(
         "lock.watch", ["{}"], value=lambda change: leader_value(change.holder), expected=[b"leader"], is_endless=True
@@ -172,6 +199,12 @@ async def state_of_topics(client, name):
     return [(topic.retention, len(await client.stream.read(topic.topic, 0, 0))) for topic in topics]
 
 
+@Given
+async def aggregation(world, program, name):
+    await world.admin.stream.windows(name, tumbling(1), count(), group=name, idle=1)
+    return await program.create(program.client.stream.windows, name, tumbling(1), count(), group=name)
+
+
 RECORDS = {"value": attrgetter("value"), "expected": VALUES}
 WINDOWS = {"value": attrgetter("key"), "expected": VALUES, "is_endless": True}
 STREAMS = [
@@ -195,6 +228,7 @@ STREAMS = [
     Items("stream.follow", ["{}"], **RECORDS, is_endless=True),
     Items("stream.consume", ["{}"], {"group": "{}"}, **RECORDS, is_endless=True, consumes=True),
     Items("stream.windows", ["{}", tumbling(1), count()], {"group": "{}", "lateness": 0}, **WINDOWS),
+    Items("stream.Windowed.results", of=aggregation, value=attrgetter("key"), expected=VALUES),
     Items("stream.count_windows", ["{}", 1, count()], {"group": "{}"}, **WINDOWS),
 ]
 
@@ -313,6 +347,17 @@ SERVICES = {
     "cache": Service(fill_cache, state_of_cache),
 }
 ROWS = [*KEYS, *LOCKS, *QUEUES, *STREAMS, *BLOBS, *CACHE]
+RETURNED = {
+    "kv.Scan": (Scan, SyncScan),
+    "kv.Watch": (Watch, SyncWatch),
+    "lock.Held": (Held, SyncHeld),
+    "lock.LockSession": (LockSession, SyncLockSession),
+    "lock.LockWatch": (LockWatch, SyncLockWatch),
+    "stream.Consumer": (Consumer, SyncConsumer),
+    "stream.Windowed": (Windowed, SyncWindowed),
+    "stream.CountWindowed": (CountWindowed, SyncCountWindowed),
+}
+"""The async and blocking classes of the objects that methods return. test_files.py covers the files of blobs."""
 
 LOW_LEVEL = "It is a step of the other methods and of the nodes' protocols, and SyncClient does not offer it."
 EXCLUDED = {
@@ -320,7 +365,26 @@ EXCLUDED = {
     "It only waits for releases that other calls have started.": {"lock": "wait_for_releases"},
     "It only groups locks under one lease, which `acquire` and `hold` then use.": {"lock": "session"},
     "It never returns, so test_callbacks.py tests it.": {"lock": "run_once_every"},
+    "It only changes the state of its object, and never waits.": {
+        "lock.Held": "abandon release_in_background when_lost",
+        "stream.Consumer": "stop",
+    },
+    "The row of the service's method with the same name calls it.": {"lock.Held": "release renew"},
+    "It is another way to run the iterator that has a row, and uses its deadline.": {
+        "kv.Scan": "page",
+        "kv.Watch": "start stop",
+        "lock.LockWatch": "start stop",
+        "stream.Consumer": "batches",
+        "stream.Windowed": "run",
+        "stream.CountWindowed": "run",
+    },
+    "It reads or deletes the same stored rows as `Windowed.results`, through the same client.": {
+        "stream.Windowed": "forget late",
+        "stream.CountWindowed": "forget results",
+    },
     LOW_LEVEL: {
+        "stream.Windowed": "check_definition",
+        "stream.CountWindowed": "check_definition",
         "lock": "with_owner",
         "queue": "ask do op query raw_states read run wait_for_message",
         "stream": """ask create_if_absent edit_settings finish_transaction get_catalog_entry leader list_catalog_entries
@@ -329,7 +393,7 @@ EXCLUDED = {
             read_blocks run run_query shard_of upload_and_commit upload_body""",
     },
 }
-"""The methods without a row, by reason and service."""
+"""The methods without a row, by reason and by service or class."""
 
 QUICK = {"kv.increment", "blob.put", "queue.consume"}
 """The rows that `make test` runs. The others are long tests."""

@@ -8,7 +8,7 @@ import pytest
 from tenfold import Code, InvalidArgument, NotFound, TenfoldError
 from tests.client.contract.programs import AsyncProgram, BlockingProgram
 from tests.client.contract.rows import Call
-from tests.client.contract.table import SERVICES, filled_name, rows
+from tests.client.contract.table import QUICK, ROWS, SERVICES, filled_name, rows
 from tests.client.contract.world import NODE
 from tests.refused import refused
 
@@ -19,12 +19,20 @@ CLOSE_S = 3
 SETTLE_S = 0.1
 """Requests that were on their way have been applied after this time."""
 
-blocking_is_extended = pytest.mark.parametrize(
-    "world",
-    [pytest.param(AsyncProgram, id="async"), pytest.param(BlockingProgram, id="blocking", marks=pytest.mark.extended)],
-    indirect=True,
-)
-"""Both clients run the same retries, so CI saves the time of sweeping them twice."""
+BLOCKING_IN_CI = {"kv.increment", "lock.hold", "stream.produce", "blob.put", "blob.open", "cache.load"}
+"""One plain wrapper, and the methods whose blocking version has logic of its own."""
+
+
+def sweep(blocking_in_ci=()):
+    """Run a costly test with every call. Both clients share most code, so the other blocking calls are extended."""
+    cases = []
+    for row in ROWS:
+        if isinstance(row, Call):
+            marks = [] if str(row) in QUICK else [pytest.mark.long]
+            cases.append(pytest.param(AsyncProgram, row, id=f"async-{row}", marks=marks))
+            marks = marks if row.method in blocking_in_ci else [pytest.mark.extended]
+            cases.append(pytest.param(BlockingProgram, row, id=f"blocking-{row}", marks=marks))
+    return pytest.mark.parametrize(("world", "row"), cases, indirect=["world"])
 
 
 class Trial:
@@ -96,7 +104,7 @@ def possible_states(row, error, before, after):
     return [before] if isinstance(error, TenfoldError) and error.definite else [before, after]
 
 
-@rows(Call)
+@sweep(BLOCKING_IN_CI)
 async def test_a_cancellation_at_any_moment_leaves_the_client_working(world, row):
     async for trial, error in disturbed_trials(world, row, lambda program: program.interrupt()):
         assert not isinstance(error, TenfoldError)
@@ -104,7 +112,7 @@ async def test_a_cancellation_at_any_moment_leaves_the_client_working(world, row
         await again()
 
 
-@rows(Call)
+@sweep(BLOCKING_IN_CI)
 async def test_closing_at_any_moment_ends_the_call_and_refuses_the_next(world, row):
     async for trial, error in disturbed_trials(world, row, lambda program: program.close()):
         assert not isinstance(error, InterruptedError)
@@ -112,8 +120,7 @@ async def test_closing_at_any_moment_ends_the_call_and_refuses_the_next(world, r
         assert await trial.error() or not row.reports_errors or row.acts_once
 
 
-@blocking_is_extended
-@rows(Call)
+@sweep()
 async def test_a_call_whose_reply_is_lost_takes_effect_once(world, row):
     def lose_reply(program):
         world.drop_replies()
@@ -123,8 +130,7 @@ async def test_a_call_whose_reply_is_lost_takes_effect_once(world, row):
         assert error is None or (not row.is_retried and not error.definite)
 
 
-@blocking_is_extended
-@rows(Call)
+@sweep()
 async def test_the_deadline_holds_if_the_cluster_falls_silent_at_any_moment(world, row):
     limit_s = DEADLINE_S + row.wait_s + MARGIN_S
 
@@ -141,7 +147,7 @@ async def recover_after(world, seconds):
     await world.recover()
 
 
-@rows(Call)
+@sweep(BLOCKING_IN_CI)
 async def test_a_backlog_on_a_dead_cluster_fails_within_one_deadline_and_the_client_closes(world, row):
     trial = await Trial.prepare(world, row, deadline_s=DEADLINE_S)
     await world.crash(NODE)
@@ -153,7 +159,7 @@ async def test_a_backlog_on_a_dead_cluster_fails_within_one_deadline_and_the_cli
         await trial.program.close()
 
 
-@rows(Call)
+@sweep(BLOCKING_IN_CI)
 async def test_a_call_has_the_same_effect_after_a_reset(world, row):
     trial = await Trial.prepare(world, row)
     await trial.call()

@@ -1,21 +1,25 @@
 """The table covers every public method, and both clients offer the same ones with the same parameters."""
 
 import inspect
-from operator import attrgetter
 
-from tests.client.contract.table import EXCLUDED, LOW_LEVEL, ROWS, SERVICES
+from tenfold import SyncClient
+from tenfold.client.core.sync_wrapper import BlockingIterator
+from tests.client.contract.table import EXCLUDED, LOW_LEVEL, RETURNED, ROWS, SERVICES
 
 
 def public_methods(client):
-    """Return the names of the services' methods. A deprecated alias counts as the method that it stands for."""
-    names = set()
-    for service in SERVICES:
-        methods = dict(inspect.getmembers(type(getattr(client, service)), callable))
+    """Return the methods of the services and of their returned objects by name, without deprecated aliases."""
+    classes = {service: type(getattr(client, service)) for service in SERVICES}
+    for owner, (async_class, blocking_class) in RETURNED.items():
+        classes[owner] = blocking_class if isinstance(client, SyncClient) else async_class
+    public = {}
+    for owner, cls in classes.items():
+        methods = dict(inspect.getmembers(cls, callable))
         for name, method in methods.items():
             is_alias = method.__name__ != name and methods.get(method.__name__) is method
-            if not name.startswith("_") and not is_alias:
-                names.add(f"{service}.{name}")
-    return names
+            if not name.startswith("_") and not is_alias and method is not BlockingIterator.close:
+                public[f"{owner}.{name}"] = method
+    return public
 
 
 def excluded(*reasons):
@@ -32,14 +36,12 @@ async def test_every_public_method_has_a_row_or_a_reason(world):
     covered = {row.method for row in ROWS}
     assert not covered & excluded(*EXCLUDED)
     expected = covered | excluded(*EXCLUDED)
-    assert public_methods(program.client) == (expected - excluded(LOW_LEVEL) if program.is_blocking else expected)
+    assert set(public_methods(program.client)) == (expected - excluded(LOW_LEVEL) if program.is_blocking else expected)
 
 
 async def test_every_row_takes_a_deadline_and_the_parameters_of_the_async_method(world):
     program = await world.program()
+    of_both_clients = [public_methods(program.client), public_methods(world.admin)]
     for row in ROWS:
-        offered, original = (
-            set(inspect.signature(attrgetter(row.method)(client)).parameters)
-            for client in (program.client, world.admin)
-        )
+        offered, original = (set(inspect.signature(methods[row.method]).parameters) for methods in of_both_clients)
         assert offered >= original | {"deadline_s"}, row.method
