@@ -204,7 +204,7 @@ class ClusterHandle(PlacementOperations, ABC):
 
         By default, the blob files of a stopped node are given up, and a running node with files is refused. With
         `allow_loss=False`, this raises Unavailable instead of losing any object. With `allow_loss=True`, it gives up
-        the files of a running node too. Just before the removal, `on_report` gets a report as in `drain`.
+        the files of a running node too. Losses go to `on_report` or to the log, as in `drain`.
         """
 
     async def close(self) -> None:

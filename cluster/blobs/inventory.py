@@ -8,12 +8,19 @@ A node that fails to answer is *silent*: it counts as having no files, and is no
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import NamedTuple
 
-from tenfold.cluster.blobs.redundancy import Layout, NeededChunk, needed_chunks, promised_losses, redundancy_of
+from tenfold.cluster.blobs.redundancy import (
+    Layout,
+    NeededChunk,
+    Reference,
+    needed_chunks,
+    promised_losses,
+    redundancy_of,
+)
 from tenfold.cluster.blobs.shard_reader import FetchMap, ShardReader, ShardUnreadable
 from tenfold.cluster.errors import TenfoldError
 from tenfold.cluster.formats.chunks import body_of_file
@@ -30,6 +37,8 @@ RETRY_PAUSE_S = 0.1
 LIST_TIMEOUT_S = 5.0
 VERIFY_TIMEOUT_S = 20.0
 """A node that verifies files finishes the one that it has begun, which may have 64 MiB."""
+
+Pages = AsyncIterator[list[Reference]]
 
 
 class LocatedChunk(NamedTuple):
@@ -56,28 +65,38 @@ class Inventory:
         self.departing = departing
         self.silent: set[str] = set()
         self.unreadable_shards: set[int] = set()
+        self._answered: set[str] = set()
         self._node_client = node_client
         self._addresses = member_addresses(shard_map)
         self._readers = [ShardReader(node_client, shard_map, fetch_map, shard.id) for shard in shard_map.shards[1:]]
 
     async def chunks(self) -> AsyncIterator[LocatedChunk]:
-        """Yield every referenced chunk, except in the shards that end up in `unreadable_shards`."""
+        """Yield every referenced chunk at least once, except in the shards that end up in `unreadable_shards`."""
         # All shards are asked at once, so that several without a leader cost only one timeout.
-        buckets_by_shard = await asyncio.gather(*map(self._list_buckets, self._readers))
-        for reader, buckets in zip(self._readers, buckets_by_shard, strict=True):
+        await asyncio.gather(*map(self._begin, self._readers))
+        async for located in self._read_shards(ShardReader.references):
+            yield located
+        # A node that answers hands all of its files over, whatever their objects are named.
+        if self.departing and self.departing not in self._answered - self.silent:
+            async for located in self._read_shards(ShardReader.renamed_references):
+                yield located
+
+    async def _begin(self, reader: ShardReader) -> None:
+        try:
+            await reader.begin()
+        except ShardUnreadable:
+            self.unreadable_shards.add(reader.shard)
+
+    async def _read_shards(self, read: Callable[[ShardReader], Pages]) -> AsyncIterator[LocatedChunk]:
+        for reader in self._readers:
+            if reader.shard in self.unreadable_shards:
+                continue
             try:
-                async for batch in _batches(reader, buckets):
+                async for batch in _batches(read(reader)):
                     for located in await self._examine(reader, batch):
                         yield located
             except ShardUnreadable:
                 self.unreadable_shards.add(reader.shard)
-
-    async def _list_buckets(self, reader: ShardReader) -> list[str]:
-        try:
-            return await reader.buckets()
-        except ShardUnreadable:
-            self.unreadable_shards.add(reader.shard)
-            return []
 
     async def _examine(self, reader: ShardReader, batch: Sequence[NeededChunk]) -> list[LocatedChunk]:
         """Locate a batch, and look again at the chunks that lack files, which may have moved or become garbage."""
@@ -129,6 +148,7 @@ class Inventory:
         if reply is None or reply.node not in ("", node):  # Releases up to 0.8.0 do not name themselves.
             self.silent.add(node)
             return []
+        self._answered.add(node)
         return list(reply.chunks)
 
     async def _call(self, node: str, request: ListChunks) -> Chunks | None:
@@ -145,10 +165,9 @@ class Inventory:
         return None
 
 
-async def _batches(reader: ShardReader, buckets: Iterable[str]) -> AsyncIterator[list[NeededChunk]]:
-    """Yield the chunks that the buckets reference, in batches."""
-    for bucket in buckets:
-        async for page in reader.references(bucket):
-            chunks = needed_chunks(page)
-            while batch := list(islice(chunks, CHUNKS_PER_BATCH)):
-                yield batch
+async def _batches(pages: Pages) -> AsyncIterator[list[NeededChunk]]:
+    """Yield the chunks of the references in batches."""
+    async for page in pages:
+        chunks = needed_chunks(page)
+        while batch := list(islice(chunks, CHUNKS_PER_BATCH)):
+            yield batch

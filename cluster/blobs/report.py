@@ -6,11 +6,12 @@ A report holds names only for objects with a problem, and nothing for each chunk
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Container, Mapping
 from dataclasses import dataclass, field
 
 from tenfold.cluster.blobs.inventory import Inventory, LocatedChunk, without
 from tenfold.cluster.blobs.redundancy import (
+    Layout,
     ObjectName,
     best_redundancy,
     explain_too_few_nodes,
@@ -23,6 +24,9 @@ from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.ring.zones import zones_of
 
 AWAITS_REPAIR = "the missing files have yet to be rebuilt, which `tenfold status` shows"
+
+StoppedFiles = Mapping[str, Container[str]]
+"""The files of the stopped nodes whose disks the command can see. Any other silent node could have any file."""
 
 
 @dataclass
@@ -72,18 +76,19 @@ def describe_silence(nodes: Collection[str]) -> str:
     return f"{', '.join(nodes)} {'does' if len(nodes) == 1 else 'do'} not answer"
 
 
-async def build_report(inventory: Inventory) -> BlobReport:
+async def build_report(inventory: Inventory, stopped_files: StoppedFiles) -> BlobReport:
     """Run an inventory, and return its report."""
-    builder = _ReportBuilder(inventory)
+    builder = _ReportBuilder(inventory, stopped_files)
     async for located in inventory.chunks():
         builder.add(located)
     return builder.finish()
 
 
 class _ReportBuilder:
-    def __init__(self, inventory: Inventory) -> None:
+    def __init__(self, inventory: Inventory, stopped_files: StoppedFiles) -> None:
         shard_map = inventory.shard_map
         self._inventory = inventory
+        self._stopped_files = stopped_files
         self._node = inventory.departing
         self._report = BlobReport(self._node)
         self._zones = zones_of(shard_map)
@@ -98,18 +103,25 @@ class _ReportBuilder:
         (name, files), layout = located
         self._report.files_on_node += sum(self._node in holders for holders in layout.values())
         remaining = redundancy_of(without(layout, self._node), self._zones)
-        may_be_readable = (
-            remaining.is_readable or bool(self._inventory.silent) or redundancy_of(layout, self._zones).is_readable
-        )
+        possible = layout if remaining.is_readable else self._with_silent_nodes(layout)
+        may_be_readable = remaining.is_readable or redundancy_of(possible, {}).is_readable
         if remaining.is_readable:
             if reason := self._explain_weakness(located, remaining.nodes):
                 self._report.weakened.setdefault(name, reason)
-        elif may_be_readable and self._inventory.may_have_files(self._node, layout):
+        elif may_be_readable and any(self._node in holders for holders in possible.values()):
             self._report.lost.add(name)
         else:
             self._report.unreadable.add(name)
         if len(files) == 1 and may_be_readable and (missing := self._factor - 1 - remaining.nodes) > 0:
             self._report.missing_copies[name] += missing
+
+    def _with_silent_nodes(self, layout: Layout) -> Layout:
+        """Return the best layout that the return of all silent nodes could bring."""
+        silent, known = self._inventory.silent, self._stopped_files
+        return {
+            file: [*holders, *(node for node in silent if node not in known or file in known[node])]
+            for file, holders in layout.items()
+        }
 
     def _explain_weakness(self, located: LocatedChunk, survived_losses: int) -> str:
         """Return why the departure leaves a readable chunk with reduced redundancy, or "" if it does not."""

@@ -3,6 +3,7 @@
 It uses the linearizable queries with which clients list and read objects. They return bounded pages, and nodes of
 earlier releases answer them too. A bucket's unfinished uploads are read before its objects, so an upload that is
 completed meanwhile is still seen. The pages are not one snapshot: an object that is created meanwhile may be missed.
+So may one that is renamed, but its bodies can be looked for afterwards.
 """
 
 from __future__ import annotations
@@ -31,12 +32,16 @@ ENTRIES_PER_PAGE = 500
 OBJECTS_PER_CALL = 50
 OBJECT_BYTES_PER_CALL = 5 << 30
 """The record of an object lists its parts, so one call asks for fewer objects if they are huge."""
+SEARCHES_MAX = 10
+"""How often the buckets are read again for bodies that keep changing their names."""
+NEWER_QUERIES = (BlobQuery.DROPPED, BlobQuery.RENAMED)
+"""A leader of an earlier release refuses these. Its shard is then read without regard to renames."""
 
 FetchMap = Callable[[], Awaitable[ShardMap]]
 
 
 class ShardUnreadable(Exception):
-    """No replica of the shard has answered a query."""
+    """No replica of the shard has answered a query, or its objects are renamed faster than they can be found."""
 
 
 class ShardReader:
@@ -48,24 +53,53 @@ class ShardReader:
         self._map = shard_map
         self._fetch_map = fetch_map
         self._leader = ""
+        self._buckets: list[str] = []
+        self._began_after_ms = 0  # a shard time
 
-    async def buckets(self) -> list[str]:
-        """Return the names of the shard's buckets."""
+    async def begin(self) -> None:
+        """Begin a pass over the shard's references."""
+        (dropped,) = await self._query([BlobQuery(kind=BlobQuery.DROPPED)])
+        self._began_after_ms = dropped.dropped_ms
         (answer,) = await self._query([BlobQuery(kind=BlobQuery.BUCKETS)])
-        return [bucket.name for bucket in answer.buckets]
+        self._buckets = [bucket.name for bucket in answer.buckets]
 
     async def garbage(self, bodies: Iterable[str]) -> set[str]:
         """Return those of the bodies that nothing references any more."""
         (answer,) = await self._query([BlobQuery(kind=BlobQuery.GARBAGE, bodies=bodies)])
         return set(answer.garbage)
 
-    async def references(self, bucket: str) -> AsyncIterator[list[Reference]]:
-        """Yield the references of a bucket in pages. Objects that are too small to have files are left out."""
-        async for name in self._uploads(bucket):
-            async for reference in self._parts(name):
-                yield [reference]
-        async for page in self._versions(bucket):
-            yield page
+    async def references(self) -> AsyncIterator[list[Reference]]:
+        """Yield the references of the pass in pages. Objects that are too small to have files are left out."""
+        for bucket in self._buckets:
+            async for name in self._uploads(bucket):
+                async for reference in self._parts(name):
+                    yield [reference]
+            async for page in self._versions(bucket):
+                yield page
+
+    async def renamed_references(self) -> AsyncIterator[list[Reference]]:
+        """After a pass, yield a reference to each body that a rename may have hidden from it."""
+        sought = await self._renamed_bodies(since_ms := self._began_after_ms)
+        for _ in range(SEARCHES_MAX):
+            if not sought:
+                return
+            await self.begin()
+            async for page in self.references():
+                matches = [Reference(name, [body for body in bodies if body.name in sought]) for name, bodies in page]
+                sought.difference_update(body.name for match in matches for body in match.bodies)
+                yield matches
+            if sought:  # They may have been deleted.
+                sought &= await self._renamed_bodies(since_ms)
+        if sought:
+            raise ShardUnreadable
+
+    async def _renamed_bodies(self, since_ms: int) -> set[str]:
+        query = BlobQuery(kind=BlobQuery.RENAMED, dropped_ms=since_ms, count=ENTRIES_PER_PAGE)
+        bodies: set[str] = set()
+        async for page in self._pages(query):
+            query.after = page.last_body
+            bodies.update(page.renamed)
+        return bodies
 
     async def _uploads(self, bucket: str) -> AsyncIterator[ObjectName]:
         query = BlobQuery(kind=BlobQuery.UPLOADS, bucket=bucket, count=ENTRIES_PER_PAGE)
@@ -134,7 +168,9 @@ class ShardReader:
             return {}
         answers = {}
         for position, sub_reply in zip(queries, reply.replies, strict=True):
-            if sub_reply.code == Code.CONDITION_FAILED:  # The bucket, the version or the upload no longer exists.
+            is_deleted = sub_reply.code == Code.CONDITION_FAILED  # It can be the bucket, the version or the upload.
+            is_unknown = sub_reply.code == Code.INVALID_ARGUMENT and queries[position].kind in NEWER_QUERIES
+            if is_deleted or is_unknown:
                 answers[position] = BlobAnswer()
             elif sub_reply.code == Code.OK:
                 answer = TxnAnswer.FromString(sub_reply.body)

@@ -17,6 +17,8 @@ from xxhash import xxh3_64_intdigest
 
 from tenfold.cluster.errors import invalid
 
+CHUNKS_DIRECTORY = "chunks"
+"""The folder for chunk files within a node's folder."""
 BLOCK_BYTES = 256 * 1024
 """The unit in which data is sent, encrypted and checksummed."""
 PADDING = bytes(200)

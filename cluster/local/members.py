@@ -13,12 +13,14 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
+from tenfold.cluster.blobs.report import StoppedFiles
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.launcher import Launcher, poll_until
 from tenfold.cluster.local.move_waiter import POLL_S
 from tenfold.cluster.local.node_client import NodeClient
 from tenfold.cluster.local.placement import PlacementOperations
 from tenfold.cluster.local.remaining_files import ReportCallback
+from tenfold.cluster.local.stopped_files import FilesOfStoppedNode
 from tenfold.cluster.ring.shard_map import first_map
 from tenfold.proto.gen import meta_pb2
 
@@ -36,6 +38,11 @@ class MemberOperations(PlacementOperations):
 
     def _check_node_name(self, node: str) -> None:
         self.launcher.cluster_file.entry(node)
+
+    def _find_stopped_files(self) -> StoppedFiles:
+        nodes = self.launcher.cluster_file.names
+        running = self.launcher.processes(nodes)
+        return {node: FilesOfStoppedNode(self.launcher.layout, node) for node in nodes if node not in running}
 
     async def shard_map(self) -> meta_pb2.ShardMap:
         """Return the newest shard map that a running node knows, or the initial map if no node answers."""
@@ -104,7 +111,7 @@ class MemberOperations(PlacementOperations):
 
         By default, the blob files of a stopped node are given up, and a running node with files is refused. With
         `allow_loss=False`, this raises Unavailable instead of losing any object. With `allow_loss=True`, it gives up
-        the files of a running node too. Just before the removal, `on_report` gets a report as in `drain`.
+        the files of a running node too. Losses go to `on_report` or to the log, as in `drain`.
         """
         already_removed = any(entry.node == node for entry in self.launcher.cluster_file.removed)
         if not already_removed:

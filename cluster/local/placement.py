@@ -12,6 +12,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from tenfold.cluster.blobs.report import StoppedFiles
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.admin import TIMEOUT_S as ADMIN_TIMEOUT_S
 from tenfold.cluster.local.admin import AdminClient
@@ -23,7 +24,7 @@ from tenfold.cluster.local.moves import (
     move_source,
 )
 from tenfold.cluster.local.node_client import NodeClient
-from tenfold.cluster.local.remaining_files import DepartingFiles, MissingCopies, Remainder, ReportCallback
+from tenfold.cluster.local.remaining_files import DepartingFiles, MissingCopies, Remainder, ReportCallback, log_losses
 from tenfold.cluster.membership.state import MemberState, state_of
 from tenfold.cluster.node_address import member_addresses
 from tenfold.cluster.ring.shard_map import is_changing, shards_on, staying_replicas
@@ -47,6 +48,10 @@ class PlacementOperations:
     def _check_node_name(self, node: str) -> None:
         """Raise InvalidArgument, listing the nodes, unless `node` is one of them. Subclasses implement this."""
         raise NotImplementedError
+
+    def _find_stopped_files(self) -> StoppedFiles:
+        """Return the blob files of the stopped nodes, in a subclass that can see their folders."""
+        return {}
 
     async def fetch_shard_map(self) -> meta_pb2.ShardMap:
         """Fetch the shard map from the running nodes and return the newest one.
@@ -81,13 +86,13 @@ class PlacementOperations:
 
         It also raises Unavailable, and names the objects, if some cannot be read without `node`. With `allow_loss`, it
         succeeds once it has saved what it can. `on_report` is called at the end with a report, whose `lost` has those
-        objects, and whose `warnings()` also describe any reduced redundancy. `on_wait` is called with a description
-        of any other wait than that for replicas.
+        objects, and whose `warnings()` also describe any reduced redundancy. Without it, the logger `tenfold` names the
+        lost objects in a warning. `on_wait` is called with a description of any other wait than that for replicas.
         """
         self._check_node_name(node)
         before = await self.fetch_shard_map()
         initial_count = len(shards_on(before, node))
-        files = DepartingFiles(self._node_client, self.fetch_shard_map, node)
+        files = DepartingFiles(self._node_client, self.fetch_shard_map, self._find_stopped_files, node)
         if not allow_loss:
             with announced_if_slow(on_wait):
                 await files.refuse_hopeless_drain(before)
@@ -108,8 +113,7 @@ class PlacementOperations:
             return RemainingWork(status, shard_map, replicas_left, total - replicas_left, total, remainder)
 
         await MoveWaiter(self._node_client, poll, on_wait).wait(progress, partial(files.give_up, allow_loss=allow_loss))
-        if on_report is not None:
-            on_report(files.reporter.latest)
+        (on_report or log_losses)(files.reporter.latest)
         return initial_count
 
     async def _remove_member(
@@ -117,11 +121,11 @@ class PlacementOperations:
     ) -> None:
         """Remove `node` from the shard map, unless it is still needed. See `ClusterHandle.remove`."""
         shard_map = await self.fetch_shard_map()
-        files = DepartingFiles(self._node_client, self.fetch_shard_map, node)
+        files = DepartingFiles(self._node_client, self.fetch_shard_map, self._find_stopped_files, node)
         if node in member_addresses(shard_map):
             await files.refuse_unsafe_removal(shard_map, allow_loss=allow_loss)
-        if on_report is not None:  # This comes first, so that a loss is named even if the caller is then killed.
-            on_report(files.reporter.latest)
+        # This comes first, so that a loss is named even if the caller is then killed.
+        (on_report or log_losses)(files.reporter.latest)
         # The metadata leader refuses to remove a node that has only just stopped, until it notices the silence.
         is_gone = files.status is None and not shards_on(shard_map, node)
         now = asyncio.get_running_loop().time
@@ -202,7 +206,7 @@ class PlacementOperations:
         epoch = (await self._admin.call("SetReplicas", node_pb2.SetReplicasRequest(replicas=replicas))).epoch
         await self._record_replication_factor(replicas)
         total = _count_changes(before, replicas)
-        copies = MissingCopies(self._node_client, self.fetch_shard_map)
+        copies = MissingCopies(self._node_client, self.fetch_shard_map, self._find_stopped_files)
 
         async def poll() -> RemainingWork:
             """Return the replicas and then the files that remain to be copied or removed."""

@@ -7,12 +7,13 @@ node's silence ends a drain: the last word is a fresh report on what the shards 
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable
 from typing import NamedTuple
 
 from tenfold.cluster.blobs.inventory import Inventory
 from tenfold.cluster.blobs.redundancy import ObjectName, name_objects
-from tenfold.cluster.blobs.report import BlobReport, build_report
+from tenfold.cluster.blobs.report import BlobReport, StoppedFiles, build_report
 from tenfold.cluster.blobs.shard_reader import FetchMap
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.local.node_client import NodeClient
@@ -29,6 +30,12 @@ ReportCallback = Callable[[BlobReport], None]
 """Receives the report on which an operation has based its last decision."""
 
 
+def log_losses(report: BlobReport) -> None:
+    """Name the losses for a caller without a callback. Unless logging is configured, they go to standard error."""
+    if risk := report.describe_risk():
+        logging.getLogger("tenfold").warning(risk)
+
+
 class Remainder(NamedTuple):
     """How many files an operation has to wait for, and why."""
 
@@ -39,7 +46,14 @@ class Remainder(NamedTuple):
 class Reporter:
     """Makes the reports of one operation. It rests between two of them for as long as the first one took."""
 
-    def __init__(self, node_client: NodeClient, fetch_map: FetchMap, departing: str = "") -> None:
+    def __init__(
+        self,
+        node_client: NodeClient,
+        fetch_map: FetchMap,
+        find_stopped: Callable[[], StoppedFiles],
+        departing: str = "",
+    ) -> None:
+        self._find_stopped = find_stopped
         self._node_client = node_client
         self._fetch_map = fetch_map
         self._departing = departing
@@ -51,7 +65,7 @@ class Reporter:
         await asyncio.sleep(max(0.0, self._not_before - now()))
         started_at = now()
         inventory = Inventory(self._node_client, await self._fetch_map(), self._fetch_map, self._departing)
-        self.latest = await build_report(inventory)
+        self.latest = await build_report(inventory, self._find_stopped())
         self._not_before = now() + max(REPORT_PAUSE_MIN_S, now() - started_at)
         return self.latest
 
@@ -59,10 +73,12 @@ class Reporter:
 class DepartingFiles:
     """The files of the member `node`, during one drain or removal."""
 
-    def __init__(self, node_client: NodeClient, fetch_map: FetchMap, node: str) -> None:
+    def __init__(
+        self, node_client: NodeClient, fetch_map: FetchMap, find_stopped: Callable[[], StoppedFiles], node: str
+    ) -> None:
         self._node_client = node_client
         self._node = node
-        self.reporter = Reporter(node_client, fetch_map, node)
+        self.reporter = Reporter(node_client, fetch_map, find_stopped, node)
         self.status: StatusReply | None = None
         """The node's answer to the last question, or None if it gave none."""
 
@@ -139,8 +155,8 @@ class DepartingFiles:
 class MissingCopies:
     """The copies of replicated files that are missing after a change of the replication factor."""
 
-    def __init__(self, node_client: NodeClient, fetch_map: FetchMap) -> None:
-        self.reporter = Reporter(node_client, fetch_map)
+    def __init__(self, node_client: NodeClient, fetch_map: FetchMap, find_stopped: Callable[[], StoppedFiles]) -> None:
+        self.reporter = Reporter(node_client, fetch_map, find_stopped)
         self._awaited: set[ObjectName] | None = None
 
     async def count(self) -> Remainder:

@@ -20,6 +20,7 @@ from typing import NoReturn
 
 from tenfold.cluster.blobs.redundancy import ObjectName
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY
 from tenfold.cluster.formats.key_ring import Ring
 from tenfold.cluster.local.cluster_file import ClusterFile, NodeEntry
 from tenfold.cluster.local.launcher import Condition
@@ -57,7 +58,7 @@ from tenfold.node.backup.survivors import (
     survey_shards,
 )
 from tenfold.node.engines.blob.chunk_service import ChunkService
-from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.rocks_state import STATE_DIRECTORY

@@ -30,7 +30,7 @@ from tenfold.cluster.blobs.redundancy import (
     needed_chunks,
 )
 from tenfold.cluster.errors import Code, TenfoldError, invalid
-from tenfold.cluster.formats.chunks import fragment_count, parse_fragment_name, place_fragments
+from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY, fragment_count, parse_fragment_name, place_fragments
 from tenfold.cluster.local.client_tls import TLS_DIRECTORY, ClientTls
 from tenfold.cluster.local.cluster_file import ClusterFile, check_settings, new_cluster
 from tenfold.cluster.local.durable_files import make_directory, replace_file
@@ -56,7 +56,7 @@ from tenfold.node.backup.file_format import (
 )
 from tenfold.node.backup.installation import install_restored, staging_area, undo_restore
 from tenfold.node.backup.seed import NodeSeeder, ShardSeeds
-from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.disk import sync_file_system
 from tenfold.node.storage.folder import RealFolder
 from tenfold.proto.gen import meta_pb2

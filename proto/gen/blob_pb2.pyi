@@ -1101,6 +1101,8 @@ class BlobQuery(_message.Message):
         """the bodies whose keys are sealed with another master key than `master`"""
         DROPPED: BlobQuery._Kind.ValueType  # 9
         """as `garbage`, the bodies without references that follow `dropped_ms` and the body `after`"""
+        RENAMED: BlobQuery._Kind.ValueType  # 10
+        """the bodies with files that have lost one of several references since `dropped_ms`; not in 0.9.0"""
 
     class Kind(_Kind, metaclass=_KindEnumTypeWrapper): ...
     GET: BlobQuery.Kind.ValueType  # 0
@@ -1119,6 +1121,8 @@ class BlobQuery(_message.Message):
     """the bodies whose keys are sealed with another master key than `master`"""
     DROPPED: BlobQuery.Kind.ValueType  # 9
     """as `garbage`, the bodies without references that follow `dropped_ms` and the body `after`"""
+    RENAMED: BlobQuery.Kind.ValueType  # 10
+    """the bodies with files that have lost one of several references since `dropped_ms`; not in 0.9.0"""
 
     KIND_FIELD_NUMBER: _builtins.int
     BUCKET_FIELD_NUMBER: _builtins.int
@@ -1172,7 +1176,7 @@ class BlobQuery(_message.Message):
     inclusive: _builtins.bool
     """LIST: start at `after` instead of after it"""
     dropped_ms: _builtins.int
-    """DROPPED: a shard time"""
+    """DROPPED, RENAMED: a shard time"""
     @_builtins.property
     def bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -1285,10 +1289,14 @@ class BlobAnswer(_message.Message):
     SEALED_FIELD_NUMBER: _builtins.int
     DROPPED_MS_FIELD_NUMBER: _builtins.int
     FIRST_BODIES_FIELD_NUMBER: _builtins.int
+    RENAMED_FIELD_NUMBER: _builtins.int
+    LAST_BODY_FIELD_NUMBER: _builtins.int
     more: _builtins.bool
     floor_ms: _builtins.int
     dropped_ms: _builtins.int
     """DROPPED: the shard time from which to continue"""
+    last_body: _builtins.str
+    """RENAMED: the `after` of the next page"""
     @_builtins.property
     def object(self) -> Global___BlobObject: ...
     @_builtins.property
@@ -1309,6 +1317,10 @@ class BlobAnswer(_message.Message):
     def first_bodies(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """GARBAGE: for each of `garbage`, the first body of its former object. Releases up to 0.9.0 send none."""
 
+    @_builtins.property
+    def renamed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """RENAMED: the matches among the `count` bodies that follow the body `after`"""
+
     def __init__(
         self,
         *,
@@ -1324,10 +1336,12 @@ class BlobAnswer(_message.Message):
         sealed: _abc.Iterable[Global___BlobBody] | None = ...,
         dropped_ms: _builtins.int = ...,
         first_bodies: _abc.Iterable[_builtins.str] | None = ...,
+        renamed: _abc.Iterable[_builtins.str] | None = ...,
+        last_body: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["object", b"object", "settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "dropped_ms", b"dropped_ms", "first_bodies", b"first_bodies", "floor_ms", b"floor_ms", "garbage", b"garbage", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["buckets", b"buckets", "dropped_ms", b"dropped_ms", "first_bodies", b"first_bodies", "floor_ms", b"floor_ms", "garbage", b"garbage", "last_body", b"last_body", "more", b"more", "object", b"object", "objects", b"objects", "parts", b"parts", "renamed", b"renamed", "sealed", b"sealed", "settings", b"settings", "uploads", b"uploads"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -36,7 +36,9 @@ async def test_a_removal_loses_objects_only_on_request_and_can_be_repeated(tmp_p
         await cluster.kill(first, second)
         removed = await run("node", "remove", first, "--drain", "--allow-loss")
         assert removed["lost_objects"] == [{"bucket": "files", "key": "photo", "version": "null"}]
-        await cluster.drain(second, allow_loss=True)
+        (fragment,) = (directory / second / "chunks").iterdir()
+        fragment.unlink()  # The object is now lost with or without this node.
+        await cluster.drain(second)
         await cluster._remove_member(second)  # A command that is killed here leaves the node's directory.
         for _ in range(2):
             await run("node", "remove", second, "--drain")

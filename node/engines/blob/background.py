@@ -15,6 +15,7 @@ from collections import Counter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY
 from tenfold.cluster.local.layout import MASTER_KEYS
 from tenfold.cluster.local.sync_journal import SyncJournal
 from tenfold.node.directories import cluster_directory
@@ -22,7 +23,7 @@ from tenfold.node.engines.background import BackgroundTasks, local_sql, log_and_
 from tenfold.node.engines.blob.chunk_service import ChunkService, Removal
 from tenfold.node.engines.blob.deleted_buckets import next_deleted_bucket
 from tenfold.node.engines.reset.hook import Lifetime, SavedState
-from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.threads import Threads
 from tenfold.proto.gen.blob_pb2 import BlobAnswer, BlobOp, BlobQuery

@@ -136,6 +136,18 @@ class BodyReferences:
             body.small = inline_data.get(body.name, b"")
             body.key, body.master = keys.get(body.name, (b"", ""))
 
+    def list_renamed(self, since_ms: int, after_body: str, count: int) -> BlobAnswer:
+        """Examine `count` bodies, and return those with files that have lost a reference since a time but have another.
+
+        A rename, which is a copy and a deletion, does that. A listing that runs meanwhile can miss both names.
+        """
+        statement = """SELECT body, uses>0 AND dropped>=? AND NOT EXISTS(SELECT 1 FROM small WHERE body=need.body)
+                       FROM need WHERE body>? ORDER BY body LIMIT ?"""
+        count = min(count, PRUNED_ROWS_MAX)
+        rows = self._sql(statement, (max(since_ms, 1), after_body, count)).fetchall()  # 0 stands for never.
+        renamed = [body for body, is_renamed in rows if is_renamed]
+        return BlobAnswer(renamed=renamed, more=0 < count == len(rows), last_body=rows[-1][0] if rows else "")
+
     # -- garbage collection --------------------------------------------------------------------------------------------
 
     @property

@@ -186,6 +186,8 @@ PRIMARY KEY(upload, number)) WITHOUT ROWID;
                 return BlobAnswer(garbage=garbage, first_bodies=find_first_bodies(self._sql, garbage))
             case BlobQuery.DROPPED:
                 return self._references.list_dropped(query.dropped_ms, query.after, query.count)
+            case BlobQuery.RENAMED:
+                return self._references.list_renamed(query.dropped_ms, query.after, query.count)
             case BlobQuery.SEALED:
                 return BlobAnswer(sealed=self._references.list_keys_to_reseal(query.master, query.count))
             case _:

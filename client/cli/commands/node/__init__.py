@@ -125,9 +125,7 @@ def _losses_document(reports: list[BlobReport]) -> JsonObject:
     }
 
 
-async def _drain_with_progress(
-    cluster: ClusterHandle, node: str, allow_loss: bool, on_report: ReportCallback | None = None
-) -> int:
+async def _drain_with_progress(cluster: ClusterHandle, node: str, allow_loss: bool, on_report: ReportCallback) -> int:
     """Drain a node while showing the plan and then a progress bar. Return the number of replicas moved."""
     from tenfold.client.cli.cluster.status_view import zones_text
     from tenfold.client.cli.progress import Progress
@@ -189,7 +187,7 @@ async def remove(
     try:
         # After an interrupted removal or addition, the node has a directory but is not a member.
         if drain and any(member.node == node for member in (await cluster.fetch_shard_map()).members):
-            moved = await _drain_with_progress(cluster, node, allow_loss)
+            moved = await _drain_with_progress(cluster, node, allow_loss, lambda _: None)  # The removal reports.
         with announced_if_slow(note, f"checking that no object needs {node}, and then stopping it"):
             await cluster.remove(node, allow_loss=allow_loss if drain or allow_loss else None, on_report=on_report)
     except TenfoldError as error:

@@ -3,16 +3,18 @@
 import asyncio
 from collections import Counter
 from contextlib import asynccontextmanager
+from unittest.mock import Mock
 
 import pytest
 
 from tenfold.cluster.blobs import inventory, shard_reader
-from tenfold.cluster.errors import Code
+from tenfold.cluster.errors import Code, invalid
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.cluster.local import move_waiter
 from tenfold.cluster.ring.shard_map import shards_on
 from tenfold.node.engines.blob import chunk_service
-from tenfold.proto.gen.blob_pb2 import BlobOp, BlobPart, BlobSettings
+from tenfold.node.engines.blob.references import BodyReferences
+from tenfold.proto.gen.blob_pb2 import BlobOp, BlobPart, BlobQuery, BlobSettings
 from tenfold.proto.gen.meta_pb2 import Member
 from tests.node.blob_cluster import BlobCluster
 from tests.refused import refused
@@ -122,6 +124,58 @@ async def test_a_node_that_falls_silent_during_its_drain_is_still_needed(stored)
         await world.crash(first)
         with refused(Code.UNAVAILABLE, "3 objects cannot be read"):
             await drained
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("renames", "reason"), [(3, "1 object cannot be read"), (1000, "shard 1 cannot be read")])
+async def test_an_object_that_is_renamed_during_the_check_is_not_missed(stored, monkeypatch, renames, reason):
+    query = shard_reader.ShardReader._query
+    numbers = iter(range(renames))
+
+    async def rename_after_listing(reader, queries):
+        answers = await query(reader, queries)
+        if queries[0].kind == BlobQuery.LIST and (number := next(numbers, None)) is not None:
+            await client.blob.copy("files", f"k{number}", "files", f"k{number + 1}")
+            await client.blob.delete("files", f"k{number}")
+        return answers
+
+    async with stored("4+1", count=1) as (world, client):
+        first, second = world.spares()
+        await world.crash(first, second)
+        monkeypatch.setattr(shard_reader.ShardReader, "_query", rename_after_listing)
+        with refused(Code.UNAVAILABLE, reason):
+            await world.operator.drain(first)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_old_leader", [False, True])
+async def test_earlier_renames_do_not_keep_a_silent_node(stored, monkeypatch, is_old_leader):
+    if is_old_leader:
+        monkeypatch.setattr(BodyReferences, "list_renamed", Mock(side_effect=invalid("kind", "unknown to this node")))
+    async with stored("2+1") as (world, client):
+        await client.blob.put("files", "inline", b"small")
+        await client.blob.put("files", "empty", b"")
+        for key in "k0", "k2", "inline", "empty":
+            await client.blob.copy("files", key, "files", f"renamed {key}")
+            await client.blob.delete("files", key)
+        await world.crash(spare := world.spares()[0])
+        assert not (await report_of(world.operator.drain, spare)).describe_risk()
+
+
+@pytest.mark.long
+async def test_a_stopped_node_is_kept_only_for_objects_that_its_folder_could_bring_back(stored, caplog):
+    async with stored("4+1", count=2) as (world, _):
+        first, second = world.spares()
+        await world.crash(first, second)
+        for node in first, second:
+            min(world.files(node)).unlink()
+        files = {node: {file.name for file in world.files(node)} for node in (first, second)}
+        world.operator._find_stopped_files = lambda: files
+        report = await report_of(world.operator.drain, first, allow_loss=True)
+        (lost,), (_,) = report.lost, report.unreadable
+        assert str(lost) not in caplog.text
+        await world.operator.remove(first)
+        assert str(lost) in caplog.text, "a caller without a callback learns of the loss too"
 
 
 async def unreadable(*_):
