@@ -16,6 +16,8 @@ from tenfold.node.engines.database.pages import HEADER, HEADER_KEY, AppliedPages
 
 COMMITS_PER_SEARCH_SEQ = 1024
 """The sequence number of search documents has only 40 bits, so its floor is the commit number divided by this."""
+SEARCH_SEQ_JUMP_MIN = 1 << 20
+"""A bulk load can overtake that floor. The number then jumps by one to two times this, depending on the floor."""
 
 
 def advance_counters(
@@ -40,7 +42,7 @@ def advance_counters(
     connection = Connection(create_application, pages, clock=None, random=None)
     try:
         _advance_autoincrement(connection, "outbox", floor)
-        _advance_autoincrement(connection, "doc", floor // COMMITS_PER_SEARCH_SEQ)
+        _advance_search_seq(connection, floor // COMMITS_PER_SEARCH_SEQ)
         begin_era(connection.sqlite.execute, shard_ms, clock_ms)
         delta = pages.take_delta(bytes_max=math.inf)
     finally:
@@ -49,9 +51,21 @@ def advance_counters(
     applied.apply(delta, view)
 
 
+def _advance_search_seq(connection: Connection, floor: int) -> None:
+    """Make the sequence number of search documents jump, so that an old `if_seq_no` matches no newer write."""
+    last_number = _last_number(connection, "doc")
+    if last_number >= floor:
+        floor = last_number + SEARCH_SEQ_JUMP_MIN + floor % SEARCH_SEQ_JUMP_MIN
+    _advance_autoincrement(connection, "doc", floor)
+
+
+def _last_number(connection: Connection, table: str) -> int:
+    # APSW's `get` is the value of a result with one row and one column, or None if there is no row.
+    return connection.sqlite.execute("SELECT seq FROM sqlite_sequence WHERE name=?", (table,)).get or 0
+
+
 def _advance_autoincrement(connection: Connection, table: str, floor: int) -> None:
     """Make the numbers of a table's later rows greater than `floor`."""
-    # APSW's `get` is the value of a result with one row and one column, or None if there is no row.
-    last_number = connection.sqlite.execute("SELECT seq FROM sqlite_sequence WHERE name=?", (table,)).get or 0
+    last_number = _last_number(connection, table)
     connection.sqlite.execute("DELETE FROM sqlite_sequence WHERE name=?", (table,))
     connection.sqlite.execute("INSERT INTO sqlite_sequence VALUES(?, ?)", (table, max(last_number, floor)))

@@ -16,6 +16,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
 from typing import Protocol
+from zlib import crc32
 
 import msgspec
 
@@ -58,7 +59,8 @@ class GroupCoordinator(ResetHook):
 
     def __init__(self, broker: LocalBroker) -> None:
         self._broker = broker
-        self._member_numbers = count(1)
+        # Member ids depend on the cluster's id, because two restores of one backup have the same terms.
+        self._member_numbers = count(crc32(broker.node.config.cluster_id.encode()))
         self._groups: dict[str, Group] = {}
         self._store_tasks: dict[str, asyncio.Task[None]] = {}  # the running `_store_empty` of each group
         self._tick()

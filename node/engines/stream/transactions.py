@@ -34,6 +34,8 @@ NO_TRANSACTION = 3
 
 EPOCH_MAX = 30_000
 """A producer that reaches this epoch gets a new id, because an epoch has only 15 bits."""
+EPOCH_JUMP_MIN = 1000
+"""A restore raises each epoch by one to two times this, so that two restores of one backup rarely start alike."""
 PRODUCER_ID_SHARD_BITS = 16
 """The low bits of a producer id are its shard, which makes it unique in the cluster."""
 
@@ -198,12 +200,18 @@ def advance_producers(view: View, floor: int) -> None:
 
     Partitions may have seen numbers that this shard has lost. If a producer id were reused, they would drop the new
     producer's first batches as duplicates. If a decision number were reused, they would ignore its markers.
+
+    Epochs jump too, which fences the original's producers. One of them could otherwise have the same epoch as a new
+    producer and end its transaction, or commit a transaction whose last records are lost.
     """
     count = _read_producer_counter(view)
     view.put(keys.PRODUCER_COUNTER, INT64.pack(max(count, floor)))
     for key, row in list(view.scan(*keys.prefix_range(keys.TRANSACTION))):
         transaction = StreamTransaction.FromString(row)
         transaction.number = max(transaction.number, floor)
+        jump = EPOCH_JUMP_MIN + floor % EPOCH_JUMP_MIN
+        transaction.epoch = max(transaction.epoch + 1, min(transaction.epoch, EPOCH_MAX) + jump)
+        transaction.asked = False
         view.put(key, transaction.SerializeToString())
 
 

@@ -14,6 +14,7 @@ from tenfold.node.backup.freeze import find_current_leader
 from tenfold.node.backup.restore import NewSize, plan_cluster
 from tenfold.node.backup.seed import INDEX_EPOCH_S, restored_index
 from tenfold.node.backup.survivors import ShardSurvey, SurvivingReplica
+from tenfold.node.engines.cache.memory.memcached import cas_tokens
 from tenfold.node.engines.postgres.election import majority
 from tenfold.proto.gen.backup_pb2 import FreezeReply, FrozenReplica
 
@@ -121,3 +122,9 @@ def test_a_restored_cluster_keeps_the_timeout_and_the_settings_of_the_zones_that
     topology = parse_topology(zones, "a:b=10ms,a:c=20ms", "c", "2s")
     manifest = Manifest(1, "00" * 16, 4, 3, zones, None, 1, None, topology=topology)
     assert plan_cluster(manifest, size).founding_topology == parse_topology(zones, zone_rtt, leaders, "2s")
+
+
+def test_two_restored_clusters_in_the_same_term_issue_different_cas_tokens():
+    first, second, last = (next(cas_tokens(1003, 2, 12, salt)) for salt in (5, 10**18, 2**62 - 1))
+    assert abs(first - second) > 10**6
+    assert first % 12 == second % 12 and max(first, second, last) < next(cas_tokens(1004, 1, 12)) - 2**40

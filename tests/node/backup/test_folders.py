@@ -84,6 +84,15 @@ async def test_kafka_producer_ids_and_decision_numbers_are_not_issued_again(rest
         assert transactions.get_transaction("writer", view).number > LOST_COUNT
 
 
+async def test_no_producer_of_the_original_can_end_a_new_kafka_transaction(restored):
+    stamp = Stamp(1, 1, 0, 0)
+    with shard_state(restored) as state:
+        view = state.view("stream")
+        transactions.init_producer(StreamOp(name="writer", partition=1), stamp, view)
+        for epoch in range(100):  # The original has issued these after the backup.
+            assert transactions.decide_transaction(StreamOp(name="writer", producer=1, epoch=epoch), stamp, view).error
+
+
 async def test_the_numbers_of_commits_deliveries_and_search_indexes_are_not_issued_again(restored):
     with shard_state(restored) as state:
         view = state.view("txn")

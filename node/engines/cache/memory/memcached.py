@@ -45,13 +45,15 @@ class MemcachedState:
     """The number of open client connections."""
 
 
-def cas_tokens(term: int, shard: int, shard_count: int) -> Iterator[int]:
+def cas_tokens(term: int, shard: int, shard_count: int, salt: int = 0) -> Iterator[int]:
     """Return the CAS tokens of one leader. No other term or shard has any of them, whatever the nodes' clocks say.
 
-    Each term has its own range of numbers, and within that range each shard takes every `shard_count`-th number.
+    Each term has its own range of numbers, and within that range each shard takes every `shard_count`-th number. The
+    random `salt` chooses a start in the range's first half, because two restores of one backup have the same terms.
     """
+    skipped = salt % ((1 << TOKEN_SEQUENCE_BITS) // 2 // shard_count) * shard_count
     end = min((term + 1) << TOKEN_SEQUENCE_BITS, 1 << TOKEN_BITS)
-    return iter(range((term << TOKEN_SEQUENCE_BITS) + shard, end, shard_count))
+    return iter(range((term << TOKEN_SEQUENCE_BITS) + skipped + shard, end, shard_count))
 
 
 def time_of_exptime_ms(exptime: int, now_ms: int) -> int:

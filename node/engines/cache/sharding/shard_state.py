@@ -173,7 +173,7 @@ class ShardState:
         """When to search for orphaned rows again, on the monotonic clock."""
         self._sweeper = OrphanSweeper(replica.state.view("kv"), self.rows_prefix, host.clock, self._has_rows_in_memory)
         self._expiry_task: asyncio.Task[None] | None = None
-        self._cas_tokens = cas_tokens(self.term, replica.shard, host.shard_count)
+        self._cas_tokens = cas_tokens(self.term, replica.shard, host.shard_count, next(host.tokens))
         self._lock_waiters: list[asyncio.Future[None]] = []
         self._wake_timers: dict[DatabaseKey, asyncio.TimerHandle] = {}
         self._exports: dict[int, Iterator[ExportedKey]] = {}

@@ -214,3 +214,13 @@ async def test_a_failed_fetch_reports_no_high_watermark():
     partition = response.responses[0].partitions[0]
     assert partition.error_code == ErrorCode.unknown_topic_or_partition
     assert (partition.high_watermark, partition.last_stable_offset) == (-1, -1)
+
+
+async def test_two_clusters_in_the_same_term_give_their_members_different_ids():
+    """Two restores of one backup start in the same term. A member of the first must not commit in the second."""
+    member_ids = set()
+    for cluster_id in "01" * 16, "02" * 16:
+        coordinator = GroupCoordinator(Mock(**{"node.config.cluster_id": cluster_id}))
+        member_ids.add(coordinator.new_member_id("worker", Mock(term=1003)))
+        coordinator.close()
+    assert len(member_ids) == 2
