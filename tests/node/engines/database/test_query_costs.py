@@ -170,6 +170,7 @@ REQUESTS = {
     "find garbage": lambda shard: shard.ask_blob("GARBAGE", "", bodies=[shard.body()["name"]]),
     "delete and collect an object with parts": collect_parts,
     "find dropped bodies": lambda shard: shard.ask_blob("DROPPED", ""),
+    "find renamed bodies": lambda shard: shard.ask_blob("RENAMED", ""),
     "audit": lambda shard: next(version_pages(shard.sql, ("versions", b"key", -5)), None),
     "audit of uploads": lambda shard: next(part_pages(shard.sql), None),
     "find keys to rotate": lambda shard: shard.ask_blob("SEALED", "", master="newest"),
