@@ -25,7 +25,9 @@ class FileLoad(msgspec.Struct, frozen=True, tag=True):
     def read(self) -> WorkloadFile:
         """Run the file. Raises InvalidArgument."""
         with redirect_stdout(sys.stderr):  # What the file prints must not end up in the JSON.
-            return load_workload_file(Path(self.path))
+            file = load_workload_file(Path(self.path), includes_packages=False)
+        file.modules.activate()
+        return file
 
     async def run_setup(self, client: Client) -> None:
         """Call the file's `setup`, if it has one. An exception in it fails the command."""

@@ -4,7 +4,8 @@ A case holds the seed and the options of one simulated run.
 
 A worker is `python -m tenfold.chaos.selftest.sim.jobs`. It reads one JSON case per line from stdin and writes one JSON
 result per line to stdout. It exits when stdin closes, so it outlives its parent by at most one case. Its
-PYTHONHASHSEED is fixed, so that a user's workload file iterates over sets in the same order in every run.
+PYTHONHASHSEED is fixed, so that a user's workload file iterates over sets in the same order in every run. It takes
+over its parent's import path, which pytest may have extended.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from tenfold.chaos.selftest.sim.run import SeedResult
 from tenfold.chaos.selftest.sim.runtime.debugger import Breakpoints
 
 WORKER_COMMAND = (sys.executable, "-P", "-m", "tenfold.chaos.selftest.sim.jobs")
+IMPORT_PATH_VARIABLE = "_TENFOLD_IMPORT_PATH"
+"""PYTHONPATH would let a user's `queue.py` replace the standard module while the worker starts."""
 LINE_BYTES_MAX = 1024 * 1024 * 1024
 
 ResultHandler = Callable[[Case, SeedResult], None]
@@ -56,7 +59,7 @@ def run_in_worker(case: Case) -> SeedResult:
 
 
 def _worker_environment() -> dict[str, str]:
-    return {**os.environ, "PYTHONHASHSEED": "0"}
+    return {**os.environ, "PYTHONHASHSEED": "0", IMPORT_PATH_VARIABLE: os.pathsep.join(map(str, sys.path))}
 
 
 class Worker:
@@ -176,6 +179,8 @@ async def _start_worker(*, shares_stdin: bool) -> asyncio.subprocess.Process:
 def main() -> None:
     """Run as a worker: answer each case on stdin with its result on stdout, until stdin closes."""
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # Exit on Ctrl-C without printing a traceback.
+    if import_path := os.environ.pop(IMPORT_PATH_VARIABLE, ""):
+        sys.path[:] = dict.fromkeys([*import_path.split(os.pathsep), *sys.path])
     gc.freeze()  # Each run collects garbage, and need not scan the imported modules.
     with open(os.dup(sys.stdin.fileno()), "rb") as cases, open(os.dup(sys.stdout.fileno()), "wb") as results:
         Breakpoints(int(sys.argv[1]) if sys.argv[1:] else None).install()

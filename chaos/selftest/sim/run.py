@@ -17,6 +17,7 @@ import random
 import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from enum import StrEnum
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
@@ -53,6 +54,7 @@ from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
 from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.chaos.selftest.sim.runtime.sandbox import simulated_host
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.search.coverage import Coverage
 from tenfold.chaos.selftest.sim.search.light import LIGHT_LIMITS, LIGHT_PATCHES, ExpiryTimer
@@ -332,8 +334,9 @@ class Run:
         verdict = Verdict.OK
         failures: list[Failure] = []
         restore_logging = self.transcript.capture_logs()
+        host = simulated_host() if is_workload_file(self.options.workload) else nullcontext()
         try:
-            with patched([*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]):
+            with host, patched([*self.workload.patches, *(LIGHT_PATCHES if self.options.is_light else ())]):
                 run(self.loop, self._main())
         except ViolationFound:
             verdict = Verdict.VIOLATION

@@ -17,9 +17,9 @@ def simulate(path: str | Path, runs: int = 60) -> None:
         def test_no_seat_is_sold_twice():
             simulate(Path(__file__).with_name("seats.py"))
 
-    The result is the same on every machine. The file runs in another process, which inherits the environment. What the
-    search has covered is printed to stderr, and a failing case is saved under `build/sim`. A possible deadlock is also
-    reported as a RuntimeWarning, because pytest hides the output of a test that passes.
+    The result is the same on every machine. The file runs in another process, which inherits the environment and
+    `sys.path`. What the search has covered is printed to stderr, and a failing case is saved under `build/sim`. A
+    possible deadlock is also reported as a RuntimeWarning, because pytest hides the output of a test that passes.
 
     Raises AssertionError with the story of the failure unless the verdict is `ok`, and InvalidArgument if the file
     cannot be loaded.

@@ -40,7 +40,7 @@ def load_model(path: Path) -> object:
     from tenfold.chaos.selftest.workloads.user.file import load_workload_file
 
     with redirect_stdout(sys.stderr):
-        return load_workload_file(path).model
+        return load_workload_file(path, includes_packages=False).model
 
 
 def require_postgres(workloads: Iterable[str], cluster_directory: Path) -> None:

@@ -126,6 +126,7 @@ class RunReport:
             fields["faults_not_run"] = not_run
         if self.evidence is not None:
             fields["warnings"] = self.warnings()
+            fields["own_packages"] = sorted(self.evidence.own_packages)
             fields["undecided"] = self.doubts()
             fields["tried"] = {
                 "steps": sum(self.evidence.returned_steps.values()),
@@ -185,6 +186,8 @@ class RunReport:
     def _table(self) -> list[str]:
         """Return the guarantees, with the warnings below them."""
         table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
+        if self.evidence is not None and self.evidence.own_packages:
+            table += ["", f"each client had its own copy of: {', '.join(sorted(self.evidence.own_packages))}"]
         warnings = [f"warning: {warning}" for warning in self.warnings()]
         return [*table, "", *warnings] if warnings else table
 

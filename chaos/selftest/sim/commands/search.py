@@ -71,7 +71,7 @@ class SearchReport(RunReport):
             "lines_without_faults": self._lines_of_steps(with_faults=False),
             "unreached_lines": find_unreached_requests(self._path, self._lines_run()),
             "unreached_timeouts": [timeout._asdict() for timeout in self._unreached_timeouts()],
-            "wall_clock_lines": find_calls(WALL_CLOCK, self._path, self._lines_run()),
+            "wall_clock_lines": find_calls(WALL_CLOCK, self._path, self._files()),
         }
         return {**super().document(), "trace_hash": self.results[-1].trace_hash, "coverage": coverage}
 
@@ -97,9 +97,12 @@ class SearchReport(RunReport):
         for timeout in self._unreached_timeouts():
             subject = "run" if timeout.seconds >= self._longest_run_s() else "fault"
             yield f"not reached: no {subject} outlasted {timeout.seconds:g} s, the {timeout.name} at {timeout.line}"
-        lines = find_calls(WALL_CLOCK, self._path, self._lines_run())
+        lines = find_calls(WALL_CLOCK, self._path, self._files())
         if lines and CLOCK_OF_CLIENT not in self._planner.usual.kinds:
             yield f"not tried: {lines[0]} reads the wall clock; skew it with --faults {CLOCK_OF_CLIENT}"
+
+    def _files(self) -> set[str]:
+        return {name for coverage in self._coverages for name in coverage.files}
 
     def _lines_run(self) -> set[str]:
         return {line for coverage in self._coverages for line in coverage.lines_run}

@@ -152,6 +152,8 @@ class SimLoop(asyncio.BaseEventLoop):
         self.steps = 0
         self.timers_cancelled = 0  # the cancelled timers that are still in the heap
         self.problems: list[str] = []
+        self.before_callback: Callable[[Context], None] | None = None
+        """Receives the context of each callback that is about to run."""
         self._draw = random.Random(f"{seed}/order").random
         self._permute = permute
         self._runnable: list[SimHandle] = []
@@ -323,6 +325,8 @@ class SimLoop(asyncio.BaseEventLoop):
                 callback = handle._callback
                 if callback is None or (self._paused_processes and self._hold_if_paused(handle)):
                     continue
+                if self.before_callback is not None:
+                    self.before_callback(handle._context)
                 try:
                     handle._context.run(callback, *handle._args)
                 except (SystemExit, KeyboardInterrupt):

@@ -39,6 +39,8 @@ class Coverage(msgspec.Struct):
     """How often the steps have passed each line before they were stopped."""
     lines_run: set[str] = set()
     """The lines that have sent a request, including those of `setup` and `check`."""
+    files: set[str] = set()
+    """The names of the files of the user's code that were loaded."""
     lines_hit: set[str] = set()
     timeouts: dict[str, Timeout] = {}
     """The longest for each line, name and power of two. A random sleep thus counts only a few times."""

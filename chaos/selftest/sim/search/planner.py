@@ -130,10 +130,11 @@ class Planner:
             self._guess_timescales(coverage)
 
     def _guess_timescales(self, coverage: Coverage) -> None:
-        """A timeout that the design compares with a clock cannot be observed. It may be any of the file's constants."""
+        """A timeout that the design compares with a clock cannot be observed. It may be any of the user's constants."""
         weight = WAIT_WEIGHT
-        if any(find_calls(clock, self._path, coverage.lines_run) for clock in (WALL_CLOCK, MONOTONIC_CLOCK)):
-            constants = [number for number in find_constants(self._path) if number > RACE_TIMESCALE_S]
+        if any(find_calls(clock, self._path, coverage.files) for clock in (WALL_CLOCK, MONOTONIC_CLOCK)):
+            numbers = find_constants(self._path, coverage.files, coverage.lines_run)
+            constants = [number for number in numbers if number > RACE_TIMESCALE_S]
             for seconds in constants:
                 self._add_timescale(seconds, RACE_WEIGHT)
             weight = 2 * WAIT_WEIGHT if constants else RACE_WEIGHT

@@ -1,4 +1,4 @@
-"""What the search reads in the text of a workload file and the modules beside it. A line is named as in `f.py:12`."""
+"""What the search reads in the text of the user's code. A line is named as in `f.py:12`."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from difflib import SequenceMatcher
 from pathlib import Path
 
 from tenfold.chaos.selftest.workloads.user.aiming import Site, Target
+from tenfold.chaos.selftest.workloads.user.project import find_file
 
 REQUEST = re.compile(r"(\w+\.)*client\.(transaction|(kv|lock|queue|stream|blob|cache|items)\..*)")
 WALL_CLOCK = re.compile(r"(time\.)?time(_ns)?|.*\bdate(time)?\.(now|utcnow|today)")
@@ -30,7 +31,7 @@ def split_line(line: str) -> tuple[str, int]:
 def _read(workload: Path, name: str) -> str:
     """Return the text of a file, or "" if it is gone."""
     try:
-        with tokenize.open(workload if name == workload.name else workload.resolve().parent / name) as file:
+        with tokenize.open(find_file(workload, name)) as file:
             return file.read()
     except OSError:
         return ""
@@ -60,7 +61,7 @@ def find_again(target: Target, workload: Path) -> Site:
 def find_unreached_requests(workload: Path, lines_run: set[str]) -> list[str]:
     """Return the lines that await a call of `client` and have never run."""
     unreached = set()
-    for name, node in _walk(workload, lines_run):
+    for name, node in _walk(workload, (split_line(line)[0] for line in lines_run)):
         for call in _awaited_by(node):
             if isinstance(call, ast.Call) and REQUEST.fullmatch(ast.unparse(call.func)):
                 numbers = range(node.lineno, (call.end_lineno or call.lineno) + 1)
@@ -69,22 +70,53 @@ def find_unreached_requests(workload: Path, lines_run: set[str]) -> list[str]:
     return sorted(unreached, key=split_line)
 
 
-def find_calls(function: re.Pattern[str], workload: Path, lines_run: Iterable[str]) -> list[str]:
+def find_calls(function: re.Pattern[str], workload: Path, files: Iterable[str]) -> list[str]:
     """Return the lines that call a function whose name matches."""
-    calls = ((name, node) for name, node in _walk(workload, lines_run) if isinstance(node, ast.Call))
+    calls = ((name, node) for name, node in _walk(workload, files) if isinstance(node, ast.Call))
     lines = {f"{name}:{call.lineno}" for name, call in calls if function.fullmatch(ast.unparse(call.func))}
     return sorted(lines, key=split_line)
 
 
-def find_constants(workload: Path) -> list[float]:
-    """Return the numbers that may be timeouts, as in `GRACE = 15 * 60` or `time.time() - created > 900`."""
-    module = ast.parse(_read(workload, workload.name))
-    values = [statement.value for statement in module.body if isinstance(statement, ast.Assign | ast.AnnAssign)]
-    for node in ast.walk(module):
+def find_constants(workload: Path, files: Iterable[str] = (), lines_run: Iterable[str] = ()) -> list[float]:
+    """Return the numbers that may be timeouts, as in `GRACE = 15 * 60` or `time.time() - created > 900`.
+
+    An application has many other numbers. One outside the workload file therefore counts only if its name is used by
+    that file, or by a module that reads a clock or has sent a request.
+    """
+    modules = {name: _parse(workload, name) for name in (workload.name, *sorted(files))}
+    senders = {workload.name, *(split_line(line)[0] for line in lines_run)}
+    users = [module for name, module in modules.items() if name in senders or _reads_clock(module)]
+    nodes = [node for module in users for node in ast.walk(module)]
+    used = set(map(_name_read_by, nodes))
+    values = [
+        value
+        for file, module in modules.items()
+        for name, value in _find_settings(module)
+        if file == workload.name or name in used
+    ]
+    for node in nodes:
         match node:
             case ast.Compare() | ast.BinOp(op=ast.Add() | ast.Sub()) if _reads_clock(node):
                 values += [operand for operand in ast.iter_child_nodes(node) if isinstance(operand, ast.expr)]
     return [number for value in values if (number := _evaluate(value))]
+
+
+def _name_read_by(node: ast.AST) -> str:
+    match node:
+        case ast.Name(id=name, ctx=ast.Load()) | ast.Attribute(attr=name) | ast.alias(name=name):
+            return name
+    return ""
+
+
+def _find_settings(scope: ast.Module | ast.ClassDef) -> Iterator[tuple[str, ast.expr | None]]:
+    """Yield the assignments of a module and of its classes."""
+    for statement in scope.body:
+        if isinstance(statement, ast.Assign):
+            yield ast.unparse(statement.targets[0]), statement.value
+        elif isinstance(statement, ast.AnnAssign):
+            yield ast.unparse(statement.target), statement.value
+        elif isinstance(statement, ast.ClassDef):
+            yield from _find_settings(statement)
 
 
 def _reads_clock(node: ast.AST) -> bool:
@@ -107,13 +139,22 @@ def _evaluate(node: ast.expr | None) -> float:
             return _evaluate(node.left) * _evaluate(node.right)
         case ast.Call(args=[*_, last]):
             return _evaluate(last)
+        case ast.Call(keywords=keywords):
+            return sum(_evaluate(keyword.value) for keyword in keywords if keyword.arg == "default")
     return 0
 
 
-def _walk(workload: Path, lines_run: Iterable[str]) -> Iterator[tuple[str, ast.stmt | ast.expr]]:
-    """Yield the nodes of the workload file, and of the modules that have sent requests."""
-    for name in {workload.name, *(split_line(line)[0] for line in lines_run)}:
-        nodes = ast.walk(ast.parse(_read(workload, name)))
+def _parse(workload: Path, name: str) -> ast.Module:
+    try:
+        return ast.parse(_read(workload, name))
+    except (SyntaxError, ValueError):  # The run that tried to import it has reported that.
+        return ast.Module([], [])
+
+
+def _walk(workload: Path, files: Iterable[str]) -> Iterator[tuple[str, ast.stmt | ast.expr]]:
+    """Yield the nodes of the workload file and of these files."""
+    for name in {workload.name, *files}:
+        nodes = ast.walk(_parse(workload, name))
         yield from ((name, node) for node in nodes if isinstance(node, ast.stmt | ast.expr))
 
 

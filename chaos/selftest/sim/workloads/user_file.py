@@ -10,7 +10,7 @@ import ctypes
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import ExitStack, suppress
-from contextvars import Context
+from contextvars import Context, ContextVar
 from pathlib import Path
 from types import FrameType
 from typing import Any
@@ -46,6 +46,11 @@ CANCELLATIONS_MAX = 100
 LAST_STEP_SLEEPS = 4
 """In a planned seed, the last step may take this many of the file's longest sleep, up to `FUNCTION_TIMEOUT_S`."""
 FAULT_POLL_S = 0.1
+SECOND_IMPORT_ADVICE = (
+    "each simulated client imports your code again; if a library refuses that, "
+    "name the library in `own_packages`, or your module in `shared_packages`"
+)
+_FILE: ContextVar[WorkloadFile | None] = ContextVar("the process's copy of the workload file", default=None)
 
 
 def create_workload_class(path: Path) -> type[SimulatedWorkload]:
@@ -73,7 +78,7 @@ class FileWorkload(SimulatedWorkload):
         return [*sandbox_patches(), *waits, *self._services.patches(self._seed)]
 
     def _find_line(self, frame: FrameType) -> str:
-        file = self._driver.file if self._driver is not None and SANDBOX.get() else None
+        file = _FILE.get()
         return file.find_line([(frame, frame.f_lineno)]) if file else ""
 
     async def start_clients(self) -> None:
@@ -106,6 +111,9 @@ class FileWorkload(SimulatedWorkload):
         check = super()._run_checker()
         assert isinstance(check, FileCheck)
         self.evidence = check.evidence
+        copies = [] if self._driver is None else [file.modules for file in self._driver.files]
+        self.evidence.own_packages = sorted({package for modules in copies for package in modules.packages})
+        self.coverage.files = {name for modules in copies for name in modules.file_names.values()}
         return check
 
     def _violations_in(self, check: CheckResult) -> list[Failure]:
@@ -124,6 +132,11 @@ class FileWorkload(SimulatedWorkload):
             return FailureKind.UNDECIDED.failures(check.undecided)
         pairs = zip(check.undecided, errors, strict=True)
         return [Failure(FailureKind.WORKLOAD_ERROR, text, line_of(error)) for text, error in pairs]
+
+
+def _activate_modules(context: Context) -> None:
+    if file := context.get(_FILE):
+        file.modules.activate()
 
 
 async def _cancel_until_ended(loop: SimLoop, process: Process) -> None:
@@ -166,7 +179,7 @@ class SimulatedClients(BaseWorkload):
         self.sandboxes: dict[int, Sandbox] = {}  # of the processes that are alive
         self.programs: dict[int, Program] = {}  # of those that have connected too
         self._tasks: list[asyncio.Task[Any]] = []
-        self.file: WorkloadFile | None = None  # the latest copy
+        self.files: list[WorkloadFile] = []  # of all processes so far
         self.faults = ClientFaults(cluster, self, self, path, coverage)
         self._pace = pace
         self._coverage = coverage
@@ -175,6 +188,7 @@ class SimulatedClients(BaseWorkload):
         self._watchdog = ExitStack()
         self._report_problem = self._loop.get_exception_handler()
         self._loop.set_exception_handler(self._handle_error)
+        self._loop.before_callback = _activate_modules
 
     async def open(self) -> None:
         self._watchdog.enter_context(watching_for_endless_loops(self._loop))
@@ -230,11 +244,15 @@ class SimulatedClients(BaseWorkload):
     ) -> None:
         """Load the file, connect, and do the work. Then exit, which ends the tasks that the user's code has left."""
         try:
-            file = self.file = load_workload_file(self._path)
+            file = load_workload_file(self._path)
         except TenfoldError as error:
-            self.recorder.record(PROGRAM, "fail", "error", note=error.message.removeprefix("workload: "), client=number)
+            note = error.message.removeprefix("workload: ") + (f"; {SECOND_IMPORT_ADVICE}" if self.files else "")
+            self.recorder.record(PROGRAM, "fail", "error", note=note, client=number)
             self._fail()
             return
+        self.files.append(file)
+        _FILE.set(file)
+        file.modules.activate()
         self.model = self.model or file.model
         client = await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
         program = self.programs[number] = Program(file, client, self, number, self.faults.offer, self._fail)

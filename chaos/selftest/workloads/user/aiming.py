@@ -65,6 +65,8 @@ class Point(msgspec.Struct, frozen=True):
     lease: LockFacts | None = None
     """The `name`, `ttl_ms` and `until_ns` of the held lock whose lease runs out first."""
     moment: Moment = Moment.REQUEST
+    entry_line: str = ""
+    """The line in or beside the workload file that has led to `line`. Cases of 0.9.0 name this one."""
 
     def describe(self) -> str:
         relation = {Moment.WRITE: "during", Moment.RETURN: "after"}.get(self.moment, "before")
@@ -122,7 +124,7 @@ class SiteAim(Aim):
         self._points_to_skip = skipped
 
     def accepts(self, point: Point, now_s: float) -> bool:
-        if (point.line, point.moment) != self._site:
+        if point.moment != self._site.moment or self._site.line not in (point.line, point.entry_line):
             return False
         self._points_to_skip -= 1
         return self._points_to_skip < 0

@@ -96,9 +96,9 @@ class AssertionWatch(Hooks):
         snapshot: Snapshot = getattr(error, SNAPSHOT)
         return snapshot
 
-    def on_held(self, line: int) -> None:
+    def on_held(self, line: str) -> None:
         if line not in self.held_lines:
-            self._record("ok", "assert", note=f"{self._file.path.name}:{line}")
+            self._record("ok", "assert", note=line)
         super().on_held(line)
 
     def on_failed(self, error: AssertionError) -> None:

@@ -78,6 +78,8 @@ class Evidence(msgspec.Struct):
     failed_assertions: dict[str, Errors] = {}
     caught_assertions: dict[str, Errors] = {}
     ignored_names: list[str] = []
+    own_packages: list[str] = []
+    """The packages and modules of which each simulated client had its own copy."""
     client_faults: int = 0
     leases: int = 0
     expired_leases: int = 0

@@ -1,8 +1,8 @@
 """Loads a workload file: a Python module with `step`, and optionally `setup`, `check`, `model` and `expected_errors`.
 
-Each load runs the file again, together with the modules beside it that it imports. Simulated clients therefore share as
-little as real processes do. Its assertions are rewritten (see `rewriting.py`), so that a run can tell whether anything
-was checked, and `python -O` does not remove them.
+Each load runs the file again, together with the user's modules that it imports (see `project.py` and `modules.py`).
+Simulated clients therefore share as little as real processes do. Assertions are rewritten (see `rewriting.py`), so that
+a run can tell whether anything was checked, and `python -O` does not remove them.
 """
 
 from __future__ import annotations
@@ -14,19 +14,21 @@ import linecache
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Iterable
+from importlib.util import find_spec
 from pathlib import Path
-from types import FrameType, ModuleType
+from types import FrameType
 
 from tenfold.chaos.selftest.history import AssertionFacts
 from tenfold.chaos.selftest.models.check import require_model
 from tenfold.chaos.selftest.workloads.user.assertions import inspect_assertion, quote_statement
-from tenfold.chaos.selftest.workloads.user.rewriting import HOOKS, Hooks, Rewriter
+from tenfold.chaos.selftest.workloads.user.modules import UserModules, restoring_modules
+from tenfold.chaos.selftest.workloads.user.project import ALWAYS_SHARED, Project
+from tenfold.chaos.selftest.workloads.user.rewriting import Hooks, Rewritten, rewrite
 from tenfold.chaos.selftest.workloads.user.values import to_one_line
 from tenfold.cluster.errors import TenfoldError, invalid
 
-MODULE_NAME = "__workload__"
-"""The file's `__name__`. Its stem could be that of a standard module, such as `queue`."""
-OPTIONAL_NAMES = ("setup", "check", "model", "expected_errors")
+PACKAGE_LISTS = ("own_packages", "shared_packages")
+OPTIONAL_NAMES = ("setup", "check", "model", "expected_errors", *PACKAGE_LISTS)
 SIMILARITY_MIN = 0.75
 MESSAGE_CHARACTERS_MAX = 500
 
@@ -36,18 +38,18 @@ Function = Callable[..., Awaitable[object]]
 class WorkloadFile:
     """One copy of a workload file. The constructor raises InvalidArgument, with the user's line if there is one."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, includes_packages: bool) -> None:
         self.path = path
-        self._filename = str(path.resolve())
-        self._shown_names = {self._filename: path.name}
-        self.assertion_lines: set[int] = set()
-        """Those that can hold, and did not run when the file was loaded."""
-        self._names_read: set[str] = set()
-        self.has_assertions = False
-        self.raises_assertion_errors = False
+        source, self._rewritten = self._compile()
+        self.raises_assertion_errors = self._rewritten.has_indirect_checks
         """Whether it raises AssertionError, or calls a function such as `assert_equal`. Those cannot be counted."""
-        self._names = vars(self._run_module())
-        self.assertion_lines -= self._names[HOOKS].held_lines
+        own, shared = (self._read_package_list(source, name) for name in PACKAGE_LISTS)
+        self.modules = UserModules(Project(path, own, shared, includes_packages=includes_packages))
+        """Activate them before you call the file's functions."""
+        self._names = vars(self.modules.main)
+        self._run_module()
+        self._check_package_lists(own, shared)
+        self._held_during_load = self.modules.hooks.held_lines
         step = self._find_function("step", "client, history")
         if step is None:
             raise self._mistake("define `async def step(client, history)`, which every client calls again and again")
@@ -62,8 +64,27 @@ class WorkloadFile:
         except ValueError as error:
             raise self._mistake(str(error)) from None
 
+    @property
+    def may_check(self) -> bool:
+        """Whether a run could check anything, as far as the text of the user's code shows."""
+        modules = (self._rewritten, *self.modules.rewritten.values())
+        return self.model is not None or any(module.may_check for module in modules)
+
+    @property
+    def assertion_lines(self) -> list[str]:
+        """The assertions that a run should reach: the file's, and those of the imported functions that it names."""
+        named = self._rewritten.names_read | self._rewritten.attributes_read
+        lines = [*self._rewritten.assertion_lines]
+        for module in self.modules.rewritten.values():
+            lines += [line for line, function in module.assertion_lines.items() if function in named]
+        return [line for line in lines if line not in self._held_during_load]
+
+    def find_entry_line(self, lines: Iterable[str]) -> str:
+        """Return the first of the lines that is in the file or in a module beside it, or ""."""
+        return next((line for line in lines if line.rpartition(":")[0] in self.modules.names_beside), "")
+
     def find_lines(self, frames: Iterable[tuple[FrameType, int]]) -> list[str]:
-        """Return those of the frames that are in the file or in a module beside it, as in `invoices.py:12`."""
+        """Return those of the frames that are in the user's code, as in `invoices.py:12`."""
         return [f"{name}:{line}" for frame, line in frames if (name := self._name_file(frame))]
 
     def find_line(self, frames: Iterable[tuple[FrameType, int]]) -> str:
@@ -71,18 +92,12 @@ class WorkloadFile:
         return next(iter(self.find_lines(frames)), "")
 
     def _name_file(self, frame: FrameType) -> str:
-        """Return the path of a frame's file from the workload's directory, or "" unless it was imported from there."""
-        filename = frame.f_code.co_filename
-        if filename not in self._shown_names:
-            package = str(frame.f_globals.get("__name__")).partition(".")[0]
-            name = filename.removeprefix(f"{Path(self._filename).parent}/")
-            is_beside = package != "tenfold" and name.startswith((f"{package}.py", f"{package}/"))
-            self._shown_names[filename] = name if is_beside else ""
-        return self._shown_names[filename]
+        """Return the name of a frame's file, or "" unless it is the user's."""
+        return self.modules.file_names.get(frame.f_code.co_filename, "")
 
     def read_source(self, name: str) -> str:
         """Return the text of a file that `find_lines` has named."""
-        filename = next((filename for filename, shown in self._shown_names.items() if shown == name), "")
+        filename = next((filename for filename, shown in self.modules.file_names.items() if shown == name), "")
         linecache.checkcache(filename)
         return "".join(linecache.getlines(filename))
 
@@ -109,46 +124,57 @@ class WorkloadFile:
         caller = next((line for line in lines if line.startswith(f"{self.path.name}:")), lines[0])
         return f"{lines[0]}: {text}" + (f" (called from {caller})" if caller != lines[0] else "")
 
-    def _run_module(self) -> ModuleType:
-        code = compile(self._parse(), self._filename, "exec", dont_inherit=True, optimize=0)
-        module = sys.modules[MODULE_NAME] = ModuleType(MODULE_NAME)  # Dataclasses look their module up.
-        vars(module).update({"__file__": self._filename, HOOKS: Hooks()})
-        directory = Path(self._filename).parent
-        if str(directory) not in sys.path:
-            sys.path.append(str(directory))
-        _forget_modules_in(directory)
-        try:
-            exec(code, vars(module))
-        except (Exception, SystemExit) as error:
-            raise invalid("workload", self.describe(error)) from None
-        return module
+    def _run_module(self) -> None:
+        with restoring_modules():
+            self.modules.activate()
+            try:
+                exec(self._rewritten.code, self._names)
+            except (Exception, SystemExit) as error:
+                raise invalid("workload", self.describe(error)) from None
 
-    def _parse(self) -> ast.Module:
+    def _compile(self) -> tuple[bytes, Rewritten]:
         try:
-            tree = ast.parse(self.path.read_bytes(), self._filename)
-            compile(tree, self._filename, "exec", dont_inherit=True)  # It finds more, such as a stray await.
+            source = self.path.read_bytes()
+            return source, rewrite(source, str(self.path.resolve()), self.path.name, is_imported=False)
         except OSError as error:
             raise invalid("workload", f"{self.path}: {error.strerror}") from None
         except SyntaxError as error:
             raise invalid("workload", f"{self.path.name}:{error.lineno or 1}: {error.msg}") from None
         except ValueError as error:
             raise self._mistake(f"{error}; save the file as UTF-8") from None
-        nodes = [*ast.walk(tree)]
-        used = [node.func if isinstance(node, ast.Call) else getattr(node, "exc", None) for node in nodes]
-        names = [str(getattr(node, "id", "") or getattr(node, "attr", "")) for node in used]
-        self.raises_assertion_errors = any(name.lower().startswith("assert") for name in names)
-        self._names_read = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Load)}
-        rewriter = Rewriter()
-        rewritten: ast.Module = rewriter.visit(tree)
-        self.has_assertions, self.assertion_lines = rewriter.has_assertions, rewriter.assertion_lines
-        return ast.fix_missing_locations(rewritten)
+
+    def _read_package_list(self, source: bytes, name: str) -> list[str]:
+        """Read the list from the text, because it governs the imports above it too."""
+        for statement in ast.parse(source).body if name.encode() in source else ():
+            match statement:
+                case ast.Assign([ast.Name(target)], value) | ast.AnnAssign(ast.Name(target), _, value) if (
+                    target == name
+                ):
+                    elements = value.elts if isinstance(value, ast.List | ast.Tuple) else []
+                    return [str(element.value) for element in elements if isinstance(element, ast.Constant)]
+        return []
+
+    def _check_package_lists(self, own: list[str], shared: list[str]) -> None:
+        for name, packages in zip(PACKAGE_LISTS, (own, shared), strict=True):
+            if self._names.get(name, []) not in (packages, tuple(packages)):
+                raise self._mistake(f'`{name}` must be a literal list of names, as in `{name} = ["billing"]`')
+            for package in packages:
+                outermost = package.partition(".")[0]
+                if outermost in ALWAYS_SHARED or outermost in sys.stdlib_module_names:
+                    raise self._mistake(
+                        f"`{name}` names {package!r}, but Tenfold and Python's modules are always shared"
+                    )
+                if not outermost or find_spec(outermost) is None:
+                    raise self._mistake(f"`{name}` names {package!r}, which cannot be imported")
+                if package in own and package in shared:
+                    raise self._mistake(f"{package!r} is in both `own_packages` and `shared_packages`")
 
     def set_hooks(self, hooks: Hooks) -> None:
-        self._names[HOOKS] = hooks
+        self.modules.set_hooks(hooks)
 
     def describe_ignored_names(self) -> list[str]:
         """Return a line for each definition that the file never uses, and whose name is close to one of ours."""
-        unused = [name for name in self._names if name not in {*self._names_read, "step", *OPTIONAL_NAMES}]
+        unused = [name for name in self._names if name not in {*self._rewritten.names_read, "step", *OPTIONAL_NAMES}]
         return [
             f"{self.path.name} defines `{name}`, which is ignored; did you mean `{meant}`?"
             for meant in OPTIONAL_NAMES
@@ -180,15 +206,10 @@ class WorkloadFile:
         return invalid("workload", f"{self.path.name}: {problem}")
 
 
-def load_workload_file(path: Path) -> WorkloadFile:
-    """Run a workload file and return this copy of it. Raises InvalidArgument."""
-    return WorkloadFile(path)
+def load_workload_file(path: Path, *, includes_packages: bool = True) -> WorkloadFile:
+    """Run a workload file and return this copy of it. Raises InvalidArgument.
 
-
-def _forget_modules_in(directory: Path) -> None:
-    """Make the next import of each module or package in this directory run it again."""
-    neighbours = {path.stem for path in directory.iterdir()} - {"tenfold"}
-    for name in [name for name in sys.modules if name.partition(".")[0] in neighbours]:
-        stem = directory / name.partition(".")[0]
-        if str(getattr(sys.modules[name], "__file__", "")).startswith((f"{stem}.py", f"{stem}/")):
-            del sys.modules[name]
+    A caller that checks no steps passes `includes_packages=False`. Only the modules beside the file then run again, so
+    the user's packages need not tolerate a second import.
+    """
+    return WorkloadFile(path, includes_packages=includes_packages)

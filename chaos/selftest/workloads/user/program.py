@@ -92,7 +92,7 @@ class Program:
         self._history_start_s = client._context.clock.monotonic() - workload.recorder.now_ns() / 1e9
         client._context = replace(client._context, observer=self)  # `Client` has no public argument for this.
         intercept_calls(client, self.calls)
-        self.write_faults = WriteFaults(client._context, self.calls, lambda call: self._offer(call.line, Moment.WRITE))
+        self.write_faults = WriteFaults(client._context, self.calls, lambda call: self._offer(call.lines, Moment.WRITE))
         self.calls.listeners.append(self._before_call)
         self.calls.end_listeners.append(self._before_return)
 
@@ -102,12 +102,13 @@ class Program:
         file = self.file
         for warning in file.describe_ignored_names():
             self._record("info", "warning", note=warning)
-        if file.model is None and not file.has_assertions and not file.raises_assertion_errors:
+        if not file.may_check:
             self.fail("error", f"{file.path.name} checks nothing; define a `model`, or assert in `step` or `check`")
         elif file.setup is None or await self._run_once("setup", file.setup(self.client), timeout_s):
             self._record("ok", "load", note=_name_model(file.model))
-            for line in sorted(file.assertion_lines - self._assertions.held_lines):
-                self._record("invoke", "assert", note=f"{file.path.name}:{line}")
+            for line in file.assertion_lines:
+                if line not in self._assertions.held_lines:
+                    self._record("invoke", "assert", note=line)
 
     async def run_check(self, operations: Sequence[Operation], timeout_s: float) -> None:
         history = History(0, self._begin_operation, operations)
@@ -266,25 +267,26 @@ class Program:
         """Return the user's line that has called the running code, or "" in a background task of the client."""
         return self.file.find_line(traceback.walk_stack(sys._getframe()))
 
-    def point(self, line: str = "", moment: Moment = Moment.REQUEST) -> Point:
+    def point(self, lines: Sequence[str] = (), moment: Moment = Moment.REQUEST) -> Point:
         leases = (describe() for describe in self._holds.values())
         lease = min(leases, key=lambda lease: lease.until_ns, default=None)
-        return Point(self.number, line, self._requests_of_step <= 1, lease, moment)
+        line = lines[0] if lines else ""
+        return Point(self.number, line, self._requests_of_step <= 1, lease, moment, self.file.find_entry_line(lines))
 
     def before_request(self) -> None:
-        if self.number and not self.is_muted and (line := self.find_line()):
+        if self.number and not self.is_muted and (lines := self.file.find_lines(traceback.walk_stack(sys._getframe()))):
             self._requests_of_step += 1
-            self._on_point(self.point(line))
+            self._on_point(self.point(lines))
 
     def _before_call(self, call: Call) -> None:
-        self._offer(call.line, Moment.CALL)
+        self._offer(call.lines, Moment.CALL)
 
     async def _before_return(self, call: Call, error: Exception | None) -> None:
-        if self._offer(call.line, Moment.RETURN):
+        if self._offer(call.lines, Moment.RETURN):
             await asyncio.sleep(0)  # A simulated process stops only at an `await`.
 
-    def _offer(self, line: str, moment: Moment) -> bool:
-        return bool(self.number and line) and not self.is_muted and self._on_point(self.point(line, moment))
+    def _offer(self, lines: Sequence[str], moment: Moment) -> bool:
+        return bool(self.number and lines) and not self.is_muted and self._on_point(self.point(lines, moment))
 
     def on_hold(self, names: Sequence[str], ttl_s: float, renewed_at: Callable[[], float]) -> Callable[[], None]:
         number = next(self._hold_numbers)

@@ -121,6 +121,7 @@ async def _run(config: Config, workload: BaseWorkload, network: WorkerNetwork, p
         )
         parent.report_failure()
         return
+    file.modules.activate()
     client = await network.connect(workload.stopping, config.zone)
     if client is None:
         return
