@@ -1,6 +1,7 @@
 """Runs a workload file, which a user has written, as one more workload of `chaos run` and `sim run`.
 
 file.py       loads the file, and finds the user's line in an exception
+project.py    defines the user's code; `modules.py` gives each process a copy of it
 history.py    the `history` argument of its functions
 program.py    one process that runs those functions, real or simulated
 rewriting.py  makes its assertions report; `assertion_watch.py` follows those that fail
