@@ -68,7 +68,9 @@ class Sequence:
         self._cluster = None
         self._contents = Contents()
         self._backups = {}
-        self._untested_backups = {}  # an ordered set
+        """The contents that each backup file promises."""
+        self._untested_backups = {}
+        """The same by the bytes of each backup that has not been restored yet, even if its file was replaced."""
         self._victims = []
         """The nodes that the fault of this episode hits."""
 
@@ -103,7 +105,10 @@ class Sequence:
             await self._heal_and_check()
             if self._backups and rng.random() < 0.3:
                 await self._restore(rng.choice(list(self._backups)))
-        for file in list(self._untested_backups):
+        for data, contents in list(self._untested_backups.items()):
+            file = self._new_path("earlier-backup")
+            file.write_bytes(data)
+            self._backups[file] = contents
             await self._restore(file)
         await self._cluster.close()
 
@@ -305,7 +310,7 @@ class Sequence:
             if outcome.document.get("lost_objects"):
                 assert allow_loss and previous is None, "an incomplete backup was not allowed, or has replaced a file"
             self._backups[file] = self._contents.giving_up(outcome.names_loss_of)
-            self._untested_backups[file] = None
+            self._untested_backups[current] = self._backups[file]
             previous = current
 
         is_complete = not self._contents.given_up
@@ -317,7 +322,7 @@ class Sequence:
         """Stop the cluster, and continue with one that is restored from `file`."""
         await self._cluster.down()
         self._contents = self._backups[file]
-        self._untested_backups.pop(file, None)
+        self._untested_backups.pop(file.read_bytes(), None)
         options = {"file": file, "nodes": self._rng.choice((None, None, 2, 3, 5))}
         await self._replace_cluster(restore, options, self._new_path("cluster"))
         await self._heal_and_check()
