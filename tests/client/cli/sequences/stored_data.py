@@ -6,8 +6,7 @@ from typing import NamedTuple
 from tenfold.client.blob.bodies import single_block
 from tenfold.cluster.blobs.redundancy import ObjectName
 from tenfold.cluster.errors import TenfoldError
-from tenfold.cluster.formats.chunks import BLOCK_BYTES, INLINE_BYTES_MAX
-from tenfold.node.storage.chunks import CHUNKS_DIRECTORY
+from tenfold.cluster.formats.chunks import BLOCK_BYTES, CHUNKS_DIRECTORY, INLINE_BYTES_MAX
 from tenfold.proto.gen.blob_pb2 import BlobBody, BlobOp, BlobQuery
 
 BUCKETS = {"plain": {}, "coded": {"coding": "2+1"}, "versions": {"versions": True, "encrypted": True}}

@@ -30,6 +30,7 @@ from tenfold.chaos.selftest.sim.runtime.sockets import connect_socket
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.services.cache.sidecar import CACHE_PATCHES, CacheSidecar
 from tenfold.chaos.selftest.sim.workloads.sidecar import Sidecar
+from tenfold.cluster.formats.chunks import CHUNKS_DIRECTORY
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.local import copies, free_ports, launcher, lock
 from tenfold.cluster.local.cluster_file import HOST
@@ -43,7 +44,7 @@ from tenfold.node.engines.blob.background import BlobTasks
 from tenfold.node.engines.blob.chunk_service import ChunkService
 from tenfold.node.ports import Ports
 from tenfold.node.storage import disk
-from tenfold.node.storage.chunks import CHUNKS_DIRECTORY, ChunkFiles
+from tenfold.node.storage.chunks import ChunkFiles
 from tenfold.node.storage.disk import RealDisk, boot_id
 from tenfold.node.storage.folder import RealFolder
 from tenfold.node.storage.identity import Identity
