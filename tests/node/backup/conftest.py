@@ -1,3 +1,5 @@
+"""Fixtures for the tests of backups, restores and recoveries."""
+
 import asyncio
 
 import pytest

@@ -103,7 +103,7 @@ async def test_old_versions_and_unfinished_uploads_count_and_deleted_objects_do_
 
 @pytest.mark.long
 async def test_damage_that_nobody_has_noticed_keeps_a_silent_node(stored, monkeypatch):
-    monkeypatch.setattr(chunk_service.ChunkService, "scrub", lambda *_: asyncio.sleep(1))
+    monkeypatch.setattr(chunk_service.ChunkService, "scrub", lambda *_: asyncio.Event().wait())
     async with stored("4+1") as (world, _):
         first, second = world.spares()
         await world.crash(first)

@@ -8,7 +8,7 @@ import pytest
 
 from tenfold.cluster.errors import TenfoldError
 from tenfold.node.engines import blob, queue
-from tenfold.node.engines.blob.referenced import part_pages, version_pages
+from tenfold.node.engines.blob.referenced import reference_pages, version_pages
 from tenfold.node.engines.queue.retention import find_queues_to_expire
 from tenfold.proto.gen.queue_pb2 import QueueQuery, QueueSettings
 from tenfold.proto.gen.txn_pb2 import TxnOp
@@ -36,6 +36,8 @@ Cloud Storage may delete a bucket that has only markers, and reads them all to f
 UNMEASURED = {
     "_search_generation": "reads all versions of a key if they are from a release without generations",
     "_all_groups": "runs only until the migration of `group_head` is complete",
+    "_pages_while_leading": "only passes on the statements of the audit, which are measured",
+    "execute": "is a part of `_pages_while_leading`",
 }
 
 
@@ -172,7 +174,7 @@ REQUESTS = {
     "find dropped bodies": lambda shard: shard.ask_blob("DROPPED", ""),
     "find renamed bodies": lambda shard: shard.ask_blob("RENAMED", ""),
     "audit": lambda shard: next(version_pages(shard.sql, ("versions", b"key", -5)), None),
-    "audit of uploads": lambda shard: next(part_pages(shard.sql), None),
+    "audit of uploads": lambda shard: next(reference_pages(shard.sql), None),
     "find keys to rotate": lambda shard: shard.ask_blob("SEALED", "", master="newest"),
     "rotate a key": lambda shard: shard.blob("SEAL", "", fields=["old"], bodies=[shard.body()]),
     "reset": lambda shard: shard.database.store("blob").wipe_kept_tables(10, shard.now_ms),
