@@ -4,8 +4,10 @@ import json
 from types import SimpleNamespace
 from urllib.parse import parse_qsl, quote
 
-from tenfold.client.core.tasks import Tasks
+from tenfold.client.core.context import ClientContext
+from tenfold.client.core.tasks import LoopClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
+from tenfold.cluster.limits import DEFAULT
 from tenfold.node.engines.search.shard_index import ShardIndex
 from tenfold.node.protocols.elasticsearch.endpoint import ElasticsearchEndpoint
 from tenfold.proto.gen.search_pb2 import SearchOps, SearchOutcomes, SearchQuery
@@ -65,6 +67,7 @@ class ElasticWorld:
     def __init__(self, folder):
         self.shard_worlds = [Shard(folder / str(number)) for number in range(self.shards)]
         self.tasks = Tasks()
+        self._context = ClientContext(None, None, self.tasks, LoopClock(), None, DEFAULT, 10, None)
         self.leased_position = lambda shard, index: 1
         self.try_search_inline = lambda shard, index, body: None
         self.kv = FakeKv()
