@@ -287,7 +287,7 @@ class CallMultiplexer:
         Raises TimeoutError, ChannelBroken or the handler's TenfoldError. This is the hot path of every request, so it
         stays in one function.
         """
-        is_large = self._wants_pieces and len(body) > self._piece_sizes.request_bytes
+        is_large = self._wants_pieces and len(body) > PIECE_BYTES
         if is_large and self._node_takes_pieces is None:
             await self._ask_for_pieces(timeout_s, transfer_s)
         self._last_number += 1
@@ -333,6 +333,8 @@ class CallMultiplexer:
         if reply.code:
             raise error_of(reply.code, reply.message, reply.details)
         if self._wants_pieces and len(body) + len(reply_body) > PIECE_BYTES:
+            if reply.takes_pieces:  # A reply of one piece is progress too. Release 0.9.0 confirms no such request.
+                self._progress.advance()
             self._piece_sizes.note_call(len(body), len(reply_body), loop.time() - began_at)
         return self._method.reply.FromString(reply_body)
 

@@ -2,7 +2,8 @@
 
 gRPC shows nothing of a message until all of it has arrived. A large body therefore travels in *pieces*, of which the
 last is an ordinary frame. Each direction of a stream carries one such body at a time, and small frames pass in between.
-piece_sizes.py chooses their size.
+piece_sizes.py chooses their size. A body above the smallest size counts as large even if it fits into one piece,
+because many such bodies fill a link just as well.
 
 While a request arrives, the node sends *receipts* that count its pieces. They also keep the client's gRPC from sending
 a keepalive ping, which it does only after silence, and which would time out behind the request.
@@ -25,10 +26,10 @@ RECEIPT_INTERVAL_S = 0.25
 def split_frame(frame: CallFrame, body: bytes, piece_bytes: int) -> Iterator[CallFrame]:
     """Yield the frames that carry `body`, of which `frame` becomes the last.
 
-    Unless the link has proved fast, the first is empty, so that it arrives early.
+    Unless the link has proved fast, the first of several is empty, so that it arrives early.
     """
     last_offset = max(0, len(body) - 1) // piece_bytes * piece_bytes
-    if piece_bytes < PIECE_BYTES_MAX:
+    if last_offset and piece_bytes < PIECE_BYTES_MAX:
         yield CallFrame(number=frame.number, is_piece=True)
     for offset in range(0, last_offset, piece_bytes):
         yield CallFrame(number=frame.number, is_piece=True, body=body[offset : offset + piece_bytes])

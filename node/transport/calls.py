@@ -113,10 +113,14 @@ class CallMultiplexer:
         while (frame := await self._stream.read()) is not None:
             number = frame.number
             running = self._tasks.get(number)
-            is_in_pieces = frame.is_piece or number == self._partial_request.number
-            body = self._receive_piece(frame) if is_in_pieces else frame.body
             if frame.is_piece:
+                self._partial_request.add(frame)
+                self._count_piece()
                 continue
+            is_last_piece = number == self._partial_request.number  # It may also cancel the request.
+            body = self._partial_request.complete(frame) if is_last_piece else frame.body
+            if is_last_piece or (len(body) > PIECE_BYTES and frame.takes_pieces):
+                self._count_piece()
             if not frame.timeout_ms:
                 if number == self._number_being_written:
                     self._cancelled_in_write = number
@@ -129,27 +133,19 @@ class CallMultiplexer:
             while len(self._tasks) >= self._calls_max:
                 await asyncio.wait(self._tasks.values(), return_when=asyncio.FIRST_COMPLETED)
 
-    def _receive_piece(self, frame: CallFrame) -> bytes:
-        """Keep a piece of a request. Return the whole body if the frame ends or cancels it, and otherwise nothing."""
+    def _count_piece(self) -> None:
+        """Count a piece of a request, and have a receipt sent for it."""
         self._pieces_received += 1
         if self._receipts is None or self._receipts.done():
             self._receipts = asyncio.create_task(self._send_receipts())
-        if not frame.is_piece:
-            return self._partial_request.complete(frame)
-        self._partial_request.add(frame)
-        return b""
 
     async def _send_receipts(self) -> None:
         """Send receipts until no request is incomplete and every piece has been reported."""
         reported = 0
         while self._partial_request.number is not None or reported < self._pieces_received:
             reported = self._pieces_received
-            await self._send_receipt()
+            await self._write(CallFrame(pieces_received=reported))
             await asyncio.sleep(RECEIPT_INTERVAL_S)
-
-    async def _send_receipt(self) -> None:
-        if self._pieces_received:
-            await self._write(CallFrame(pieces_received=self._pieces_received))
 
     def start_at_once(self, frame: CallFrame) -> bool:
         """Start a call as its frame arrives, two iterations of the event loop before `_read_loop` could.
@@ -181,10 +177,10 @@ class CallMultiplexer:
                 return  # the caller has timed out too
             reply_frame, reply_body = CallFrame(number=frame.number, has_timed_out=True), b""
         reply_frame.takes_pieces = frame.takes_pieces
-        if frame.takes_pieces and len(reply_body) > (piece_bytes := max(frame.reply_piece_bytes, PIECE_BYTES)):
+        if frame.takes_pieces and len(reply_body) > PIECE_BYTES:
             if len(body) > PIECE_BYTES:  # The request's last receipt would otherwise wait behind a large piece.
-                await self._send_receipt()
-            await self._write_in_pieces(reply_frame, reply_body, piece_bytes)
+                await self._write(CallFrame(pieces_received=self._pieces_received), for_call=frame.number)
+            await self._write_in_pieces(reply_frame, reply_body, max(frame.reply_piece_bytes, PIECE_BYTES))
         else:
             reply_frame.body = reply_body
             await self._write(reply_frame)
@@ -196,10 +192,10 @@ class CallMultiplexer:
                 if self._cancelled_in_write == frame.number:
                     return
 
-    async def _write(self, frame: CallFrame) -> None:
-        """Write a frame after those that already wait."""
+    async def _write(self, frame: CallFrame, *, for_call: int = 0) -> None:
+        """Write a frame after those that already wait. `for_call` is the call whose task writes a receipt."""
         await self._write_lock.acquire()
-        self._number_being_written = frame.number
+        self._number_being_written = frame.number or for_call
         try:
             await self._stream.write(frame)
         except (grpc.aio.BaseError, ChannelBroken):
