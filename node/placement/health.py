@@ -110,6 +110,7 @@ class HealthMonitor:
         self._stuck_leaders = StuckLeaders(self._timeout_s)
         self._stuck = Debounced(0.0, STUCK_FOR_TIMEOUTS * self._timeout_s)
         self._backoffs: dict[str, FlapBackoff] = {}
+        self._counted_nodes: Set[str] = frozenset()  # As of the last sample.
         self._slowest_peer_s = 0.0  # The longest storage delay among the peers, at the last sample.
         self._slowness = ""  # The last outlier, in words.
         self._sampled_at = clock.monotonic()
@@ -237,6 +238,7 @@ class HealthMonitor:
         standstill_s = self._measure_standstill_s()
         self._lags_s = []
         reports = self._reports()
+        self._counted_nodes = self._find_counted_nodes(reports.keys())
         # A peer of an older release may be just as slow as this node.
         comparable = {peer: report for peer, report in reports.items() if self._events.reports_health(peer)}
         self._judge_standstill(comparable, standstill_s, now)
@@ -282,7 +284,7 @@ class HealthMonitor:
 
     def _judge_standstill(self, reports: dict[str, HealthReport], standstill_s: float, now: float) -> None:
         delays_s = {peer: report.standstill_us / MICROSECONDS_PER_S for peer, report in reports.items()}
-        is_suspect = is_outlier(standstill_s, STANDSTILL_S_MIN, delays_s, self._node_count)
+        is_suspect = is_outlier(standstill_s, STANDSTILL_S_MIN, delays_s, len(self._counted_nodes))
         self._slow_process.observe(is_suspect, now)
         if is_suspect and self._slow_process.is_set:
             self._slowness = f"its process keeps standing still: for {_compare(standstill_s, delays_s.values())}"
@@ -297,7 +299,7 @@ class HealthMonitor:
         state_stall_s = 0.0 if timer.state_stalled_since is None else now - timer.state_stalled_since
         delay_s = max(self._present_wait_s, self._last_wait_s, state_stall_s)
         delays_s = {peer: report.storage_us / MICROSECONDS_PER_S for peer, report in reports.items()}
-        is_suspect = is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_STORAGE_S_MIN, delays_s, self._node_count)
+        is_suspect = is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_STORAGE_S_MIN, delays_s, len(self._counted_nodes))
         self._slow_storage.observe(is_suspect, now)
         if is_suspect and self._slow_storage.is_set:
             self._slowness = f"its disk is slow: a write takes {_compare(delay_s, delays_s.values())}"
@@ -327,7 +329,7 @@ class HealthMonitor:
         delay_s = majority_round_trip_s(excess_s)
         delays_s = {peer: report.round_trip_us / MICROSECONDS_PER_S for peer, report in reports.items()}
         is_suspect = (
-            is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_ROUND_TRIP_S_MIN, delays_s, self._node_count)
+            is_outlier(delay_s - LAG_FACTOR * lag_s, SLOW_ROUND_TRIP_S_MIN, delays_s, len(self._counted_nodes))
             and not self._ready_loop.congestion.is_sending_large_appends  # Heartbeats queue behind them.
         )
         self._slow_network.observe(is_suspect, now)
@@ -335,16 +337,24 @@ class HealthMonitor:
             self._slowness = f"its network is slow: a round trip is delayed by {_compare(delay_s, delays_s.values())}"
         return delay_s
 
-    @property
-    def _node_count(self) -> int:
-        return len(self._peers.members()) + 1
-
     # -- the peers -----------------------------------------------------------------------------------------------------
 
     def _reports(self) -> dict[str, HealthReport]:
         """Return the report of each peer that is not overdue."""
         is_overdue = self._peers.liveness.is_overdue
         return {peer: heartbeat.health for peer, heartbeat in self._events.heartbeats.items() if not is_overdue(peer)}
+
+    def _find_counted_nodes(self, reporting: Set[str]) -> set[str]:
+        """Return the nodes of which a majority is taken. A silent member counts only until its replicas are rebuilt."""
+        members = {self._shards.node, *self._peers.members()}
+        if silent := members - {self._shards.node, *reporting}:
+            holders = {replica.node for shard in self._shards.map.current.shards for replica in shard.replicas}
+            members -= silent - holders
+        return members
+
+    def _hears_minority(self, report: HealthReport) -> bool:
+        nodes = self._counted_nodes
+        return len(nodes) - sum(peer in nodes for peer in report.unheard) < majority(len(nodes))
 
     def unheard_by_peer(self) -> dict[str, Collection[str]]:
         """Return, for each peer with a current report, the nodes with which it has no contact."""
@@ -354,13 +364,12 @@ class HealthMonitor:
         """Record which peers are failing. A node that hears no majority blames nobody, as the fault may be its own."""
         interruptions = self._events.take_interruptions()
         members = self._peers.members()
-        unheard_max = len(members) + 1 - majority(len(members) + 1)
-        hears_minority = len(self.report.unheard) > unheard_max
+        hears_minority = self._hears_minority(self.report)
         wait_s = self._limits.prefer_after_ms / 1000
         self._backoffs = {peer: self._backoffs.get(peer) or FlapBackoff(wait_s) for peer in members}
         for peer, backoff in self._backoffs.items():
             report = reports.get(peer)
-            is_unwell = report is None or report.withdrawn or report.slow or len(report.unheard) > unheard_max
+            is_unwell = report is None or report.withdrawn or report.slow or self._hears_minority(report)
             is_failing = is_unwell or peer in interruptions or self._events.is_stopping(peer)
             was_planned = interruptions.get(peer, False)
             backoff.observe(now, is_failing=is_failing, is_excused=hears_minority or was_planned)

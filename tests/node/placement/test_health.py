@@ -34,8 +34,8 @@ FULL_SPEED_S = 10
 class HealthWorld(ClusterWorld):
     """Each node leads one data shard. `sync_s` has the duration of each node's syncs."""
 
-    def __init__(self, nodes, replicas):
-        super().__init__(nodes=nodes, shards=nodes, replicas=replicas, limits=LIMITS)
+    def __init__(self, nodes, replicas, limits):
+        super().__init__(nodes=nodes, shards=nodes, replicas=replicas, limits=limits)
         self.members = [MemberConfig(member.node, member.address, f"zone-{member.node}") for member in self.members]
         self.sync_s = dict.fromkeys(self.names, 0.0)
 
@@ -77,8 +77,8 @@ def cluster(monkeypatch):
     sync = MemoryFile.sync
 
     @asynccontextmanager
-    async def run(nodes=3, replicas=None):
-        world = HealthWorld(nodes, replicas or nodes)
+    async def run(nodes=3, replicas=None, limits=LIMITS):
+        world = HealthWorld(nodes, replicas or nodes, limits)
 
         async def delayed_sync(file):
             await world.delay_sync(file._medium)
@@ -406,3 +406,41 @@ async def test_planned_restarts_cause_no_backoff(cluster):
             await world.stop("n1")
             await world.start("n1")
             await world.until(lambda: world.leader_of(key) == "n1", "n1 leads again", timeout_s=7)
+
+
+# -- dead members whose replicas have been rebuilt ---------------------------------------------------------------------
+
+QUICK_REPAIR = replace(DEFAULT, down_after_ms=6000)
+
+
+async def lose_for_good(world, name):
+    def holders():
+        shards = [shard for node in world.nodes.values() for shard in node.map.current.shards]
+        return {replica.node for shard in shards for replica in shard.replicas}
+
+    await world.crash(name)
+    await world.until(lambda: name not in holders(), "the replicas are rebuilt", timeout_s=30)
+
+
+@pytest.mark.long
+async def test_a_dead_member_without_replicas_does_not_hide_a_slow_node(cluster):
+    async with cluster(nodes=4, replicas=3, limits=QUICK_REPAIR) as (world, client, key):
+        await lose_for_good(world, "n4")
+        slow_down(world, ["n1"], "disk")
+        assert (await world.put_for(client, key, FULL_SPEED_S))[-1] < 0.05
+        assert list(world.troubles()) == ["n1"]
+
+
+@pytest.mark.long
+async def test_a_dead_member_without_replicas_neither_prevents_nor_prolongs_a_backoff(cluster):
+    async with cluster(nodes=4, replicas=3, limits=QUICK_REPAIR) as (world, _, _):
+        await lose_for_good(world, "n4")
+        health = world.nodes["n2"].health
+        for _ in range(2):
+            await world.crash("n1")
+            await world.advance_time(2)
+            await world.start("n1")
+            await world.advance_time(2)
+        assert not health.is_stable("n1")
+        await world.crash("n3")
+        await world.until(lambda: health.is_stable("n1"), "the back-off ends", timeout_s=15)
