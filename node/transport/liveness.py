@@ -8,7 +8,8 @@ A peer is *heard*, *suspect* or *gone*, by its *silence*: the time since its las
   their heartbeats, yet these would be most of an idle cluster's work, so each announces a pause until the next. During
   it, the sender counts as heard whenever any peer is. A node thus notices its own isolation as fast as ever.
 
-Raft's timers allow for pauses by themselves, because leases depend on them.
+Raft's timers allow for pauses by themselves, because leases depend on them. They replace a silent leader after one
+or two election timeouts, and one more if its shard is idle. Keepalive pings (cluster/wire) close its connections later.
 """
 
 from __future__ import annotations
