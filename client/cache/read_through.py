@@ -24,7 +24,7 @@ from tenfold.client.cache.sender import Sender
 from tenfold.client.core.arguments import as_bytes
 from tenfold.client.core.context import ClientContext
 from tenfold.client.core.session import draw_session_id
-from tenfold.client.core.tasks import run_in_thread
+from tenfold.client.core.user_threads import run_in_thread
 from tenfold.client.kv.results import Value
 from tenfold.cluster.errors import TenfoldError
 

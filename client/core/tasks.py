@@ -11,16 +11,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
-from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
 from inspect import isawaitable
 from typing import Any, Protocol, TypeVar
 
 from tenfold.client.core.time_limits import TimeLimits
+from tenfold.client.core.user_threads import run_in_thread
 from tenfold.cluster.errors import Code, TenfoldError, invalid
 
 R = TypeVar("R")
@@ -285,26 +283,6 @@ async def _await_fully(result: object) -> None:
     """Await `result`, and whatever awaitable that returns."""
     while isawaitable(result):
         result = await result
-
-
-def run_in_thread(function: Callable[..., R], *arguments: object) -> asyncio.Future[R]:
-    """Call a function in a new thread. A pool could deadlock, because the function may wait for another such call."""
-    outcome: Future[R] = Future()
-    outcome.set_running_or_notify_cancel()
-
-    def call() -> None:
-        try:
-            outcome.set_result(function(*arguments))
-        except (StopIteration, SystemExit, KeyboardInterrupt) as error:
-            # A future cannot hold the first, and the others would stop the client's event loop.
-            replacement = RuntimeError(f"{function!r} raised {type(error).__name__}")
-            replacement.__cause__ = error
-            outcome.set_exception(replacement)
-        except BaseException as error:
-            outcome.set_exception(error)
-
-    threading.Thread(target=copy_context().run, args=(call,), name="tenfold-callback", daemon=True).start()
-    return asyncio.wrap_future(outcome)
 
 
 async def await_shielded(future: asyncio.Future[R]) -> R:

@@ -44,7 +44,9 @@ ADAPTERS = (
     "client/ui/",
     "client/queue/consumer.py",
     "client/core/sync_wrapper.py",
+    "client/core/user_threads.py",
     "client/sync_faults.py",
+    "chaos/selftest/workloads/user/waits.py",  # It only inspects users' task groups.
     "node/faults/channels.py",
     "node/faults/service.py",
     "bench/internal/explore/programs/",

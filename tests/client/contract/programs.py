@@ -21,7 +21,8 @@ from tenfold import SyncClient
 from tenfold.chaos.selftest.sim.runtime.loop import PROCESS
 from tenfold.client import sync
 from tenfold.client.core.sync_wrapper import Loop
-from tenfold.client.core.tasks import await_shielded, run_in_thread
+from tenfold.client.core.tasks import await_shielded
+from tenfold.client.core.user_threads import run_in_thread
 from tests.client.virtual_time import VirtualLoop
 
 END = object()

@@ -9,6 +9,7 @@ from tenfold.client.core.metadata_cache import MetadataCache
 from tenfold.client.core.tasks import LoopClock, Tasks
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
+from tests.waiting import advance_time
 
 DEADLINE_S = 2
 
@@ -20,7 +21,7 @@ def new_cache(fetch):
 @pytest.mark.virtual_time
 async def test_the_deadlines_of_concurrent_misses_do_not_add_up():
     async def fetch(name):
-        await asyncio.sleep(DEADLINE_S)
+        await advance_time(DEADLINE_S)
         raise TenfoldError(Code.DEADLINE_PASSED, "no node has answered")
 
     cache = new_cache(fetch)

@@ -11,6 +11,7 @@ from tenfold.cluster.wire import channel
 from tenfold.cluster.wire.services import METHODS
 from tenfold.node.transport import calls
 from tenfold.proto.gen.node_pb2 import CallReply, CallRequest, SubReply
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -91,7 +92,7 @@ async def test_a_call_that_is_cancelled_while_it_writes_a_receipt_leaves_the_str
     async def cancel_during_receipt(frame):
         if frame.pieces_received and asyncio.current_task() in link.handlers:
             cancelled.cancel()
-            await asyncio.sleep(0.1)
+            await advance_time(0.1)
 
     async with open_link() as link:
         link.node_end.before_write = cancel_during_receipt

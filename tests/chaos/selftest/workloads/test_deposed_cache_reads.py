@@ -27,7 +27,7 @@ async def run_probe(monkeypatch, *, deposed, other):
     """Run the probe against two nodes that give these replies to its read, and return the trial."""
     connections = {connection_that_receives(deposed): "n1", connection_that_receives(OK + other): "n2"}
     monkeypatch.setattr(probes, "_connections", lambda trial: nullcontext(connections))
-    monkeypatch.setattr(probes, "_run", AsyncMock())
+    monkeypatch.setattr(probes, "run_redis", AsyncMock())
     monkeypatch.setattr(probes.scenarios, "SHORT_TIMER_S", 0)
     trial = Mock(Trial, victim="n1", new_name=lambda: "key", is_deposed_leader_running=True)
     await probes.read_from_deposed_leader(trial)

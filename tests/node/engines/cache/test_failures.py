@@ -16,7 +16,7 @@ from tenfold.node.engines.cache.resp import SLICE_ELEMENTS
 from tenfold.node.engines.cache.sharding import shard_operations
 from tenfold.node.engines.cache.sharding.shard_state import ShardState
 from tenfold.node.placement.leadership_transfer import start_transfer
-from tenfold.node.protocols.redis import keyspace_commands, server_commands, stream
+from tenfold.node.protocols.redis import server_commands, stream
 from tests.node.engines.cache.persisted_database import PersistedDatabase
 from tests.node.protocols.redis.redis_fuzz import RawClient
 from tests.node.protocols.redis.redis_world import DurableWorld, World
@@ -69,7 +69,7 @@ async def test_the_size_limit_does_not_count_the_commands_behind_a_request(monke
 async def test_info_answers_while_a_shard_has_no_leader(monkeypatch):
     """ioredis and others send INFO before they use a connection."""
     monkeypatch.setattr(server_commands, "KEYSPACE_WAIT_S", 0.05)
-    monkeypatch.setattr(keyspace_commands, "_run_on_shard", lambda *request: asyncio.Event().wait())
+    monkeypatch.setattr(shard_operations, "run_on_shard", lambda *request: asyncio.Event().wait())
     async with asyncio.timeout(30), DurableWorld(nodes=1) as world:
         client = world.client()
         assert (await client.info())["loading"] == 0

@@ -11,6 +11,7 @@ from tenfold.cluster.errors import Code, InvalidArgument, QueueFull
 from tenfold.proto.gen.txn_pb2 import Txn
 from tests.node.cluster_world import first_replica
 from tests.refused import refused
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -321,7 +322,7 @@ async def test_a_handlers_own_cancellation_is_a_failed_attempt(world, client, vi
         receives.append(message.receives)
         cancelled = victim()
         cancelled.cancel()
-        await (cancelled if cancelled.done() else asyncio.sleep(1))
+        await (cancelled if cancelled.done() else advance_time(1))
 
     await client.queue.consume("q", work, idle=1)
     assert receives == [1, 2] and await client.queue.receive("dead", wait=5)

@@ -1,7 +1,5 @@
 """A reader whose topic is created again gets all new records, or an error. It never skips any."""
 
-import asyncio
-
 import pytest
 
 from tenfold.client.stream import reader
@@ -10,6 +8,7 @@ from tenfold.cluster.errors import Code
 from tenfold.proto.gen.stream_pb2 import StreamAnswer, StreamOp, StreamSettings
 from tests.node.cluster_world import ClusterWorld
 from tests.refused import refused
+from tests.waiting import advance_time
 
 pytestmark = pytest.mark.virtual_time
 
@@ -29,7 +28,7 @@ async def test_a_reader_that_has_missed_the_drop_raises(client, monkeypatch, met
     await fill(client.stream, "old", 9)
     records = getattr(client.stream, method)("t")
     await anext(records)
-    await asyncio.sleep(0.5)
+    await advance_time(0.5)
     await client.stream.drop("t")
     await fill(client.stream, "new", 12)
     with refused(Code.CONDITION_FAILED, "while it was being read"):
