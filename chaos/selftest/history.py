@@ -183,6 +183,8 @@ class WaitFacts(msgspec.Struct, omit_defaults=True, gc=False):
     """For each of its tasks, the user's line with its callers, as in `locks.py:4 from bank.py:12`."""
     timeout_s: float = 0
     """The longest timeout that its process has passed to the client, or that the step was waiting for."""
+    has_idle_handler: bool = False
+    """Whether its process has a handler for a queue's messages, and was not handling any."""
 
 
 class Event(msgspec.Struct, omit_defaults=True, gc=False):

@@ -19,6 +19,7 @@ import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
 from enum import StrEnum
+from pathlib import Path
 from types import MappingProxyType
 from typing import NamedTuple, TypeVar
 
@@ -65,6 +66,7 @@ from tenfold.chaos.selftest.sim.workloads.combined import CombinedWorkload, load
 from tenfold.chaos.selftest.sim.workloads.sequences import INTENSITY, SimulatedSequences, limits_for_sequences
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
+from tenfold.chaos.selftest.workloads.user.modules import share_refused_modules
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.topology import DEFAULT_TOPOLOGY, Topology
 from tenfold.proto.gen.explain_pb2 import StateFingerprint
@@ -558,8 +560,10 @@ class Run:
 
 
 def run_seed(options: Options) -> SeedResult:
-    """Run one seed, leaving no global state behind."""
+    """Run one seed, leaving no global state behind except for the modules that a workload file shares."""
     result = Run(options).execute()
+    while is_workload_file(options.workload) and share_refused_modules(Path(options.workload)):
+        result = Run(options).execute()
     has_sequences = options.sequences is Sequences.AFTERWARDS and options.services and result.faults
     if result.verdict is not Verdict.OK or not has_sequences:
         return result

@@ -18,8 +18,9 @@ def simulate(path: str | Path, runs: int = 60) -> None:
             simulate(Path(__file__).with_name("seats.py"))
 
     The result is the same on every machine. The file runs in another process, which inherits the environment and
-    `sys.path`. What the search has covered is printed to stderr, and a failing case is saved under `build/sim`. A
-    possible deadlock is also reported as a RuntimeWarning, because pytest hides the output of a test that passes.
+    `sys.path`. What the search has covered is printed to stderr, and a failing case is saved under `build/sim`. Since
+    pytest hides the output of a test that passes, a RuntimeWarning reports clients that all waited for each other's
+    locks or keys, and modules that they had to share. It is never raised, even if warnings are errors.
 
     Raises AssertionError with the story of the failure unless the verdict is `ok`, and InvalidArgument if the file
     cannot be loaded.
@@ -45,5 +46,8 @@ def simulate(path: str | Path, runs: int = 60) -> None:
     if report.worst_verdict() is not Verdict.OK:
         reasons = finding.lines or report.doubts() or report.results[-1].reasons
         raise AssertionError("\n".join([report.summary(), *reasons]))
-    for warning in report.evidence.deadlock_warnings() if report.evidence else ():
-        warnings.warn(warning, RuntimeWarning, stacklevel=2)
+    for text in report.evidence.urgent_warnings() if report.evidence else ():
+        try:
+            warnings.warn(text, RuntimeWarning, stacklevel=2)
+        except RuntimeWarning as warning:  # Only the verdict may fail a test.
+            warnings.showwarning(warning, RuntimeWarning, str(path), 1)

@@ -127,6 +127,7 @@ class RunReport:
         if self.evidence is not None:
             fields["warnings"] = self.warnings()
             fields["own_packages"] = sorted(self.evidence.own_packages)
+            fields["shared_modules"] = sorted(self.evidence.shared_modules)
             fields["undecided"] = self.doubts()
             fields["tried"] = {
                 "steps": sum(self.evidence.returned_steps.values()),
@@ -138,10 +139,12 @@ class RunReport:
         return fields
 
     def warnings(self) -> list[str]:
-        """Return what the seeds of a workload file have left untested. After a failure, that means nothing."""
+        """Return what the seeds of a workload file have left untested, or what may have caused their failure."""
         if self.evidence is None:
             return []
-        return self.evidence.ignored_names if self.has_stopped else list(self.evidence.warnings())
+        if self.has_stopped:
+            return [*self.evidence.sharing_warnings, *self.evidence.ignored_names]
+        return list(self.evidence.warnings())
 
     def faults_not_run(self) -> list[str]:
         """Return the requested faults that no seed injected.
@@ -187,7 +190,8 @@ class RunReport:
         """Return the guarantees, with the warnings below them."""
         table = [f"  {line}" for line in guarantee_lines(self._guarantees())]
         if self.evidence is not None and self.evidence.own_packages:
-            table += ["", f"each client had its own copy of: {', '.join(sorted(self.evidence.own_packages))}"]
+            own, shared = ", ".join(sorted(self.evidence.own_packages)), ", ".join(sorted(self.evidence.shared_modules))
+            table += ["", f"each client had its own copy of: {own}" + (f", but not of {shared}" if shared else "")]
         warnings = [f"warning: {warning}" for warning in self.warnings()]
         return [*table, "", *warnings] if warnings else table
 

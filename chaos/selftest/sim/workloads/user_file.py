@@ -37,6 +37,7 @@ from tenfold.chaos.selftest.workloads.user.evidence import line_of
 from tenfold.chaos.selftest.workloads.user.file import WorkloadFile, load_workload_file
 from tenfold.chaos.selftest.workloads.user.processes import create_spec
 from tenfold.chaos.selftest.workloads.user.program import Program
+from tenfold.chaos.selftest.workloads.user.sharing import get_sharing
 from tenfold.client.client import Client
 from tenfold.cluster.errors import DeadlinePassed, TenfoldError, Unreachable
 
@@ -46,10 +47,6 @@ CANCELLATIONS_MAX = 100
 LAST_STEP_SLEEPS = 4
 """In a planned seed, the last step may take this many of the file's longest sleep, up to `FUNCTION_TIMEOUT_S`."""
 FAULT_POLL_S = 0.1
-SECOND_IMPORT_ADVICE = (
-    "each simulated client imports your code again; if a library refuses that, "
-    "name the library in `own_packages`, or your module in `shared_packages`"
-)
 _FILE: ContextVar[WorkloadFile | None] = ContextVar("the process's copy of the workload file", default=None)
 
 
@@ -113,6 +110,8 @@ class FileWorkload(SimulatedWorkload):
         self.evidence = check.evidence
         copies = [] if self._driver is None else [file.modules for file in self._driver.files]
         self.evidence.own_packages = sorted({package for modules in copies for package in modules.packages})
+        sharing = get_sharing(self.path.resolve())
+        self.evidence.shared_modules, self.evidence.sharing_warnings = list(sharing.modules), list(sharing.warnings)
         self.coverage.files = {name for modules in copies for name in modules.file_names.values()}
         return check
 
@@ -246,7 +245,7 @@ class SimulatedClients(BaseWorkload):
         try:
             file = load_workload_file(self._path)
         except TenfoldError as error:
-            note = error.message.removeprefix("workload: ") + (f"; {SECOND_IMPORT_ADVICE}" if self.files else "")
+            note = error.message.removeprefix("workload: ")
             self.recorder.record(PROGRAM, "fail", "error", note=note, client=number)
             self._fail()
             return

@@ -2,6 +2,7 @@
 
 file.py       loads the file, and finds the user's line in an exception
 project.py    defines the user's code; `modules.py` gives each process a copy of it
+sharing.py    the modules that simulated clients share, because they cannot be imported twice
 history.py    the `history` argument of its functions
 program.py    one process that runs those functions, real or simulated
 rewriting.py  makes its assertions report; `assertion_watch.py` follows those that fail

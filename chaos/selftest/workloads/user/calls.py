@@ -63,6 +63,9 @@ class CallLog:
         """The calls that have no result yet, in the order of their start."""
         self.unrecorded: list[Callable[[], None]] = []
         """Each records what a listing has yielded since its last event."""
+        self.has_handler = False
+        """Whether the process has given a handler to a queue's consumer, whose own polls are not recorded."""
+        self.running_handlers = 0
         self._record = record
         self._numbers = itertools.count(1)
         self._running: dict[object, Call] = {}

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from math import inf
+from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -16,7 +17,7 @@ import msgspec
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.history import Event, EventType, History, RequestFacts
 from tenfold.chaos.selftest.models.check import NO_RESULT, NO_SUCCESS, ModelCheck
-from tenfold.chaos.selftest.workloads.user.hangs import Hang, describe_deadlock, find_hangs
+from tenfold.chaos.selftest.workloads.user.hangs import Hang, describe_deadlock, find_hangs, is_circular_wait
 from tenfold.cluster.formats.counts import format_count
 
 RAISES_MIN = 3
@@ -54,6 +55,10 @@ class Evidence(msgspec.Struct):
     """The runs in which the clients got some work done."""
     checks: int = 0
     """The assertions that held in those runs, and the results that a model compared."""
+    file_checks: int = 0
+    """Positive if a model compared a result, or an assertion held in the file itself or during `check`."""
+    empty_checks: int = 0
+    """The runs in which `check` returned without any of that, although the file has assertions."""
     model_gaps: list[str] = []
     model_results: int = 0
     returned_steps: dict[int, int] = {}
@@ -66,6 +71,8 @@ class Evidence(msgspec.Struct):
     """By what the cancelled steps did, and where."""
     deadlocks: list[str] = []
     """A description of each run that may have ended in one."""
+    circular_waits: list[str] = []
+    """Those of the deadlocks in which every client waited for another."""
     requests: int = 0
     writes_by_line: dict[str, int] = {}
     """Both count only the steps' requests, and the writes only if they succeeded."""
@@ -80,6 +87,9 @@ class Evidence(msgspec.Struct):
     ignored_names: list[str] = []
     own_packages: list[str] = []
     """The packages and modules of which each simulated client had its own copy."""
+    shared_modules: list[str] = []
+    sharing_warnings: list[str] = []
+    """Both name the user's modules that the clients shared, because one could not be imported twice."""
     client_faults: int = 0
     leases: int = 0
     expired_leases: int = 0
@@ -108,6 +118,10 @@ class Evidence(msgspec.Struct):
             if rarest_first := sorted((count, name) for name, count in counts.items()):
                 yield f"{label}, the rarest first: {_list([template.format(*pair) for pair in rarest_first])}"
 
+    def urgent_warnings(self) -> list[str]:
+        """Return the warnings that even a passing test should show."""
+        return [*self.sharing_warnings, *(f"possible deadlock: {first}" for first in self.circular_waits[:1])]
+
     def deadlock_warnings(self) -> list[str]:
         runs = format_count(len(self.deadlocks), "run")
         return [f"possible deadlock in {runs}: {first}" for first in self.deadlocks[:1]]
@@ -118,6 +132,8 @@ class Evidence(msgspec.Struct):
             yield f"no step succeeded{self._explain_lack_of_work()}"
         elif not self.checks:
             yield "nothing was checked: no model compared a result, and no assertion held in `step` or `check`"
+        elif self.empty_checks and not self.file_checks:
+            yield "nothing was checked: `check` reached no assertion, and `step` only those of imported code"
         if not self.model_results:
             yield from self.model_gaps
         for name, errors in self.raising_operations.items():
@@ -134,7 +150,13 @@ class Evidence(msgspec.Struct):
 
     def warnings(self) -> Iterator[str]:
         """Yield what the runs have left untested, the most serious first."""
+        yield from self.sharing_warnings
         yield from self.deadlock_warnings()
+        if self.checks and self.reached_lines and not self.file_checks:
+            yield (
+                f"only assertions of imported code held ({_list(self.reached_lines)}); "
+                "unless they state what the design promises, add a `check` or a `model`"
+            )
         yield from (f"{errors.first}; the file caught this" for errors in self.caught_assertions.values())
         yield from self.ignored_names
         if self.unreached_assertions:
@@ -182,7 +204,15 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
     has_worked = bool(returned) or not cancelled.keys().isdisjoint(_find_working_clients(history))
     hangs = find_hangs(history)
     deadlock = describe_deadlock(history, hangs)
+    options = history.header.options
+    prefixes = tuple(f"{Path(name).name}:" for name in options.get("loads") or [options.get("workload", "")])
+    of_file = [event for event in events(history, "assert") if line_of(event).startswith(prefixes)]
+    final_checks = events(history, "check", "ok")
+    file_checks = model_check.observations + sum(event.assertions for event in final_checks)
+    file_checks += sum(event.type == "ok" for event in of_file if event.client)
     return Evidence(
+        file_checks=file_checks,
+        empty_checks=int(bool(of_file and final_checks and not file_checks)),
         working_runs=int(has_worked),
         checks=count_held_assertions(history) + model_check.observations if has_worked else 0,
         model_gaps=[reason for reason in model_check.undecided if reason in (NO_SUCCESS, NO_RESULT)],
@@ -193,6 +223,7 @@ def collect_evidence(history: History, model_check: ModelCheck) -> Evidence:
         cancelled_steps=len(events(history, "cancelled")),
         waits=_count_waits(hangs),
         deadlocks=[deadlock] if deadlock else [],
+        circular_waits=[deadlock] if deadlock and is_circular_wait(hangs) else [],
         requests=sum(bool(event.client) for event in events(history, "request", "invoke")),
         writes_by_line=dict(Counter(_find_lines_of_writes(history))),
         succeeded_operations=dict(Counter(operation.f for operation in history.operations if operation.type == "ok")),

@@ -68,7 +68,8 @@ class WorkloadFile:
     def may_check(self) -> bool:
         """Whether a run could check anything, as far as the text of the user's code shows."""
         modules = (self._rewritten, *self.modules.rewritten.values())
-        return self.model is not None or any(module.may_check for module in modules)
+        has_shared_modules = bool(self.modules.project.sharing.modules)
+        return self.model is not None or has_shared_modules or any(module.may_check for module in modules)
 
     @property
     def assertion_lines(self) -> list[str]:

@@ -115,6 +115,7 @@ class _Method:
                 return method(*values, **keywords)  # Its own error names the method.
             call = self._describe(bound, values, keywords, _find_lines(log, sys._getframe()) or lookup_lines)
             if inspect.iscoroutinefunction(handler := bound.arguments.get("handler")):
+                log.has_handler = True
                 bound.arguments["handler"] = partial(_deliver, log, call, handler)
                 values, keywords = bound.args[1:], bound.kwargs
             if call.name == "stream.produce":
@@ -195,7 +196,11 @@ async def _deliver(log: CallLog, origin: Call, handler: Callable[[Any], Awaitabl
     call = Call(origin.name, f"the next of {origin.text}", origin.arguments, origin.lines)
     with log.running(call):
         log.record_result(call, message, show_value(message))
-    return await handler(message)
+    log.running_handlers += 1
+    try:
+        return await handler(message)
+    finally:
+        log.running_handlers -= 1
 
 
 class _Feed:

@@ -11,11 +11,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
 from types import CodeType, ModuleType
 
 from tenfold.chaos.selftest.workloads.user.project import Project
 from tenfold.chaos.selftest.workloads.user.rewriting import HOOKS, Hooks, Rewritten, rewrite
+from tenfold.chaos.selftest.workloads.user.sharing import get_sharing
 
 MODULE_NAME = "__workload__"
 """The file's `__name__`. Its stem could be that of a standard module, such as `queue`."""
@@ -39,7 +42,10 @@ class UserModules:
         self.module_names: set[str] = set()
         self.inactive: dict[str, ModuleType] = {}
         """The modules while another copy is active."""
-        self._hooked = [self.main]
+        self._hooked = [self.main, *project.sharing.modules.values()]
+        for module in project.sharing.modules.values():  # Their lines and assertions still count.
+            if (spec := module.__spec__) and spec.origin:
+                self.file_names[spec.origin] = project.name_file(spec)
         _IMPORTER.extend_path(project.import_path)
 
     @property
@@ -48,7 +54,10 @@ class UserModules:
         return _find_outermost(self.module_names)
 
     def activate(self) -> None:
-        _IMPORTER.switch_to(self)
+        if _IMPORTER.active is not self:
+            _IMPORTER.switch_to(self)
+            for module in self.project.sharing.modules.values():
+                vars(module)[HOOKS] = self.hooks
 
     def set_hooks(self, hooks: Hooks) -> None:
         self.hooks = hooks
@@ -81,6 +90,14 @@ def restoring_modules() -> Iterator[None]:
         _IMPORTER.switch_to(previous)
 
 
+def share_refused_modules(workload: Path) -> bool:
+    """After a run, share what could not be imported again (see `sharing.py`). Return whether there was anything."""
+    modules = get_sharing(workload.resolve()).share_refused()
+    sys.modules.update(modules)
+    _IMPORTER.shared_children.update(modules)
+    return bool(modules)
+
+
 def is_users_module(name: str) -> bool:
     """Return whether a module that has been found belongs to the active copy."""
     return _IMPORTER.active is not None and name in _IMPORTER.active.module_names
@@ -101,7 +118,17 @@ class _RewritingLoader(SourceFileLoader):
     def exec_module(self, module: ModuleType) -> None:
         self._modules.attach_hooks(module)
         _bind_to_parents(_IMPORTER.shared_children)
-        super().exec_module(module)
+        sharing = self._modules.project.sharing
+        try:
+            super().exec_module(module)
+        except Exception as error:
+            sharing.note_error(self.name, error)
+            raise
+        sharing.note_import(self.name, module)
+        # `import a.b.c` skips `a.b` if it finds a shared `a.b.c` in the table.
+        for name in sorted(_IMPORTER.shared_children):
+            if name.startswith(f"{self.name}.") and name in sys.modules:
+                import_module(name.rpartition(".")[0])
 
 
 class _Importer:

@@ -16,6 +16,8 @@ from functools import cache
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 
+from tenfold.chaos.selftest.workloads.user.sharing import get_sharing
+
 PROJECT_MARKERS = ("pyproject.toml", "setup.py", "setup.cfg", "pytest.ini")
 SITE_DIRECTORIES = frozenset({"site-packages", "dist-packages"})
 STANDARD_LIBRARY = Path(sysconfig.get_path("stdlib"))
@@ -28,7 +30,8 @@ class Project:
     def __init__(self, workload: Path, own: Sequence[str], shared: Sequence[str], *, includes_packages: bool) -> None:
         self.workload = workload
         self.directory = workload.resolve().parent
-        self._is_own = {**dict.fromkeys(own, True), **dict.fromkeys(shared, False)}
+        self.sharing = get_sharing(workload.resolve())
+        self._is_own = {**dict.fromkeys(own, True), **dict.fromkeys([*shared, *self.sharing.modules], False)}
         self._includes_packages = includes_packages
         folders = (self.directory, *self.directory.parents)
         root = next((folder for folder in folders if any((folder / name).exists() for name in PROJECT_MARKERS)), None)

@@ -33,11 +33,13 @@ class WaitWatch:
 
     def describe(self, steps: asyncio.Task[None]) -> WaitFacts:
         places = {" from ".join(dict.fromkeys(lines)) for lines in self._find_stacks(steps, [], set()) if lines}
-        return WaitFacts(sorted(places), self._timeout_s)
+        return WaitFacts(sorted(places), self._timeout_s, self._calls.has_handler and not self._calls.running_handlers)
 
     def _note_call(self, call: Call) -> None:
         self._last_call_ns = self._calls.now_ns()
-        for name in (*EXPIRING_ARGUMENTS, *WAITING_ARGUMENTS):
+        # The expiry of a key or a message matters only to a step that waits for it, which the history shows.
+        is_in_history = call.name.startswith(("queue.", "stream.")) or any(access.ttl_s for access in call.accesses)
+        for name in WAITING_ARGUMENTS if is_in_history else (*EXPIRING_ARGUMENTS, *WAITING_ARGUMENTS):
             self._note_timeout(call.arguments.get(name))
 
     def _note_timeout(self, seconds: object) -> None:

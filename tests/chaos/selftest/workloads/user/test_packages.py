@@ -5,6 +5,7 @@ import os
 import socket
 import sys
 import time
+import warnings
 from datetime import datetime
 from importlib.util import spec_from_file_location
 from textwrap import dedent
@@ -79,6 +80,13 @@ def test_an_editable_install_may_map_a_package_to_any_directory(write, tmp_path,
     assert find_file(path, "acme/core.py") == tmp_path / "lib/core.py"
 
 
+def test_every_copy_finds_a_shared_module_of_a_subpackage(write):
+    files = dict.fromkeys(["src/acme/__init__.py", "src/acme/ops/__init__.py", "src/acme/ops/metrics.py"], "")
+    path = write(f"import acme.ops.metrics\nshared_packages = ['acme.ops.metrics']{STEP}", files)
+    first, second = (load_workload_file(path).modules.main.acme.ops for _ in range(2))
+    assert first is not second and first.metrics is second.metrics
+
+
 def test_the_host_keeps_its_own_modules(write):
     path = write(f"from acme import core{STEP}", {"src/acme/core.py": ""})
     core = importlib.import_module("acme.core")
@@ -149,13 +157,62 @@ def test_a_fault_hits_a_line_of_a_package(write, line):
 
 
 @pytest.mark.long
-def test_a_library_that_refuses_a_second_import_is_explained(write):
+@pytest.mark.parametrize(
+    ("header", "shared"),
+    [
+        ("import acme.core", ["acme.metrics", "acme.errors"]),
+        pytest.param("", ["acme.metrics", "acme.errors"], id="lazy"),
+        ("own_packages = ['acme_registry']", []),
+    ],
+)
+def test_a_module_that_cannot_be_imported_twice_is_shared_with_its_imports(write, header, shared):
+    metrics = """
+    import acme_registry
+    from .errors import Full
+    acme_registry.free.remove('orders')
+    def count():
+        assert Full
+        raise Full
+    """
+    core = """
+    from acme import errors, metrics
+    clients = set()
+    def work(number):
+        clients.add(number)
+        try: metrics.count()
+        except errors.Full: assert clients == {number}
+    """
     files = {
-        "site-packages/acme_metrics.py": "free = ['orders']",
-        "src/acme.py": "import acme_metrics\nacme_metrics.free.remove('orders')",
+        "site-packages/acme_registry.py": "free = ['orders']",
+        "src/acme/__init__.py": "",
+        "src/acme/errors.py": "class Full(Exception): ...",
+        "src/acme/metrics.py": metrics,
+        "src/acme/core.py": core,
     }
-    assert "name the library in `own_packages`" in run(write(f"import acme{STEP}", files)).reasons[0]
-    assert run(write(f"import acme\nown_packages = ['acme_metrics']{STEP}", files)).verdict == "ok"
+    path = write(f"{header}{STEP}    import acme.core\n    acme.core.work(history.client)", files)
+    first, second = run(path), run(path)
+    assert (first.reasons, first.evidence.shared_modules) == ([], shared)
+    assert first.trace_hash == second.trace_hash and "acme/metrics.py:6" in first.evidence.reached_lines
+
+
+@pytest.mark.long
+def test_simulate_shows_what_was_shared_and_passes_although_warnings_are_errors(write):
+    files = {"src/acme/__init__.py": "import prometheus_client\nprometheus_client.Counter('acme_orders', 'Orders')"}
+    with warnings.catch_warnings(record=True, action="error", category=RuntimeWarning) as shown:
+        simulate(write(f"import acme{STEP}", files), runs=2)
+    assert any("shared the global variables of acme, because" in str(warning.message) for warning in shown)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("check", "verdict"),
+    [("", "ok"), ("async def check(client, history):\n  for entry in history.operations: assert entry", "unknown")],
+)
+def test_an_applications_assertions_do_not_hide_that_the_file_checked_nothing(write, check, verdict):
+    design = f"import acme\nasync def step(client, history): acme.pay(1)\n{check}"
+    result = run(write(design, {"src/acme.py": "def pay(amount): assert amount > 0"}))
+    assert result.verdict == verdict
+    assert "only assertions of imported code held (acme.py:1)" in next(result.evidence.warnings())
 
 
 @pytest.mark.long

@@ -236,6 +236,32 @@ def test_a_deadlock_needs_all_clients_in_an_operation_without_progress_beyond_th
     assert ("possible deadlock" in text) == is_deadlock
 
 
+OPPOSITE_ORDER = "for name in 'ab' if history.client == 1 else 'ba':\n  {}\n  await asyncio.sleep(2)"
+TAKE_KEY = "while await client.kv.get(name): await asyncio.sleep(2)\n  await client.kv.put(name, '')"
+LEAD = "async with client.lock.hold('a', ttl=5):\n  while await client.kv.put('a', ''): await asyncio.sleep(2)"
+
+
+@pytest.mark.parametrize(
+    ("body", "is_printed", "is_urgent"),
+    [
+        ("while not await client.queue.receive('jobs', wait=5): pass", False, False),
+        ("await client.queue.consume('jobs', fail)", False, False),
+        ("async for _ in client.stream.consume('events', group='all'): pass", False, False),
+        ("async for _ in client.kv.watch(prefix='settings/'): pass", False, False),
+        ("await client.kv.delete('job')\nwhile not await client.kv.get('job'): await asyncio.sleep(2)", True, False),
+        (LEAD, True, False),
+        ("await client.kv.put('session', '', ttl=3600)\n" + OPPOSITE_ORDER.format(TAKE_KEY), True, True),
+    ],
+    ids=["long poll", "queue", "stream", "watch", "poll", "leader", "unrelated TTL"],
+)
+def test_consumers_are_no_deadlock_and_only_a_circular_wait_is_urgent(sweep, body, is_printed, is_urgent):
+    setup = "async def setup(client): await client.queue.create('jobs'), await client.stream.create('events')"
+    report = sweep(after_a_step(body), rest=f"{setup}\n{CHECK}", duration_s=2)
+    assert (report.worst_verdict(), report.evidence.cancelled_steps) == ("ok", 2)
+    assert ("possible deadlock" in report.final_text()) == is_printed
+    assert bool(report.evidence.urgent_warnings()) == is_urgent
+
+
 def test_an_ok_sums_up_its_seeds(sweep):
     step = "if not history.operations:\n  with history.record('flush'): await client.kv.put('a', '1')"
     report = sweep(step, step, duration_s=2)
