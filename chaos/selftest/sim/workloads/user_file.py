@@ -247,6 +247,8 @@ class SimulatedClients(BaseWorkload):
         except TenfoldError as error:
             note = error.message.removeprefix("workload: ")
             self.recorder.record(PROGRAM, "fail", "error", note=note, client=number)
+            if not self.files:  # The rest of the run relies on the first process to wait for the cluster.
+                await self._connect(sandbox, random.Random(seed), self._cluster.topology.client_zone(number))
             self._fail()
             return
         self.files.append(file)

@@ -142,10 +142,10 @@ def _with_reports(statement: ast.Try | ast.TryStar, handlers: list[ast.ExceptHan
     return [*_parse(f"{outer} = {HOOKS}.exception()", statement), statement]
 
 
-def _parse(source: str, place: ast.AST) -> list[ast.stmt]:
+def _parse(source: str, place: ast.stmt) -> list[ast.stmt]:
     """Return statements that tracebacks and debuggers show at the first line of `place`."""
     module = ast.parse(source)
     for node in ast.walk(module):
         ast.copy_location(node, place)
-        vars(node).update(end_lineno=None, end_col_offset=None)
+        vars(node).update(end_lineno=place.lineno, end_col_offset=place.col_offset)
     return module.body

@@ -87,6 +87,17 @@ def test_every_copy_finds_a_shared_module_of_a_subpackage(write):
     assert first is not second and first.metrics is second.metrics
 
 
+def test_a_module_may_catch_an_exception_at_its_top_level(write):
+    files = {"src/acme.py": "import os\ntry: import acme_speedups\nexcept ImportError: is_fast = False"}
+    assert load_workload_file(write(f"import acme{STEP}", files)).modules.main.acme.is_fast is False
+
+
+@pytest.mark.long
+def test_an_import_that_fails_only_in_the_simulator_is_reported_with_its_line(write):
+    result = run(write(f"import acme{STEP}", {"src/acme.py": "import socket\nsocket.socket()"}))
+    assert result.verdict == "unknown" and "acme.py:2" in result.reasons[0]
+
+
 def test_the_host_keeps_its_own_modules(write):
     path = write(f"from acme import core{STEP}", {"src/acme/core.py": ""})
     core = importlib.import_module("acme.core")
