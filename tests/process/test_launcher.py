@@ -21,13 +21,14 @@ from tests.refused import refused
 
 
 async def test_a_temporary_cluster_survives_faults_and_leaves_nothing_behind():
+    earlier = set(psutil.Process().children())  # Other tests stop nodes by a command, which cannot reap them.
     async with asyncio.timeout(LIMIT_S):
         async with LocalCluster(nodes=3, shards=2) as cluster:
             root = cluster.layout.root
             assert sorted(cluster.addresses) == ["n1", "n2", "n3"] and len(cluster_pids(root)) == 3
             leading = await cluster.wait_ready()
             await cluster.kill(leading[1])
-            zombies = [c for c in psutil.Process().children() if c.status() == psutil.STATUS_ZOMBIE]
+            zombies = [c for c in set(psutil.Process().children()) - earlier if c.status() == psutil.STATUS_ZOMBIE]
             assert zombies == [], "the launcher reaps"
             while leading[1] in (moved := await cluster.wait_ready()).values():
                 await asyncio.sleep(0.05)
