@@ -123,7 +123,7 @@ def _streams() -> Rows:
         ("A Kinesis put is at most {} long.", _size("tenfold.node.protocols.kinesis.shapes.PUT_BYTES_MAX")),
         ("A Kafka record batch has at most {} records.", _count("tenfold.node.protocols.kafka.batches.RECORDS_MAX")),
         (
-            "A compressed batch can be read only if it expands to at most {}.",
+            "A compressed batch is accepted only if it expands to at most {}.",
             _size("tenfold.cluster.formats.record_batches.DECOMPRESSED_BYTES_MAX"),
         ),
         ("A Produce request is at most {} long.", _size("tenfold.node.protocols.kafka.server.FRAME_BYTES_MAX")),
