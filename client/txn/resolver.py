@@ -81,19 +81,21 @@ class DelayedResolver:
         self._contended_until = self._context.clock.monotonic() + CONTENTION_S
         self.flush_all()
 
-    def flush(self, shard: int) -> list[asyncio.Future[StepOutcome]]:
-        """Send the steps for `shard`, which must be in `delayed`, and return the futures of their outcomes.
+    def flush(self, shard: int) -> None:
+        """Send the steps for `shard`, which must be in `delayed`.
 
-        The futures may be ignored: if a step fails, the shard's leader resolves the intent later.
+        If a step fails, the shard's leader resolves the intent later.
         """
         steps = self.delayed.pop(shard).steps
         # The steps belong to earlier calls, so the time limit of the present one does not apply.
         deadline = self._context.clock.monotonic() + self._context.deadline_s
-        return [self._send_step(shard, step, deadline) for step in steps]
+        for step in steps:
+            self._send_step(shard, step, deadline)
 
-    def flush_all(self) -> list[asyncio.Future[StepOutcome]]:
-        """Send the steps for all shards, and return the futures of their outcomes."""
-        return [future for shard in list(self.delayed) for future in self.flush(shard)]
+    def flush_all(self) -> None:
+        """Send the steps for all shards."""
+        for shard in list(self.delayed):
+            self.flush(shard)
 
     async def wait_until_resolved(self, shard: int) -> None:
         """Send the steps for `shard` and wait until the latest one has succeeded or failed.
@@ -124,10 +126,11 @@ class DelayedResolver:
             self.flush(shard)
 
     async def _close(self) -> None:
-        """Send the remaining steps when the client closes, and wait briefly for them."""
+        """Send the remaining steps when the client closes, and wait briefly for all that are under way."""
         if self._timer is not None:
             self._timer.cancel()
+        self.flush_all()
         with suppress(TimeoutError):
             async with asyncio.timeout(CLOSE_TIMEOUT_S):
-                for future in self.flush_all():
-                    await future
+                for shard in list(self._last_sent):
+                    await self.wait_until_resolved(shard)
