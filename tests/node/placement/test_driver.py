@@ -94,7 +94,9 @@ async def test_cancelling_a_stuck_drain_fails_its_waiter():
         await world.crash("n4")  # The crash is not detected yet, so the drain is accepted.
         launcher = SimpleNamespace(
             running_addresses=lambda: [node.address for node in world.nodes.values()],
-            cluster_file=SimpleNamespace(entry=lambda node: SimpleNamespace(node=node)),
+            cluster_file=SimpleNamespace(entry=lambda node: SimpleNamespace(node=node), names=["n1", "n2", "n3", "n4"]),
+            processes=lambda nodes: world.nodes,
+            layout=None,
         )
         members, planned, reports = MemberOperations(launcher, NodeClient(world.dial(world.process("waiter")))), [], []
         drained = asyncio.create_task(

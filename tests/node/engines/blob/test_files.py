@@ -83,9 +83,9 @@ async def test_a_download_resumes_unless_the_object_has_changed(nodes, tmp_path,
     start_offsets = []
     read_blocks = blob.read_blocks
 
-    def recording_read_blocks(record, start=0):
+    def recording_read_blocks(record, start=0, end=None):
         start_offsets.append(start)
-        return read_blocks(record, start)
+        return read_blocks(record, start, end)
 
     monkeypatch.setattr(blob, "read_blocks", recording_read_blocks)
     await blob.put("b-1", "k", DATA)
