@@ -48,14 +48,15 @@ REQUESTS: dict[str, Request] = {
     "stream read": lambda client, name, value: client.stream.read(name, 0, 0),
     "blob get": lambda client, name, value: client.blob.get(name, "read"),
     "cache get": _get_cached,
+    "blob put": lambda client, name, value: client.blob.put(name, "written", value),
     "cache put": lambda client, name, value: client.cache.put(name, value),
     "lock hold": _hold_lock,
     "kv put": lambda client, name, value: client.kv.put(name, value),
     "queue send": lambda client, name, value: client.queue.send("written", value),
     "queue round trip": _pass_message,
     "stream produce": lambda client, name, value: client.stream.produce("written", value),
-    "blob put": lambda client, name, value: client.blob.put(name, "written", value),
 }
+"""Those that fill the log come last, because the nodes go on flushing after them."""
 
 
 class Case(NamedTuple):
