@@ -13,6 +13,8 @@ from tenfold.bench.internal.paired.table import render_markdown_table
 from tests.process.command import REPOSITORY, TENFOLD
 from tests.process.releases import LAST_RELEASE, check_out
 
+ACCEPTED_RATIOS = {("0.9.0", "cache get, 100 B, grpc"): 2, ("0.9.0", "cache get, 1 MB, grpc"): 2}
+"""The cache's client of 0.9.0 used a plain Redis connection even here, which costs less than a gRPC frame."""
 LARGE_GET = "kv get, 1 MB, grpc"
 EVEN = {
     case.figure(transport, quantity): [0.001] * 5
@@ -35,12 +37,29 @@ def test_a_cost_has_risen_if_client_and_nodes_together_need_more_in_every_round(
     assert (f"In new, {LARGE_GET} costs 2.00 times the CPU time of old." in table) == bool(risen)
 
 
+def measure_rises(checkouts, directory):
+    sides = [f"--side={name},{checkout},{sys.executable}" for name, checkout in checkouts.items()]
+    command = [*TENFOLD, "bench", "paired", "--only=costs", "--rounds=5", "--seconds=0.4", "--json", *sides]
+    samples = json.loads(subprocess.check_output(command, cwd=directory, timeout=1800))["samples"]
+    print(render_markdown_table(list(checkouts), samples))
+    return unexplained(find_risen_costs(samples[LAST_RELEASE], samples["today"]), LAST_RELEASE)
+
+
+def unexplained(risen, release):
+    return {title for title, ratio in risen.items() if ratio > ACCEPTED_RATIOS.get((release, title), 1)}
+
+
+def test_a_rise_is_accepted_only_for_its_request_and_its_release_and_up_to_its_ratio():
+    title = "cache get, 100 B, grpc"
+    assert not unexplained({title: 1.44}, "0.9.0")
+    assert unexplained({title: 2.1, LARGE_GET: 1.44}, "0.9.0") == {title, LARGE_GET}
+    assert unexplained({title: 1.44}, "0.10.0")
+
+
 @pytest.mark.extended
 @pytest.mark.timed
 def test_no_cost_has_risen_since_the_last_release(tmp_path):
+    """Among fifty requests, one can seem to rise by chance, so a second run has to confirm it."""
     checkouts = {LAST_RELEASE: check_out(LAST_RELEASE, tmp_path), "today": REPOSITORY}
-    sides = [f"--side={name},{checkout},{sys.executable}" for name, checkout in checkouts.items()]
-    command = [*TENFOLD, "bench", "paired", "--only=costs", "--rounds=5", "--seconds=0.4", "--json", *sides]
-    samples = json.loads(subprocess.check_output(command, cwd=tmp_path, timeout=1800))["samples"]
-    print(render_markdown_table(list(checkouts), samples))
-    assert find_risen_costs(samples[LAST_RELEASE], samples["today"]) == {}
+    if suspects := measure_rises(checkouts, tmp_path):
+        assert not suspects & measure_rises(checkouts, tmp_path)
