@@ -105,9 +105,9 @@ class Cache:
     def __init__(self, context: ClientContext, kv: Kv) -> None:
         self._context = context
         self._kv = kv
-        old_nodes = OldNodes(context, self.settings)
-        self._sender = Sender(context, old_nodes)
-        self._read_through = ReadThrough(context, self._sender, old_nodes)
+        self._old_nodes = OldNodes(context, self.settings)
+        self._sender = Sender(context, self._old_nodes)
+        self._read_through = ReadThrough(context, self._sender, self._old_nodes)
 
     async def get(self, key: Key, *, db: int = 0, deadline_s: float | None = None) -> bytes | None:
         """Return the value of `key`, or None if it is missing or has expired."""

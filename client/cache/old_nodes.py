@@ -66,6 +66,11 @@ class OldNodes:
                 raise doubt from None
             return CacheRoute(key_prefix=key_prefix(db, settings), write=settings.write)
 
+    @property
+    def has_leases(self) -> bool:
+        """Whether a load is running under a lease that an old node has granted."""
+        return bool(self._watches)
+
     def end_lease(self, token: bytes) -> None:
         """Close the connection of a lease, if an old node has granted it."""
         if (connection := self._watches.pop(token, None)) is not None:
