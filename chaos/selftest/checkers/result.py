@@ -64,6 +64,10 @@ class Witness(NamedTuple):
     """The names that the story uses, by process number."""
     guarantee: str = ""
     """The short name of the guarantee that was broken."""
+    since_ns: int | None = None
+    """When the data was last known to be right, or was written. By default, when the first operation began."""
+    seen_ns: int | None = None
+    """When the violation was observed. By default, when the last operation ended."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")
