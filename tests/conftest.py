@@ -11,8 +11,10 @@ import pytest
 from hypothesis import is_hypothesis_test, settings
 from xdist.scheduler import LoadScopeScheduling
 
+from tenfold.client import client as client_module
 from tenfold.cluster.wire.core_settings import add_core_settings
 from tenfold.node.engines.postgres.programs import find
+from tests.seeded_clients import SeededRandomModule
 
 add_core_settings(os.environ)  # Some tests run a node's server in this process.
 
@@ -119,6 +121,11 @@ def pytest_collection_modifyitems(config, items):
         is_slow = item.path in SLOW_FILES or item.nodeid.partition("[")[0] in SLOW
         if is_sweep or is_marked or is_slow:
             item.add_marker(pytest.mark.long)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item):
+    client_module.random_module = SeededRandomModule(item.nodeid)
 
 
 def _fail_skip_in_ci(report):
