@@ -113,6 +113,20 @@ async def test_members_share_the_partitions_and_commit_offsets_that_kafka_client
     assert query_kinds.count(StreamQuery.OFFSETS) == 1, "one query returns the offsets of all partitions"
 
 
+def stale_records(seen, member):
+    """Return the records that `member` has processed after somebody else."""
+    first_member = {(partition, offset): name for name, partition, offset in reversed(seen)}
+    return [entry[1:] for entry in seen if entry[0] == member and first_member[entry[1:]] != member]
+
+
+def test_a_successor_may_repeat_what_a_silent_member_has_not_committed():
+    assert not stale_records([("one", 5, 4), ("one", 5, 5), ("other", 5, 4), ("other", 5, 5)], "one")
+
+
+def test_a_returning_member_may_not_repeat_what_its_successor_has_processed():
+    assert stale_records([("one", 5, 4), ("other", 5, 4), ("other", 5, 5), ("one", 5, 5)], "one") == [(5, 5)]
+
+
 @pytest.mark.parametrize("fault", ["cut off", "paused"])
 @pytest.mark.long
 async def test_a_silent_member_is_replaced_and_processes_nothing_more(world, client, start, fault):
@@ -143,7 +157,6 @@ async def test_a_silent_member_is_replaced_and_processes_nothing_more(world, cli
     began = world.loop.now
     await world.until(lambda: partitions_per_member() == {"other": 6}, "the other member has all partitions")
     assert 1 < world.loop.now - began < 5
-    before = len(seen)
     await world.advance_time(1)
     if fault == "paused":
         world.loop.resume(victim.process)
@@ -153,8 +166,7 @@ async def test_a_silent_member_is_replaced_and_processes_nothing_more(world, cli
     feeding.cancel()
     await world.until(lambda: len({entry[1:] for entry in seen}) >= sent, "all records are processed")
     assert len(seen) == len(set(seen)), "no member receives a record twice"
-    again = {entry[1:] for entry in seen[:before]} & {entry[1:] for entry in seen[before:]}
-    assert not again, "a returning member does not resume its stale records"
+    assert not stale_records(seen, "one"), "a returning member does not resume its stale records"
     assert len(seen) - len({entry[1:] for entry in seen}) < 50, "only uncommitted records are repeated"
 
 
