@@ -170,6 +170,26 @@ async def test_a_silent_member_is_replaced_and_processes_nothing_more(world, cli
     assert len(seen) - len({entry[1:] for entry in seen}) < 50, "only uncommitted records are repeated"
 
 
+@pytest.mark.long
+async def test_a_replaced_member_does_not_finish_the_page_that_it_had_fetched(world, client, start):
+    await produce_records(client, 3 * PARTITIONS)
+    seen = []
+
+    async def process_slowly(client):
+        async for record in client.stream.consume("t", group="g", silence=2):
+            seen.append(("one", record.partition, record.offset))
+            await world.until(lambda: len(seen) > 3 * PARTITIONS, "the successor has processed everything")
+
+    victim = start("one", process_slowly)
+    await world.until(lambda: seen, "the member is processing its first record")
+    victim.change_links(world.network.block)
+    start("other", consumer_program(world, seen, "other"))
+    await world.until(lambda: len(seen) > 3 * PARTITIONS, "the successor has processed everything")
+    victim.change_links(world.network.unblock)
+    await world.advance_time(5)
+    assert not stale_records(seen, "one")
+
+
 async def test_a_record_counts_as_processed_when_the_next_is_requested(client):
     await produce_records(client, 12)
     async for record in client.stream.consume("t", group="g"):
