@@ -185,6 +185,7 @@ async def test_a_replaced_member_does_not_finish_the_page_that_it_had_fetched(wo
     victim.change_links(world.network.block)
     start("other", consumer_program(world, seen, "other"))
     await world.until(lambda: len(seen) > 3 * PARTITIONS, "the successor has processed everything")
+    await world.advance_time(1)  # The member cannot yet have learnt that it was replaced.
     victim.change_links(world.network.unblock)
     await world.advance_time(5)
     assert not stale_records(seen, "one")
