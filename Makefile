@@ -28,7 +28,7 @@ export AWS_EC2_METADATA_DISABLED := true
 export PATH := $(PATH):$(CURDIR)/build/ci/bin
 
 .PHONY: help setup demo gate test test-readme test-long test-experiments test-walkthroughs test-adapters test-extended
-.PHONY: test-extended-alone test-newest-python test-lowest test-all programs check release-check
+.PHONY: test-extended-alone test-newest-python test-lowest test-all programs check release-check coverage
 .PHONY: static format-check fmt lint types
 .PHONY: contracts generated proto reference site golden transcripts chaos chaos-night sim-night fuzz bench clean
 
@@ -100,6 +100,15 @@ NEWEST := build/ci/venv-$(NEWEST_PYTHON)
 test-newest-python: ## run the quick tests on the newest supported Python
 	@python=$$(.ci/programs python $(NEWEST_PYTHON)) && "$$python" .ci/install.py $(NEWEST)
 	@$(NEWEST)/bin/python -m pytest -n 3 $(QUICK)
+
+COVERAGE := build/coverage/venv
+$(COVERAGE)/.ready: $(SETUP_INPUTS)
+	@python=$$(.ci/programs python $(NEWEST_PYTHON)) && "$$python" .ci/install.py $(@D)
+	@$(@D)/bin/python -m pip --disable-pip-version-check install --quiet 'coverage>=7.10,<8'
+	@touch $@
+
+coverage: $(COVERAGE)/.ready ## report the lines of the core that its tests never execute, also in the nodes' processes
+	@$(COVERAGE)/bin/python -m tests.line_coverage $(TESTS)
 
 include tests/third_party.mk
 
