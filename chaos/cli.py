@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from tenfold.chaos.base.run_directory import create_run_directory
-from tenfold.chaos.run_command.options import Duration, Out, Require, Seed, parse_required
+from tenfold.chaos.run_command.options import Duration, Out, Require, Seed, Verbose, parse_required
 from tenfold.chaos.run_command.presets import INTERRUPTED_MESSAGE, RUN_HELP, run_app
 from tenfold.chaos.run_command.run import print_verdict
 from tenfold.chaos.selftest.duration import parse_duration
@@ -78,6 +78,7 @@ def check(
         int | None, typer.Option(metavar="MIB", min=1, help="Give the search this many MiB. Default: 1024.")
     ] = None,
     require: Require = None,
+    verbose: Verbose = False,
 ) -> int:
     """Check the history of an experiment again, or that of your own system.
 
@@ -104,13 +105,15 @@ def check(
         if page is not None:
             check_command.prepare_page(page, history)
         if not is_of_experiment:
-            if require is not None:
-                raise invalid("require", "applies only to the history of an experiment")
+            if require is not None or verbose:
+                raise invalid(
+                    "verbose" if require is None else "require", "applies only to the history of an experiment"
+                )
             return check_command.check_other_program(content, history, model, limits, page, output)
         recorded = parse_history(content.split(b"\n"))
         if require is not None:
             recorded.header.options["require"] = parse_required(require, workload_names(recorded.header))
-        return print_verdict(check_command.check_experiment(recorded, history, model, page), output)
+        return print_verdict(check_command.check_experiment(recorded, history, model, page), output, verbose=verbose)
     except OSError as error:
         fail(Exit.USAGE, f"{error.filename or history}: {error.strerror}")
     except HistoryError as error:

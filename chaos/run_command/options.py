@@ -126,6 +126,10 @@ Rate = Annotated[
         min=1,
     ),
 ]
+Verbose = Annotated[
+    bool,
+    typer.Option("--verbose", help="Also print the counters and the steps that are otherwise only in the report."),
+]
 RunningCluster = Annotated[
     Path | None,
     typer.Option(

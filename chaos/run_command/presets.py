@@ -49,6 +49,11 @@ class PresetGroup(Group):
 
     def parse_args(self, context: Any, arguments: list[str]) -> list[str]:
         """Parse the command line, after inserting the preset if it names none."""
+        if arguments[:1] == ["--verbose"]:  # It changes only the output, so it must not select another experiment.
+            return super().parse_args(context, [*self._with_preset(context, arguments[1:]), "--verbose"])
+        return super().parse_args(context, self._with_preset(context, arguments))
+
+    def _with_preset(self, context: Any, arguments: list[str]) -> list[str]:
         from tenfold.chaos.nemesis.file_format import SUFFIXES
 
         if not arguments and not context.resilient_parsing:  # The latter is shell completion.
@@ -60,7 +65,7 @@ class PresetGroup(Group):
             first not in self.commands and first in (*workloads_with("workload"), *WORKLOADS_BY_SERVICE)
         ):
             arguments = ["any", "--workload", *arguments]
-        return super().parse_args(context, arguments)
+        return arguments
 
     def format_help(self, context: Any, formatter: Any) -> None:
         """List the presets, and then the options of `any`."""

@@ -31,6 +31,7 @@ from tenfold.chaos.run_command.options import (
     ShippedLimits,
     StrictTiming,
     Sync,
+    Verbose,
     Workloads,
     check_cluster,
     parse_bug,
@@ -84,16 +85,18 @@ def _reserving_violation_code() -> Iterator[None]:
 
 
 async def _perform(
-    run_one: RunExperiment, options: Options, results: Path, output: Output, *, in_groups: bool
+    run_one: RunExperiment, options: Options, results: Path, output: Output, *, in_groups: bool, verbose: bool
 ) -> Outcome:
     """Run an experiment, or its groups. After an interruption or a crash, report what the history shows so far."""
     from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+    from tenfold.chaos.run_command.progress_display import ProgressDisplay
     from tenfold.chaos.selftest import experiment, groups
 
     try:
-        if in_groups:
-            return await groups.run_in_groups(run_one, options, results, note)
-        return await run_one(options, results, note)
+        with ProgressDisplay(verbose=verbose) as display:
+            if in_groups:
+                return await groups.run_in_groups(run_one, options, results, display.report)
+            return await run_one(options, results, display.report)
     except (Exception, asyncio.CancelledError) as error:
         first_run = results / next(iter(groups.plan_groups(options))) if in_groups else results
         if not (first_run / experiment.HISTORY).exists():
@@ -105,7 +108,7 @@ async def _perform(
         is_interrupted = isinstance(error, asyncio.CancelledError)
         is_refused = exit_code(error) == Exit.USAGE
         if findings.violations or (findings.undecided and not is_refused) or is_interrupted:
-            print_verdict(findings, output, results / experiment.REPORT)
+            print_verdict(findings, output, results / experiment.REPORT, verbose=verbose)
         if findings.violations:
             fail(Exit.FAILED, "interrupted" if is_interrupted else f"the run ended early: {error!r}")
         if is_interrupted:
@@ -140,6 +143,7 @@ async def run(
     sync: Sync = True,
     shipped_limits: ShippedLimits = False,
     rate: Rate = None,
+    verbose: Verbose = False,
 ) -> int:
     """Run an experiment and return the exit code. Each preset offers a subset of these options.
 
@@ -189,7 +193,13 @@ async def run(
     )
     run_name = f"{name or '-'.join(workloads)}-{options.seed}"
     return await _run_and_report(
-        options, directory, partial(create_run_directory, out, run_name), context, output, in_groups=in_groups
+        options,
+        directory,
+        partial(create_run_directory, out, run_name),
+        context,
+        output,
+        in_groups=in_groups,
+        verbose=verbose,
     )
 
 
@@ -201,6 +211,7 @@ async def _run_and_report(
     output: Output,
     *,
     in_groups: bool,
+    verbose: bool,
 ) -> int:
     """Run an experiment on a temporary cluster or a running one, print its verdict, and return the exit code."""
     from tenfold.chaos.selftest import experiment
@@ -212,7 +223,7 @@ async def _run_and_report(
         with _reserving_violation_code():
             results = create_results()
             require_postgres(options.workloads, results)
-            outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups)
+            outcome = await _perform(experiment.run, options, results, output, in_groups=in_groups, verbose=verbose)
         advice = f"its files are in {results if in_groups else results / 'cluster'}"
     else:
         with _reserving_violation_code():
@@ -220,11 +231,11 @@ async def _run_and_report(
                 options = await _prepare_running_cluster(cluster, options, context)
                 results = create_results()
                 outcome = await _perform(
-                    partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups
+                    partial(experiment.run_on, cluster), options, results, output, in_groups=in_groups, verbose=verbose
                 )
         advice = "see `tenfold status`"
     with _reserving_violation_code():
-        code = print_verdict(outcome.check, output, results / experiment.REPORT)
+        code = print_verdict(outcome.check, output, results / experiment.REPORT, verbose=verbose)
     if outcome.recovery_error:
         note(f"error: the cluster never healed: {outcome.recovery_error} (cluster-recovers); {advice}")
         if code != Exit.FAILED:  # the exit code of a violation takes precedence
@@ -332,7 +343,9 @@ async def _prepare_running_cluster(cluster: ClusterHandle, options: Options, con
     )
 
 
-def print_verdict(findings: CheckResult, output: Output, report_path: Path | None = None) -> int:
+def print_verdict(
+    findings: CheckResult, output: Output, report_path: Path | None = None, *, verbose: bool = False
+) -> int:
     """Print the verdict and return its exit code. Unless it is ok, also print its main reason as an error."""
     import msgspec
 
@@ -347,7 +360,7 @@ def print_verdict(findings: CheckResult, output: Output, report_path: Path | Non
         document["situations"] = dict(findings.situations)
     if findings.faults_not_run:
         document["faults_not_run"] = findings.faults_not_run
-    output.result(document, summary.format_summary(findings, report_path))
+    output.result(document, summary.format_summary(findings, report_path, verbose=verbose))
     if reasons := [*findings.violations, *findings.undecided]:
         reason = reasons[0]
         if findings.faults_not_run and not findings.violations and not findings.ended_early:

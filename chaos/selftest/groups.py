@@ -12,6 +12,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -23,7 +24,9 @@ from tenfold.chaos.selftest.checkers.guarantees import merge_assessments
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, Result, summary_figures, verdict_for
 from tenfold.chaos.selftest.checkers.situations import situation_figures
 from tenfold.chaos.selftest.experiment import HISTORY, REPORT, Options, Outcome, write_options
+from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.history import Header, HistoryError, Recorder, make_header, read_history
+from tenfold.chaos.selftest.progress import Notice, Phase
 from tenfold.chaos.selftest.report.groups_page import write_groups_reports
 from tenfold.chaos.selftest.verdict import (
     CombinedResult,
@@ -90,23 +93,31 @@ async def run_in_groups(run: RunExperiment, options: Options, directory: Path, p
     """Run each group with `run`, and write the results to `directory`. A group that does not heal is the last."""
     groups = plan_groups(options)
     minutes = math.ceil(len(groups) * (options.duration_s + OVERHEAD_S) / 60)
-    progress(f"{len(options.workloads)} workloads run in {len(groups)} groups, which takes about {minutes} minutes")
+    progress(
+        Notice(f"{len(options.workloads)} workloads run in {len(groups)} groups, which takes about {minutes} minutes")
+    )
     write_options(options, directory)
     header = make_header(options.seed, msgspec.to_builtins(options) | {GROUPS: list(groups)}, cluster={})
     Recorder(directory / HISTORY, header).close()
     recovery_error = ""
     for number, (name, group) in enumerate(groups.items(), 1):
         (directory / name).mkdir()
-        check, recovery_error = await run(group, directory / name, progress)
-        progress(f"group {number} of {len(groups)} ({', '.join(group.workloads)}): {check.result.verdict}")
+        later_s = (len(groups) - number) * (options.duration_s + OVERHEAD_S)
+        check, recovery_error = await run(group, directory / name, partial(_report_in_group, progress, later_s))
+        progress(Notice(f"group {number} of {len(groups)} ({', '.join(group.workloads)}): {check.result.verdict}"))
         if recovery_error:
             break
     return Outcome(check_grouped_run(directory, progress), recovery_error)
 
 
+def _report_in_group(progress: Progress, later_s: float, line: str) -> None:
+    """Pass a line on. The time that is left after a phase includes `later_s` for the remaining groups."""
+    progress(Phase(line, line.expected_s, line.later_s + later_s) if isinstance(line, Phase) else line)
+
+
 def check_grouped_run(directory: Path, progress: Progress) -> CheckResult:
     """Check the groups that have run in `directory`, and write the reports of the whole run."""
-    progress("combining the results of the groups")
+    progress(Phase("combining the results of the groups", CHECKING.expected_s))
     path = directory / HISTORY
     header = read_history(path).header
     checks = _check_each_group(header, path)
@@ -162,5 +173,7 @@ def _combine_groups(header: Header, path: Path, checks: dict[str, CheckResult]) 
         guarantees=sorted(guarantees, key=lambda row: (row.name in CLUSTER_GUARANTEES, row.name.partition("-")[0])),
         ended_early=any(check.ended_early for check in checks.values()),
         situations=situations,
+        workloads={name: result for check in checks.values() for name, result in check.workloads.items()},
+        groups=checks,
     )
     return claiming_only_exercised(combined)

@@ -26,6 +26,7 @@ from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
+from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
@@ -51,7 +52,13 @@ from tenfold.chaos.selftest.sequences.findings import add_sequence_findings
 from tenfold.chaos.selftest.workloads.generic.interface import WorkloadSpec
 from tenfold.chaos.selftest.workloads.probes.findings import add_probe_findings
 from tenfold.chaos.selftest.workloads.probes.trial import Probe
-from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD, is_workload_file, load_modules, load_spec
+from tenfold.chaos.selftest.workloads.registry import (
+    DEFAULT_WORKLOAD,
+    is_workload_file,
+    load_modules,
+    load_spec,
+    shown_workload_name,
+)
 from tenfold.cluster.renamed import standard_fault_name
 
 EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
@@ -93,7 +100,7 @@ def check_history(history: History, path: Path) -> CheckResult:
     """
     zero_s = timeline_start_ns(history) / 1e9
     with counting_from(zero_s):
-        return replace(_check_whole_run(history, path), zero_s=zero_s)
+        return replace(_check_whole_run(history, path), zero_s=zero_s, faults=find_reported_faults(history))
 
 
 def _check_whole_run(history: History, path: Path) -> CheckResult:
@@ -249,7 +256,8 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     for service in services_of(names):  # Its sequences run once, like a shared probe.
         owner = service if service in names else next(name for name in names if services_of([name]) == [service])
         checks[owner] = add_sequence_findings(checks[owner], history, [service])
-    return claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
+    combined = claiming_only_exercised(checks[names[0]] if len(names) == 1 else _combine_checks(checks))
+    return replace(combined, workloads={name: check.result for name, check in checks.items()})
 
 
 def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) -> CheckResult:
@@ -260,7 +268,12 @@ def check_workload(name: str, spec: WorkloadSpec, history: History, path: Path) 
     assessments = [
         msgspec.structs.replace(row, name=full_names[row.name]) for row in check.guarantees if row.name in full_names
     ]
-    return replace(check, result=_with_outages(check.result, history), guarantees=assessments)
+
+    def witnesses() -> Iterator[Witness]:
+        for witness in check.witnesses():
+            yield witness._replace(guarantee=full_names.get(witness.guarantee, witness.guarantee))
+
+    return replace(check, result=_with_outages(check.result, history), guarantees=assessments, witnesses=witnesses)
 
 
 def _with_outages(result: Result, history: History) -> Result:
@@ -284,19 +297,20 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
     violations: list[str] = []
     undecided: list[str] = []
     low_confidence_reasons: list[str] = []
-    for name, check in checks.items():
+    checks_by_shown_name = {shown_workload_name(name): check for name, check in checks.items()}
+    for name, check in checks_by_shown_name.items():
         verdict_rows.append((f"verdict for {name}", check.result.verdict))
         violations += [f"{name}: {line}" for line in check.violations]
         undecided += [f"{name}: {line}" for line in check.undecided]
         low_confidence_reasons += [f"{name}: {line}" for line in check.low_confidence_reasons]
 
     def sections(directory: Path, progress: Progress) -> Iterator[str]:
-        for name, check in checks.items():
+        for name, check in checks_by_shown_name.items():
             yield from ["", f"# {name}: {check.result.verdict}", "", f"The promise that was checked: {check.promise}."]
             yield from check.sections(directory, progress)
 
     def witnesses() -> Iterator[Witness]:
-        for name, check in checks.items():
+        for name, check in checks_by_shown_name.items():
             yield from (witness.with_prefix(name) for witness in check.witnesses())
 
     # Workloads of one service may share a guarantee, which they assess from the same events.

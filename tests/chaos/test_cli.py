@@ -54,7 +54,7 @@ def test_check_reports_the_verdict_and_its_reason(path, capsys, final, code, ver
     assert result["acknowledged_lost"] == (verdict == "violation")
     assert run_app(app, ["check", str(path)]) == code
     printed = capsys.readouterr().out
-    assert printed.startswith(f"verdict: {verdict}")
+    assert printed.splitlines()[-1].startswith(f"verdict: {verdict}")
     assert ("lost: put by process 1 of v2" in printed and "key k:" in printed) is (verdict == "violation")
 
 

@@ -22,14 +22,14 @@ steps:
       Now use three replicas, which acknowledge a write without waiting for fsync. Clients write, all nodes lose power,
       and every key is read back.
     run: |
-      tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults power --no-sync > unsynced.txt 2>&1 || true
-      grep -m 6 -E '^(power|verdict|  acknowledged|  lost)' unsynced.txt
+      tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults power --no-sync --verbose > unsynced.txt 2>&1 || true
+      grep -E '^(power|verdict|  acknowledged|  kv-durable was)' unsynced.txt
     expect: ['^verdict: violation', 'acknowledged writes +\d+, (?P<lost>\d+) lost']
     require: [lost > 0]
     then: The last writes were on three nodes, but only in their memory.
   - say: Keep the three replicas, and let them sync. This time a disk dies, and then all nodes lose power.
     run: |
-      tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults wipe,power > synced.txt 2>&1
+      tenfold chaos run --nodes 3 --shards 1 --rounds 1 --faults wipe,power --verbose > synced.txt 2>&1
       grep -E '^(refill|power|verdict|  acknowledged)' synced.txt
     expect: ['^refill', '^power', '^verdict: ok', 'acknowledged writes +(?P<kept>\d+), 0 lost']
 conclusion: >

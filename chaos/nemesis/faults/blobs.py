@@ -28,12 +28,17 @@ class ChunkDamage(FaultRounds):
     """
 
     steps = (
-        Step("lose-chunks", "The node's object files were deleted.", Effect.DAMAGES_FILES, noun="damaged disk"),
-        Step("rot-chunks", "Bits were flipped in the node's object files.", Effect.DAMAGES_FILES, noun="damaged disk"),
-        Step("make-whole", "The cluster repaired the damaged object files."),
+        Step("blob-file-loss", "The node's object files were deleted.", Effect.DAMAGES_FILES, noun="damaged disk"),
+        Step(
+            "blob-file-corruption",
+            "Bits were flipped in the node's object files.",
+            Effect.DAMAGES_FILES,
+            noun="damaged disk",
+        ),
+        Step("blob-file-repair", "The cluster repaired the damaged object files."),
     )
-    evidence = "rot-chunks"
-    first_sign = "make-whole"
+    evidence = "blob-file-corruption"
+    first_sign = "blob-file-repair"
     repeats_idle = True
     is_slow_under_load = True
 
@@ -60,19 +65,19 @@ class ChunkDamage(FaultRounds):
         Raises RecoveryError if a chosen node has no files, or if the files are not repaired in time.
         """
         first_victim, second_victim = self._random.sample(self._cluster.nodes, 2)
-        await self._damage_and_wait(first_victim, "lose-chunks", self._remove_folder)
-        await self._damage_and_wait(second_victim, "rot-chunks", self._flip_bits)
+        await self._damage_and_wait(first_victim, "blob-file-loss", self._remove_folder)
+        await self._damage_and_wait(second_victim, "blob-file-corruption", self._flip_bits)
 
     async def _damage_and_wait(self, node: str, fault_name: str, fault: Callable[[str], set[str]]) -> None:
         """Once all files are intact, apply `fault` to the node and wait for the repair. Raises RecoveryError.
 
-        The history records the fault as `fault_name`, and the wait for the repair as `make-whole`.
+        The history records the fault as `fault_name`, and the wait for the repair as a step of its own.
         """
         if not self._chunks.file_names(node):
             raise RecoveryError(f"{node} has no blob files to damage; use --workload blob or s3")
         await self._chunks.wait_until_intact()
         damaged = await self._steps.run(fault_name, node, self._inject(node, fault))
-        await self._steps.run("make-whole", node, self._chunks.wait_until_intact(damaged))
+        await self._steps.run("blob-file-repair", node, self._chunks.wait_until_intact(damaged))
 
     async def _inject(self, node: str, fault: Callable[[str], set[str]]) -> set[str]:
         """Call `fault`, and return the files that it has hit. This exists because `_steps.run` takes an awaitable."""

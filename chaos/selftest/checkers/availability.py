@@ -146,4 +146,5 @@ def _witness(health: NodeHealth, wait: _Wait) -> Witness:
         text = f"over {request.protocol}{f' at {request.node}' if request.node else ''}, {text}"
     if request.error:
         details.append(f"the client's error: {request.error}")
-    return Witness(f"{text} ({'; '.join(details)})", guarantee=AVAILABLE.name)
+    since_ns, seen_ns = wait.interval
+    return Witness(f"{text} ({'; '.join(details)})", guarantee=AVAILABLE.name, since_ns=since_ns, seen_ns=seen_ns)

@@ -104,13 +104,15 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
 
 
 def _witness(guarantee: Guarantee, event: Event) -> Witness:
-    return Witness(f"{event.note} (seen at {shown_s(event.time):.2f} s)", guarantee=guarantee.name)
+    return Witness(f"{event.note} (seen at {shown_s(event.time):.2f} s)", guarantee=guarantee.name, seen_ns=event.time)
 
 
 def _failed_recoveries(history: History) -> Iterator[Witness]:
     """Yield the violations of `RECOVERS`. A crash comes first, because it explains the others."""
     events = history.cluster_events
-    yield from (Witness(event.note or "", guarantee=RECOVERS.name) for event in events if event.f == CRASHED)
+    yield from (
+        Witness(event.note or "", guarantee=RECOVERS.name, seen_ns=event.time) for event in events if event.f == CRASHED
+    )
     for event in events:
         if event.f == QUARANTINED and not _was_damaged(history, event):
             yield _witness(RECOVERS, event).with_prefix("no fault had damaged its log or state")

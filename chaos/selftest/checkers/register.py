@@ -115,7 +115,12 @@ def check_registers(
     )
     return replace(
         check,
-        witnesses=lambda: [*losses[:1], *map(_to_witness, counterexamples()), *losses[1:], *order.refusals],
+        witnesses=lambda: [
+            *breaking(DURABLE, losses[:1]),
+            *breaking(LINEARIZABLE, map(_to_witness, counterexamples())),
+            *breaking(DURABLE, losses[1:]),
+            *breaking(LINEARIZABLE, order.refusals),
+        ],
         lost_writes=[loss.operations[0] for loss in losses],
     )
 
@@ -248,7 +253,8 @@ def _to_witness(counterexample: model.KeyFinding) -> Witness:
     # Shrinking keeps only the set of operations. Checking that set again tells which of them are to blame.
     culprits = model.check_key(proof).operations
     others = [operation for operation in proof if operation not in culprits]
-    return Witness(counterexample.reason, [*others, *culprits], f"Key {counterexample.key} is not linearizable")
+    text = f"key {counterexample.key}: {counterexample.reason}"
+    return Witness(text, [*others, *culprits], f"Key {counterexample.key} is not linearizable")
 
 
 def _counterexample_sections(counterexamples: Callable[[], list[model.KeyFinding]]) -> Iterator[str]:

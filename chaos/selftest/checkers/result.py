@@ -22,6 +22,7 @@ from tenfold.chaos.base.report.markup import Html
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.timeline import TimedFault
@@ -63,7 +64,7 @@ class Witness(NamedTuple):
     senders: Mapping[int, str] = MappingProxyType({})
     """The names that the story uses, by process number."""
     guarantee: str = ""
-    """The short name of the guarantee that was broken."""
+    """The guarantee that was broken. A checker gives its short name, which `verdict.py` completes."""
     since_ns: int | None = None
     """When the data was last known to be right, or was written. By default, when the first operation began."""
     seen_ns: int | None = None
@@ -145,6 +146,16 @@ class CheckResult:
     """Sentences on why a loss was to be expected with the run's settings."""
     situations: Mapping[Situation, int] = field(default_factory=dict)
     """How often the nodes' recovery code ran."""
+    workloads: Mapping[str, Result] = field(default_factory=dict)
+    """The result of each workload by itself, without the findings about the cluster."""
+    faults: Sequence[FaultPeriod] = ()
+    groups: Mapping[str, CheckResult] = field(default_factory=dict)
+    """In a run in groups, the result of each by its folder."""
+
+    @property
+    def shown_low_confidence_reasons(self) -> Sequence[str]:
+        """A violation is certain, however little the run has tried."""
+        return () if self.violations else self.low_confidence_reasons
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""
@@ -262,9 +273,9 @@ def _low_confidence_reasons(
         yield f"only {operations} operations on {keys} keys"
 
 
-def describe_writes(result: Result) -> str:
+def describe_writes(result: Result, suffix: str = "") -> str:
     """Return the number of acknowledged writes and their fate. It says `0 lost` only if all were verified."""
-    parts = [str(result.acknowledged)]
+    parts = [f"{result.acknowledged}{suffix}"]
     if result.acknowledged_lost or not result.acknowledged_unverified:
         parts.append(f"{result.acknowledged_lost} lost")
     if result.acknowledged_unverified:

@@ -143,4 +143,4 @@ def _witness(leadership: Event, campaign: Event) -> Witness:
     text = describe_deposition(
         leadership.shard or 0, leadership.term, leadership.node or "", campaign.node or "", Cause(campaign.value or "")
     )
-    return Witness(f"{text} (seen at {shown_s(leadership.time):.2f} s)", guarantee=STABLE.name)
+    return Witness(f"{text} (seen at {shown_s(leadership.time):.2f} s)", guarantee=STABLE.name, seen_ns=leadership.time)

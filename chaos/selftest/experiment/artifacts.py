@@ -21,6 +21,7 @@ from tenfold.chaos.base.report.clock import counting_from
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.selftest.checkers.result import CheckResult, Progress
+from tenfold.chaos.selftest.experiment.forecast import CHECKING
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.history import (
     read_history,
@@ -56,7 +57,7 @@ async def describe_cluster(cluster: ClusterHandle) -> dict[str, object]:
 def check_run(directory: Path, progress: Progress, timeline: ClusterTimeline) -> CheckResult:
     """Check the history in `directory`, and write the reports beside it."""
     path = directory / HISTORY
-    progress("checking the history")
+    progress(CHECKING)
     history = read_history(path)
     for name in filter(is_workload_file, workload_names(history.header)):
         with suppress(TenfoldError):  # The checker then reports that it lacks the model.

@@ -24,6 +24,7 @@ from tenfold.chaos.nemesis.schedules.staged import TimelineProbes
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.experiment.artifacts import keep_log
+from tenfold.chaos.selftest.experiment.forecast import fault_phases
 from tenfold.chaos.selftest.experiment.idle import inject_while_idle
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import HEAL_TIMEOUT_S
@@ -64,16 +65,15 @@ class FaultPhase:
         """Run the scheduled faults, then each kind of fault in rounds. These phases share the duration by weight."""
         options = self.options
         all_rounds = [fault.rounds for fault in map(fault_named, options.faults) if fault.rounds]
-        # Without any fault, an empty schedule takes the time.
-        has_schedule = len(all_rounds) < len(options.faults) or not all_rounds or bool(options.timeline)
-        total_weight = sum(rounds.weight for rounds in all_rounds) + (1 if has_schedule else 0)
-        phase_s = options.duration_s / total_weight
+        phases = iter(fault_phases(options))
         if options.is_crowded:
             await asyncio.sleep(WARM_UP_S)
         ambush = self._create_ambush()
-        if has_schedule:
-            await self._run_schedules(ambush, options.duration_s if options.timeline else phase_s)
+        if options.has_schedule:
+            self.progress(next(phases))
+            await self._run_schedules(ambush, options.schedule_s)
         for create_rounds in all_rounds:
+            self.progress(next(phases))
             assert isinstance(self.cluster, LocalCluster), "these faults need the nodes' directories"
             keep_node_log = partial(keep_log, self.cluster.layout, into=self.logs)
             rounds = create_rounds(self.cluster, self.recorder, options.seed, self.progress, keep_node_log)
@@ -83,10 +83,10 @@ class FaultPhase:
             await run_together(workload.before_rounds(effects) for workload in self.workloads)
             plain_rounds = partial(_run_plain_rounds, rounds, options.rounds or 1)
             # Without a schedule before them, the workloads would rest before they have stored anything.
-            runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and has_schedule
+            runs_only_idle = rounds.is_slow_under_load and options.has_many_workloads and options.has_schedule
             if runs_only_idle and await inject_while_idle(self.workloads, plain_rounds, self.recorder):
                 continue
-            await rounds.run(rounds.weight * phase_s, options.rounds)
+            await rounds.run(rounds.weight * options.share_s, options.rounds)
             if rounds.repeats_idle and self._has_idle_faults and not options.rounds:
                 await inject_while_idle(self.workloads, plain_rounds, self.recorder)
         if self.clocks is not None:

@@ -6,7 +6,7 @@ import secrets
 
 import msgspec
 
-from tenfold.chaos.nemesis.catalog import has_effect
+from tenfold.chaos.nemesis.catalog import fault_named, has_effect
 from tenfold.chaos.nemesis.effects import Effect
 from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.workloads.registry import DEFAULT_WORKLOAD
@@ -78,6 +78,21 @@ class Options(msgspec.Struct, frozen=True):
     def has_effect(self, effects: Effect) -> bool:
         """Return whether a requested fault of nodes has any of these effects."""
         return any(has_effect(name, effects) for name in self.all_faults)
+
+    @property
+    def has_schedule(self) -> bool:
+        """Whether some faults do not run in rounds. Without any fault, an empty schedule takes the time."""
+        return not self.faults or bool(self.timeline) or not all(fault_named(name).rounds for name in self.faults)
+
+    @property
+    def share_s(self) -> float:
+        """The part of the duration for a phase of weight 1. The schedule has that weight, and rounds have their own."""
+        weights = [fault.rounds.weight for fault in map(fault_named, self.faults) if fault.rounds]
+        return self.duration_s / (sum(weights) + (1 if self.has_schedule else 0))
+
+    @property
+    def schedule_s(self) -> float:
+        return self.duration_s if self.timeline else self.share_s
 
     @property
     def has_many_workloads(self) -> bool:

@@ -11,9 +11,11 @@ from tenfold.chaos.base.convergence import RecoveryError, ShardsLost, wait_until
 from tenfold.chaos.nemesis.runner import Nemesis
 from tenfold.chaos.selftest.checkers.losses import record_destroyed_shards
 from tenfold.chaos.selftest.checkers.result import Progress
+from tenfold.chaos.selftest.experiment.forecast import HEALING, READING_BACK
 from tenfold.chaos.selftest.history import (
     Recorder,
 )
+from tenfold.chaos.selftest.progress import Notice
 from tenfold.chaos.selftest.waiting import PROGRESS_INTERVAL_S, wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import FinalCheck, WorkloadContext
@@ -51,10 +53,11 @@ async def run_under_load(
     """
     try:
         await _run_until_faults_end(workloads, nemesis, faults, progress)
-        progress("healing: all nodes are running; waiting for the replicas to catch up")
+        progress("all nodes are running; waiting for the replicas to catch up")
         await wait_with_progress("the replicas", wait_until_converged(cluster, HEAL_TIMEOUT_S), None, progress)
     except RecoveryError as error:
-        progress(f"{error}; reading back what can still be read")
+        progress(Notice(f"{error}; reading back what can still be read"))
+        progress(READING_BACK)
         timeout_s = UNHEALED_READ_BACK_TIMEOUT_S
         if isinstance(error, ShardsLost):
             record_destroyed_shards(recorder, error.shards)
@@ -62,7 +65,7 @@ async def run_under_load(
         await run_together(_try_to_read_back(workload, timeout_s, progress) for workload in workloads)
         raise
     recorder.record_fault("ok", "healed")
-    progress("the cluster is healthy; reading the data back")
+    progress(READING_BACK)
     for workload in workloads:
         await _read_back(workload, READ_BACK_TIMEOUT_S, progress)
 
@@ -77,6 +80,7 @@ async def _run_until_faults_end(
     workload_task.add_done_callback(lambda _: fault_task.cancel())  # workloads end early only if they fail
     try:
         await fault_task
+        progress(HEALING)
     except asyncio.CancelledError:
         this_task = asyncio.current_task()
         if not workload_task.done() or workload_task.cancelled() or (this_task and this_task.cancelling()):

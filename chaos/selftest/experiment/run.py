@@ -36,6 +36,7 @@ from tenfold.chaos.selftest.experiment.artifacts import (
     write_options,
 )
 from tenfold.chaos.selftest.experiment.faults import FaultPhase
+from tenfold.chaos.selftest.experiment.forecast import starting_phase
 from tenfold.chaos.selftest.experiment.options import Options
 from tenfold.chaos.selftest.experiment.phases import STEP_TIMEOUT_S, run_final_checks, run_under_load
 from tenfold.chaos.selftest.experiment.sequences import create_sequences, create_twin, record_absence
@@ -47,6 +48,7 @@ from tenfold.chaos.selftest.history import (
     make_header,
     merge_worker_histories,
 )
+from tenfold.chaos.selftest.progress import Notice
 from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
@@ -55,7 +57,7 @@ from tenfold.chaos.selftest.waiting import wait_with_progress
 from tenfold.chaos.selftest.workloads.generic.clients import BaseWorkload, run_together, start_task
 from tenfold.chaos.selftest.workloads.generic.interface import ClientSlot, ProcessContext, WorkloadContext
 from tenfold.chaos.selftest.workloads.probes.runner import CALL_DEADLINE_S, ProbeRunner
-from tenfold.chaos.selftest.workloads.registry import load_spec
+from tenfold.chaos.selftest.workloads.registry import load_spec, shown_workload_name
 from tenfold.client.clusters import create_client
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
@@ -81,7 +83,8 @@ async def run(options: Options, directory: Path, progress: Progress) -> Outcome:
     """
     write_options(options, directory)
     size = f"{options.nodes} nodes, {options.shards} shards, {options.replicas} replicas"
-    progress(f"starting {size}; seed {options.seed}")
+    progress(Notice(f"starting {size}; seed {options.seed}"))
+    progress(starting_phase(options))
     recovery_error = ""
     timeline = ClusterTimeline()
     cluster_directory = directory / "cluster"
@@ -124,7 +127,8 @@ async def run_on(cluster: ClusterHandle, options: Options, directory: Path, prog
     raised for that.
     """
     write_options(options, directory)
-    progress(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}")
+    progress(Notice(f"using the {options.nodes} nodes of the cluster {cluster.location}; seed {options.seed}"))
+    progress(starting_phase(options))
     recovery_error = ""
     timeline = ClusterTimeline()
     try:
@@ -183,7 +187,8 @@ class _Experiment:
         """
         header = await self._make_header()
         fault_names = ", ".join(dict.fromkeys(map(standard_fault_name, self._options.all_faults))) or "none"
-        self._progress(f"workload: {', '.join(self._options.workloads)}; faults: {fault_names}")
+        workload_names = ", ".join(map(shown_workload_name, self._options.workloads))
+        self._progress(Notice(f"workload: {workload_names}; faults: {fault_names}"))
         try:
             async with AsyncExitStack() as stack:
                 if self._clocks is not None:

@@ -19,6 +19,7 @@ from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline, leaders_
 from tenfold.chaos.base.report.markup import (
     Content,
     Html,
+    badge,
     details,
     element,
     format_count,
@@ -45,11 +46,15 @@ from tenfold.chaos.selftest.checkers.situations import situation_events
 from tenfold.chaos.selftest.history import Event, Header, History, Operation
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.lost_writes import lost_writes_section
+from tenfold.chaos.selftest.report.node_faults import faults_section, of_nodes
 from tenfold.chaos.selftest.report.operation_series import throughput_and_latency
 from tenfold.chaos.selftest.report.recoveries import recoveries_section
+from tenfold.chaos.selftest.report.services import SERVICE_COLUMNS, describe_lock_expiry, service_rows
 from tenfold.chaos.selftest.report.timeline_table import timeline_section
+from tenfold.chaos.selftest.report.violations import explain_violations, faults_concerning
 from tenfold.chaos.selftest.report.witnesses import draw_witness
 from tenfold.chaos.selftest.verdict import workload_names
+from tenfold.chaos.selftest.workloads.registry import shown_workload_name
 from tenfold.cluster.renamed import standard_fault_name
 from tenfold.cluster.topology import Topology
 
@@ -64,6 +69,7 @@ ERROR_CHARACTERS_MAX = 60
 FAULT_ROWS_MAX = 500
 FINDING_CHARACTERS_MAX = 400
 SENTENCE_CHARACTERS_MAX = 220
+TONES = {"ok": "good", "violation": "bad", "unknown": "warning"}
 
 
 def write_experiment_report(path: Path, history: History, check: CheckResult, timeline: ClusterTimeline) -> None:
@@ -72,14 +78,18 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
     requests = completed_requests(history)
     outages = find_outages(history)
     throughput, latency = throughput_and_latency(requests, history.end_ns)
-    page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in faults])
+    node_faults = of_nodes(faults)
+    shaded = faults if history.program else node_faults  # The clients of a workload file are what it tests.
+    page = Page(history.end_ns / 1e9, [Span(fault.start_ns / 1e9, fault.end_ns / 1e9, fault.label) for fault in shaded])
     witnesses = _one_of_each_kind(check.witnesses())
     recoveries = recoveries_section(page, history)
     may_blame_recovery = bool(check.violations) and not history.program  # A workload file's story comes first.
     sections = [
+        None if history.program else summary_section(check),
+        faults_section(page, history.header.cluster.get("nodes", ()), node_faults),
         guarantees_section(check.guarantees),
         timeline_section(history, check.timeline),
-        lost_writes_section(page, check.lost_writes, faults),
+        lost_writes_section(page, check.lost_writes, node_faults),
         _violations_section(page, check, witnesses, faults, situation_events(history)),
         recoveries if may_blame_recovery else None,
         *check.page_sections(page),
@@ -99,6 +109,26 @@ def write_experiment_report(path: Path, history: History, check: CheckResult, ti
         _run_section(history.header, check),
     ]
     page.write(path, _heading(history, check, witnesses, timeline, outages), sections)
+
+
+def summary_section(check: CheckResult) -> Html:
+    """Return what the terminal's last screen says: a row for each service, lock expiry, and the violations."""
+    rows: list[list[Content]] = [
+        [element("strong", row.service), badge(row.result, TONES.get(row.result, "muted")), row.guarantees, row.writes]
+        for row in service_rows(check)
+    ]
+    expiry = describe_lock_expiry(check)
+    violations = [
+        element("li", explanation.sentence, element("p.muted", explanation.faults))
+        for explanation in explain_violations(check)[:NOTES_MAX]
+    ]
+    return section(
+        "Summary",
+        "",
+        table(SERVICE_COLUMNS, rows),
+        element("p", f"Lock expiry: {expiry}.") if expiry else None,
+        element("ul", violations) if violations else None,
+    )
 
 
 def _explain_failures(requests: Sequence[Operation]) -> Html | None:
@@ -124,8 +154,9 @@ def _heading(
     """Return the top of the report: the verdict, the sentence that explains it, and the main figures."""
     result = check.result
     cluster = history.header.cluster
+    workloads = ", ".join(map(shown_workload_name, workload_names(history.header)))
     subject = (
-        f"Tenfold under faults · workload {', '.join(workload_names(history.header))} · "
+        f"Tenfold under faults · workload {workloads} · "
         f"{format_count(len(cluster.get('nodes', ())), 'node')} · {format_duration(history.end_ns / 1e9)} · "
         f"seed {result.seed}"
     )
@@ -147,7 +178,8 @@ def verdict_heading(
     result = check.result
     notes = [check.explanation] if check.explanation else []
     notes += [
-        f"{check.low_confidence_label.capitalize()}: {reason}." for reason in check.low_confidence_reasons[:NOTES_MAX]
+        f"{check.low_confidence_label.capitalize()}: {reason}."
+        for reason in check.shown_low_confidence_reasons[:NOTES_MAX]
     ]
     notes += [f"Undecided: {shorten(reason, FINDING_CHARACTERS_MAX)}." for reason in check.undecided[:NOTES_MAX]]
     if result.verdict is Verdict.OK:
@@ -198,7 +230,7 @@ def _violations_section(
     return section(
         "The proof",
         introduction if witnesses else "",
-        [draw_witness(page, witness, faults, recoveries) for witness in witnesses],
+        [draw_witness(page, witness, faults_concerning(witness, faults), recoveries) for witness in witnesses],
         details(
             format_count(len(check.violations), "violation") + " in all",
             element("ul", findings),
@@ -266,10 +298,14 @@ def _unexplained_outages_section(history: History) -> Html | None:
     shown = outages[:FINDINGS_MAX]
     rows = [(format_time(outage.start_ns / 1e9), outage.part, format_duration(outage.seconds)) for outage in shown]
     return section(
-        "Outages without a fault",
-        "No fault was active at these times. A busy host can cause such outages too.",
-        table(["time", "unavailable", "outage"], rows, ("outage",)),
-        omission(len(shown), len(outages), "outages"),
+        "Slow replies between faults",
+        f"A workload waited {LONG_OUTAGE_MS} ms or more for a reply while no fault was active. A busy host causes such "
+        "waits, and a lower --rate then avoids them. The guarantee cluster-available limits how long they may last.",
+        details(
+            format_count(len(outages), "wait"),
+            table(["time", "requests", "wait"], rows, ("wait",)),
+            omission(len(shown), len(outages), "waits"),
+        ),
     )
 
 
@@ -307,7 +343,7 @@ def repeat_command(header: Header) -> str:
     if options.get("is_brief"):  # No flag of `chaos run` selects this.
         return "tenfold demo"
     file = [options["file"]] if options.get("file") else []
-    words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(workload_names(header))]
+    words = ["tenfold", "chaos", "run", *file, "--workload", ",".join(map(shown_workload_name, workload_names(header)))]
     faults = ",".join(map(standard_fault_name, options.get("faults") or ()))
     if (faults or file) and not options.get("has_faults_of_file"):
         words += ["--faults", faults or "none"]

@@ -8,7 +8,7 @@ from pathlib import Path
 from tenfold.chaos.base.report.markup import Content, element, format_count, format_duration, section, table
 from tenfold.chaos.base.report.page import HTML_REPORT, Page
 from tenfold.chaos.selftest.checkers.result import CheckResult, markdown_table
-from tenfold.chaos.selftest.report.experiment_page import verdict_heading
+from tenfold.chaos.selftest.report.experiment_page import summary_section, verdict_heading
 from tenfold.chaos.selftest.report.guarantee_table import guarantees_section
 from tenfold.chaos.selftest.report.summary import findings_section, verdict_section
 
@@ -27,6 +27,7 @@ def write_groups_reports(path: Path, check: CheckResult, groups: Mapping[str, Ch
     figures = [(label.capitalize(), str(value)) for label, value in check.figures]
     introduction = "A group's own page has its charts, the proof of a violation, and the command that repeats it."
     sections = [
+        summary_section(check),
         section("Groups", introduction, table(COLUMNS, rows, COLUMNS[2:])),
         guarantees_section(check.guarantees),
     ]

@@ -1,4 +1,4 @@
-"""Present the result of a run: a few lines for the terminal, and a Markdown report beside the history.
+"""Present the result of a run: a summary for the terminal, and a Markdown report beside the history.
 
 The history is the record of all client operations and faults of a chaos run, and a `CheckResult` holds what the
 checkers found in it. There are three categories of findings: violations, questions that the history leaves undecided,
@@ -7,7 +7,7 @@ and reasons to have low confidence in the verdict.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
 import msgspec
@@ -18,39 +18,102 @@ from tenfold.chaos.base.report.page import HTML_REPORT
 from tenfold.chaos.base.verdicts import Verdict
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.outages import LONG_OUTAGE_MS, find_outages
-from tenfold.chaos.selftest.checkers.result import CheckResult, Progress, markdown_code, markdown_table, markdown_text
+from tenfold.chaos.selftest.checkers.result import (
+    CheckResult,
+    Progress,
+    describe_writes,
+    markdown_code,
+    markdown_table,
+    markdown_text,
+    one_line,
+)
 from tenfold.chaos.selftest.history import Event, History
-from tenfold.chaos.selftest.report.guarantee_table import COLUMNS, guarantee_lines, guarantee_rows
+from tenfold.chaos.selftest.report.guarantee_table import (
+    COLUMNS,
+    align_columns,
+    guarantee_lines_by_service,
+    guarantee_rows,
+)
+from tenfold.chaos.selftest.report.node_faults import count_faults
+from tenfold.chaos.selftest.report.services import (
+    SERVICE_COLUMNS,
+    describe_lock_expiry,
+    is_of_workload_file,
+    service_rows,
+)
 from tenfold.chaos.selftest.report.timeline_table import timeline_lines, timeline_markdown
+from tenfold.chaos.selftest.report.violations import explain_violations, explanation_lines
 from tenfold.cluster.renamed import standard_fault_name
 
 # How many findings of each category are shown.
 SUMMARY_FINDINGS_MAX = 10
 REPORT_FINDINGS_MAX = 50
+SCREEN_LINES = 37
+"""With the errors that follow it on stderr, the last screen has at most 40 lines."""
+EXPLANATION_LINES_MIN = 15
+"""This is enough for a violation of each core service and of the cluster."""
+SCREEN_FINDINGS_MAX = 6
+SCREEN_FIGURES = ("longest outage", "skipped", "replay")
 
 
-def format_summary(check: CheckResult, report_path: Path | None = None) -> str:
-    """Return the verdict, its figures, the first findings and the paths of the result files, for the terminal.
+def format_summary(check: CheckResult, report_path: Path | None = None, *, verbose: bool = False) -> str:
+    """Return the text for the terminal: the details, and then one screen that ends with the verdict and the page.
 
     `report_path` is the Markdown report, beside which the HTML report lies. It is None if no reports were written.
     """
-    files = [("history", check.result.history)]
+    files = [("history", check.result.history), *([("report", str(report_path))] if report_path else [])]
+    ending = [f"verdict: {check.result.verdict} ({_explain_verdict(check)})"]
     if report_path is not None:
-        files.append(("report", str(report_path)))
-        files.append(("report with charts", str(report_path.with_name(HTML_REPORT))))
-    return "\n".join(
-        [
-            f"verdict: {check.result.verdict} ({_explain_verdict(check)})",
-            *(f"  {line}" for line in guarantee_lines(check.guarantees)),
-            "",
-            *timeline_lines(check.timeline),
-            *([f"  {check.explanation}"] if check.explanation else []),
-            *(f"  {line}" for line in story_lines(check)),
-            *(f"  {label:<23} {value}" for label, value in check.figures),
-            *(f"  {line}" for line in _finding_lines(check, SUMMARY_FINDINGS_MAX)),
-            *(f"  {label:<23} {path}" for label, path in files),
-        ]
-    )
+        ending.append(f"report with charts: {report_path.with_name(HTML_REPORT)}")
+    lines = [*guarantee_lines_by_service(check.guarantees), "", *timeline_lines(check.timeline)]
+    if is_of_workload_file(check):  # Its few figures are the user's own, and its story has the faults.
+        findings = [check.explanation, *story_lines(check), *_finding_lines(check, SUMMARY_FINDINGS_MAX)]
+        lines += _paragraphs(_figure_lines([*check.figures, *files]), filter(None, findings))
+    else:
+        figures = _screen_figures(check)
+        counters = [(label, value) for label, value in check.figures if verbose and label not in figures]
+        violations = _first_findings("", check.violations, SUMMARY_FINDINGS_MAX)
+        lines += _paragraphs(*_stories(check), violations, _figure_lines([*counters, *files]))
+        lines += _last_screen(check, figures, SCREEN_LINES - len(ending))
+    return "\n".join([*lines, *ending])
+
+
+def _last_screen(check: CheckResult, figures: Mapping[str, object], lines_max: int) -> list[str]:
+    """Return the services, the totals and the findings. Violations come last, so that nothing pushes them away."""
+    limit = 1 if check.violations else SCREEN_FINDINGS_MAX
+    remarks = [
+        *_first_findings(f"{check.low_confidence_label}: ", check.shown_low_confidence_reasons, limit),
+        *_first_findings("undecided: ", check.undecided, limit),
+        *([check.explanation] if check.explanation else []),
+    ]
+    services = align_columns([SERVICE_COLUMNS, *service_rows(check)])
+    lines = _paragraphs(services, map(one_line, [*_figure_lines(figures.items()), *remarks]))
+    free_lines = max(EXPLANATION_LINES_MIN, lines_max - len(lines) - 1)
+    return [*lines, *_paragraphs(explanation_lines(explain_violations(check), free_lines))]
+
+
+def _screen_figures(check: CheckResult) -> dict[str, object]:
+    faults = [fault for run in (check, *check.groups.values()) for fault in run.faults]
+    figures: dict[str, object] = {
+        "acknowledged writes": describe_writes(check.result),
+        "lock expiry": describe_lock_expiry(check),
+        "faults of nodes": count_faults(faults),
+    }
+    figures |= {label: value for label, value in check.figures if label in SCREEN_FIGURES}
+    return {label: value for label, value in figures.items() if value}
+
+
+def _figure_lines(figures: Iterable[tuple[str, object]]) -> list[str]:
+    return [f"{label:<23} {value}" for label, value in figures]
+
+
+def _paragraphs(*paragraphs: Iterable[str]) -> list[str]:
+    """Indent the lines, and end each paragraph that has any with an empty line."""
+    lines: list[str] = []
+    for paragraph in paragraphs:
+        if indented := [f"  {line}" for line in paragraph]:
+            lines += [*indented, ""]
+    return lines
 
 
 def write_report(path: Path, history: History, check: CheckResult, progress: Progress) -> None:
@@ -69,25 +132,36 @@ def _explain_verdict(check: CheckResult) -> str:
 
 def story_lines(check: CheckResult) -> list[str]:
     """Return the headline and the numbered steps of the first violation that has a story, if one has."""
+    return next(iter(_stories(check)), [])
+
+
+def _stories(check: CheckResult) -> list[list[str]]:
+    """Return the lines of each story. Of those with the same guarantee and headline, only the first is told."""
+    stories: dict[tuple[str, str], list[str]] = {}
     with counting_from(check.zero_s):
-        witnesses = check.witnesses() if check.violations else ()
-        witness = next((witness for witness in witnesses if witness.story), None)
-    if witness is None:
-        return []
-    return [f"{witness.headline}:", *(f"  {number}. {step}" for number, step in enumerate(witness.story, 1))]
+        for witness in check.witnesses() if check.violations else ():
+            if witness.story:
+                steps = [f"  {number}. {step}" for number, step in enumerate(witness.story, 1)]
+                title = f"{witness.headline or witness.text}:"
+                stories.setdefault((witness.guarantee, witness.headline), [title, *steps])
+    return list(stories.values())[:REPORT_FINDINGS_MAX]
 
 
 def _finding_lines(check: CheckResult, limit: int) -> Iterator[str]:
     """Yield at most `limit` findings of each category, and a count of the rest."""
     by_prefix = {
-        f"{check.low_confidence_label}: ": check.low_confidence_reasons,
+        f"{check.low_confidence_label}: ": check.shown_low_confidence_reasons,
         "": check.violations,
         "undecided: ": check.undecided,
     }
     for prefix, findings in by_prefix.items():
-        yield from (f"{prefix}{finding}" for finding in findings[:limit])
-        if len(findings) > limit:
-            yield f"{prefix}and {len(findings) - limit} more"
+        yield from _first_findings(prefix, findings, limit)
+
+
+def _first_findings(prefix: str, findings: Sequence[str], limit: int) -> Iterator[str]:
+    yield from (f"{prefix}{finding}" for finding in findings[:limit])
+    if len(findings) > limit:
+        yield f"{prefix}and {len(findings) - limit} more"
 
 
 def _report_lines(path: Path, history: History, check: CheckResult, progress: Progress) -> Iterator[str]:
@@ -115,7 +189,7 @@ def verdict_section(check: CheckResult) -> Iterator[str]:
     yield from [*markdown_table(COLUMNS, guarantee_rows(check.guarantees)), ""]
     if check.explanation:
         yield from [check.explanation, ""]
-    if story := story_lines(check):
+    for story in _stories(check):
         yield from [*(f"    {line}" for line in story), ""]  # As code, names are never read as markup.
     yield from markdown_table(["figure", "value"], check.figures)
     yield from ["", "* check again: " + markdown_code(f"tenfold chaos check {check.result.history}")]

@@ -47,6 +47,8 @@ OPERATION_NAMES = {
 An operation named `FEED` was not sent by a client. It stands for a change of a lock's holder that the shard reported in
 its change feed, and its value is the lock's new state.
 """
+READS = ("get", "read", RECEIVE, RECEIVE_DEAD_LETTERS)
+"""The value of an operation whose name ends like this is its reply."""
 
 CONTRADICTION = LegendEntry("contradicts the others", "bad", emphasis=True)
 COMPLETED = LegendEntry("completed", FIRST_TONE)
@@ -88,6 +90,26 @@ def draw_witness(page: Page, witness: Witness, faults: Sequence[FaultPeriod], re
         events_table(nearby) if nearby else None,
         details("In the checker's terms", element("p", text)) if steps else None,
     )
+
+
+def describe_call(operation: Operation) -> str:
+    """Return an operation as a call with its reply, such as `put('k', 'a') -> version 9`."""
+    key, value = operation.key, shorten(operation.value or "", VALUE_CHARACTERS_MAX)
+    response = _describe_response(operation)
+    if operation.f == FEED:
+        return f"the shard reported that the lock {key} is {value}"
+    if "." in operation.f:  # A probe records a method of the client, and its further arguments as Python.
+        others = operation.value or ""
+        if operation.type == "ok":
+            others, _, response = others.removeprefix("(").partition(") returned ")
+        return f"{operation.f}({', '.join(filter(None, [repr(key), others]))}) -> {response}"
+    arguments = repr(key)
+    if value and operation.f.endswith(READS):
+        response = repr(value) if response == "ok" else f"{value!r}, {response}"
+    elif value:
+        arguments += f", {value!r}"
+    call = f"{_describe_operation(operation)}({arguments}) {_describe_condition(operation)}"
+    return f"{call.rstrip()} -> {response}"
 
 
 def _build_chart(

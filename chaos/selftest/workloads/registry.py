@@ -80,3 +80,8 @@ def load_modules(module_name: str) -> Mapping[str, ModuleType]:
     """Return the modules called `module_name` by workload. Each is imported only when it is looked up."""
     full_names = _module_names(module_name)
     return LazyMapping(full_names, lambda workload: importlib.import_module(full_names[workload]))
+
+
+def shown_workload_name(name: str) -> str:
+    """Return the name for people to read. Histories and `--json` call the cache's workload `redis`."""
+    return "cache" if name == "redis" else name

@@ -43,7 +43,8 @@ def add_probe_findings(check: CheckResult, history: History, probes: Sequence[Pr
         failures = [event for event in events if event.type == "fail"]
         questions = [event.note or "" for event in events if event.error]
         violations += [
-            Witness(_describe(event), calls_before(event, history.probes), guarantee=probe.name) for event in failures
+            Witness(_describe(event), calls_before(event, history.probes), guarantee=probe.name, seen_ns=event.time)
+            for event in failures
         ]
         undecided += [f"{probe.name}: {question}" for question in questions]
         lost += sum(event.lost_writes for event in failures)

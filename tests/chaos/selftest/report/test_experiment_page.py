@@ -44,7 +44,7 @@ def test_the_verdict_comes_first(tmp_path, story, verdict):
 
 
 def test_a_violation_is_drawn_as_the_operations_that_prove_it(tmp_path):
-    chart = write_experiment(tmp_path, register_history(STALE_READ)).data["charts"][0]
+    chart = write_experiment(tmp_path, register_history(STALE_READ)).data["charts"][1]
     spans = [span for lane in chart["lanes"] for span in lane["spans"]]
     assert [(span["label"], span.get("emphasis", False)) for span in spans] == [
         ("1. put a → version 1", False),

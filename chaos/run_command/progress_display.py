@@ -1,0 +1,102 @@
+"""Shows the progress of `chaos run` on stderr: the phase, and an estimate of the time that is left.
+
+A terminal gets one line with a bar. A thread redraws it, because the checkers block the event loop. A file or a pipe
+gets a line for each phase, which is repeated during a long one.
+"""
+
+from __future__ import annotations
+
+import math
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Self
+
+from tenfold.chaos.selftest.progress import Notice, Phase
+from tenfold.client.cli.output import note
+
+BAR_CELLS = 20
+CLEAR_LINE = "\r\x1b[K"
+DEFAULT_COLUMNS = 80
+REDRAW_INTERVAL_S = 0.5
+REPEAT_INTERVAL_S = 14.0
+"""Details arrive every 5 s, so every third one repeats the phase."""
+ROUNDING_S = 5
+
+
+class ProgressDisplay:
+    """A context manager whose `report` takes the lines of an experiment. The bar disappears at its end."""
+
+    def __init__(self, *, verbose: bool, clock: Callable[[], float] = time.monotonic) -> None:
+        self._verbose = verbose
+        self._clock = clock
+        self._has_bar = sys.stderr.isatty() and os.environ.get("TERM") != "dumb"
+        self._phase: Phase | None = None
+        self._started_at = self._phase_started_at = self._printed_at = clock()
+        self._writing = threading.Lock()
+        self._closed = threading.Event()
+        self._redrawer = threading.Thread(target=self._keep_drawing, name="progress", daemon=True)
+
+    def __enter__(self) -> Self:
+        if self._has_bar:
+            self._redrawer.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._closed.set()
+        if self._has_bar:
+            self._redrawer.join()
+            _replace_line("")
+
+    def report(self, line: str) -> None:
+        with self._writing:
+            if isinstance(line, Phase):
+                self._phase, self._phase_started_at = line, self._clock()
+                if self._verbose or not self._has_bar:
+                    self._print_phase(line)
+            elif self._verbose or isinstance(line, Notice):
+                self._print(line)
+            elif self._phase and not self._has_bar and self._clock() - self._printed_at >= REPEAT_INTERVAL_S:
+                self._print_phase(self._phase)
+            self._draw()
+
+    def _print_phase(self, phase: Phase) -> None:
+        self._print(f"{phase} ({self._clock() - self._started_at:.0f} s so far, {self._describe_time_left(phase)})")
+
+    def _print(self, line: str) -> None:
+        if self._has_bar:
+            _replace_line("")
+        self._printed_at = self._clock()
+        note(line)
+
+    def _keep_drawing(self) -> None:
+        while not self._closed.wait(REDRAW_INTERVAL_S):
+            with self._writing:
+                self._draw()
+
+    def _draw(self) -> None:
+        if self._has_bar and self._phase:
+            elapsed_s = self._clock() - self._started_at
+            filled = int(BAR_CELLS * elapsed_s / (elapsed_s + self._left_s(self._phase)))
+            _replace_line(f"[{'#' * filled:-<{BAR_CELLS}}] {self._describe_time_left(self._phase)}, {self._phase} ")
+
+    def _left_s(self, phase: Phase) -> float:
+        """A phase that overruns its estimate takes no time from the later ones."""
+        return phase.later_s + max(1.0, phase.expected_s - (self._clock() - self._phase_started_at))
+
+    def _describe_time_left(self, phase: Phase) -> str:
+        left_s = ROUNDING_S * math.ceil(self._left_s(phase) / ROUNDING_S)
+        amount = f"{left_s} s" if left_s < 180 else f"{left_s / 60:.0f} min"
+        is_overdue = self._clock() - self._phase_started_at > phase.expected_s + ROUNDING_S
+        return f"{'over' if is_overdue else 'about'} {amount} left"
+
+
+def _replace_line(text: str) -> None:
+    """Overwrite the terminal's current line. The text is cut to its width, because a wrapped line would stay."""
+    with suppress(OSError):  # A run whose terminal was closed must still undo its faults.
+        columns = os.get_terminal_size(sys.stderr.fileno()).columns or DEFAULT_COLUMNS
+        sys.stderr.write(CLEAR_LINE + text[: columns - 1])
+        sys.stderr.flush()

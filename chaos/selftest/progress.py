@@ -1,0 +1,31 @@
+"""The kinds of lines with which an experiment reports its progress.
+
+An experiment passes each line to a function, which may simply be `print`. A plain string is a detail, such as a counter
+or a step of a fault, which `chaos run` shows only with `--verbose`. The two kinds of strings below are always shown.
+"""
+
+from __future__ import annotations
+
+from typing import Self
+
+
+class Notice(str):
+    """A line that stays on the screen, such as the seed of the run."""
+
+
+class Phase(str):
+    """Announces the next part of a run. `expected_s` estimates its length, and `later_s` that of all later parts."""
+
+    expected_s: float
+    later_s: float
+
+    def __new__(cls, text: str, expected_s: float, later_s: float = 0.0) -> Self:
+        phase = super().__new__(cls, text)
+        phase.expected_s = expected_s
+        phase.later_s = later_s
+        return phase
+
+    @property
+    def remaining_s(self) -> float:
+        """The estimated time from the start of this phase to the end of the run."""
+        return self.expected_s + self.later_s

@@ -1,0 +1,113 @@
+"""Describes the faults of nodes in words and in a picture.
+
+A history shows which faults came before a violation, but not which of them caused it. The sentences therefore state
+only times. Faults of client processes, such as lock holders, are far more numerous, and are kept apart.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Sequence
+
+from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.base.report.markup import Html, format_count, section
+from tenfold.chaos.base.report.page import Lane, LaneChart, LegendEntry, Page, Span
+from tenfold.chaos.nemesis.effects import Effect
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+
+LISTED_FAULTS_MAX = 8
+FAULTS_WITH_NOTES_MAX = 2
+DRAWN_FAULTS_MAX = 1000
+BAR_SHARE_MIN = 0.006
+"""The bar of an instant fault gets this share of the axis, so that it is visible."""
+CATCHING_UP = LegendEntry("catching up", "muted", dashed=True)
+
+
+def of_nodes(faults: Iterable[FaultPeriod]) -> list[FaultPeriod]:
+    """Leave out the faults of client processes, and the steps that only wait for a repair."""
+    return [fault for fault in faults if fault.step.effects]
+
+
+def count_faults(faults: Sequence[FaultPeriod]) -> str:
+    """Return a text such as `3 kills, 1 pause`."""
+    counts = Counter(fault.step.noun for fault in faults if fault.step.noun)
+    return ", ".join(format_count(count, noun) for noun, count in counts.items())
+
+
+def name_fault(fault: FaultPeriod) -> str:
+    """Return a text such as `kill of n2`."""
+    return f"{_noun(fault)} {'on' if fault.step.effects & Effect.LOSES_DATA else 'of'} {fault.target}"
+
+
+def describe_moment(faults: Sequence[FaultPeriod], time_ns: int) -> str:
+    """Return a time, and the latest fault from which the cluster had not recovered by then, if there is one."""
+    active = _between(faults, time_ns, time_ns)
+    if not active:
+        return f"at {_time(time_ns)}"
+    relation = "during" if time_ns <= active[-1].end_ns else "in the recovery from"
+    return f"at {_time(time_ns)}, {relation} the {name_fault(active[-1])}"
+
+
+def describe_preceding_faults(faults: Sequence[FaultPeriod], since_ns: int | None, seen_ns: int | None) -> str:
+    """Return a sentence on the faults between the start of a violation's evidence and its observation."""
+    if seen_ns is None:
+        return f"The faults of the run were {_list(faults)}." if faults else "No fault of a node was recorded."
+    seen = f"Seen at {_time(seen_ns)}"
+    earlier = [fault for fault in faults if fault.start_ns <= seen_ns]
+    if not earlier:
+        return f"{seen}, before any fault of a node."
+    if since_ns is None:
+        return f"{seen}. The last fault before that was {_list(earlier[-1:])}."
+    between = _between(faults, since_ns, seen_ns)
+    if not between:
+        return f"{seen}, with no fault since {_time(since_ns)}. The last one before was {_list(earlier[-1:])}."
+    if len(between) == 1:
+        return f"{seen}, after {_list(between)}, the only fault since {_time(min(since_ns, between[0].start_ns))}."
+    return f"{seen}, after {len(between)} faults: {_list(between)}."
+
+
+def faults_section(page: Page, nodes: Iterable[str], faults: Sequence[FaultPeriod]) -> Html | None:
+    """Return a chart with a lane for each node and a bar for each of its faults, or None if there was no fault."""
+    if not faults:
+        return None
+    spans: dict[str, list[Span]] = {node: [] for node in nodes}
+    legend: dict[str, LegendEntry] = {}
+    for fault in faults[:DRAWN_FAULTS_MAX]:
+        noun = _noun(fault)
+        tone = legend.setdefault(noun, LegendEntry(noun, len(legend))).tone
+        start_s = fault.start_ns / 1e9
+        end_s = max(fault.end_ns / 1e9, start_s + BAR_SHARE_MIN * page.duration_s)
+        bars = [Span(start_s, end_s, noun, tone, f"{name_fault(fault)}. {fault.meaning}")]
+        if fault.recovered_ns / 1e9 > end_s:
+            bars.append(Span(end_s, fault.recovered_ns / 1e9, "", CATCHING_UP.tone, CATCHING_UP.label, dashed=True))
+        for target in fault.target.split(","):  # The target of a new replication factor is that number.
+            spans.setdefault("cluster" if target.isdigit() else target.strip(), []).extend(bars)
+    lanes = [Lane(node, bars) for node, bars in spans.items()]
+    chart = LaneChart("The faults of each node over time", lanes, [*legend.values(), CATCHING_UP], bands=[])
+    omitted = f" The first {DRAWN_FAULTS_MAX:,} are shown." if len(faults) > DRAWN_FAULTS_MAX else ""
+    return section("Faults of the nodes", f"Each bar lasts until its fault was undone.{omitted}", page.chart(chart))
+
+
+def _noun(fault: FaultPeriod) -> str:
+    if fault.step.effects == Effect.DAMAGES_FILES:  # These share one noun, which does not say what was damaged.
+        return fault.kind.replace("-", " ")
+    return fault.step.noun or fault.label.removesuffix(f" {fault.target}")
+
+
+def _between(faults: Sequence[FaultPeriod], start_ns: int, end_ns: int) -> list[FaultPeriod]:
+    return [fault for fault in faults if fault.start_ns <= end_ns and max(fault.end_ns, fault.recovered_ns) >= start_ns]
+
+
+def _list(faults: Sequence[FaultPeriod]) -> str:
+    texts = []
+    for fault in faults:
+        has_note = fault.note and not fault.cut_links and len(faults) <= FAULTS_WITH_NOTES_MAX
+        texts.append(f"the {name_fault(fault)} at {_time(fault.start_ns)}" + (f" ({fault.note})" if has_note else ""))
+    if len(texts) > LISTED_FAULTS_MAX:
+        half = LISTED_FAULTS_MAX // 2
+        texts[half:-half] = [f"{len(texts) - 2 * half} more"]
+    return "; ".join(texts)
+
+
+def _time(time_ns: int) -> str:
+    return f"{shown_s(time_ns):.1f} s"

@@ -1,0 +1,88 @@
+"""Sums up a run by service, for the end of the terminal's output and the top of the page.
+
+A guarantee belongs to the service with which its name begins. The workloads of a core service's protocols, such as
+`redis` and `s3`, count towards that service. Any other workload is a service of its own.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from tenfold.chaos.base.verdicts import Verdict, worst_verdict
+from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES
+from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.result import CheckResult, Result, describe_writes
+from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD
+from tenfold.chaos.selftest.verdict import combine_results
+
+CLUSTER = "cluster"
+WORKLOAD_FILE = "workload"
+"""The guarantees of a user's workload file begin with this word."""
+NOT_EXERCISED = "not exercised"
+SERVICE_COLUMNS = ("service", "result", "guarantees", "writes")
+
+
+class ServiceRow(NamedTuple):
+    """The cells under `SERVICE_COLUMNS`."""
+
+    service: str
+    result: str
+    guarantees: str
+    writes: str
+
+
+def service_of(name: str) -> str:
+    """Return the service of a built-in workload, or of a guarantee with this full name."""
+    prefix = name.partition("-")[0]
+    return CLUSTER if name in CLUSTER_GUARANTEES or prefix == "nodes" else SERVICE_BY_WORKLOAD.get(prefix, prefix)
+
+
+def group_by_service(assessments: Iterable[Assessment]) -> dict[str, list[Assessment]]:
+    groups: dict[str, list[Assessment]] = {}
+    for row in assessments:
+        groups.setdefault(service_of(row.name), []).append(row)
+    return groups
+
+
+def is_of_workload_file(check: CheckResult) -> bool:
+    return WORKLOAD_FILE in group_by_service(check.guarantees)
+
+
+def service_rows(check: CheckResult) -> Iterator[ServiceRow]:
+    for service, rows in group_by_service(check.guarantees).items():
+        results = {name: result for name, result in check.workloads.items() if service_of(name) == service}
+        writes = describe_writes(combine_results(results), " acknowledged") if results else ""
+        yield ServiceRow(service, judge_service(rows, results), count_results(rows), writes)
+
+
+def judge_service(rows: Iterable[Assessment], workloads: Mapping[str, Result]) -> str:
+    """Return the worst that a service's guarantees and workloads show. It is `ok` only if some guarantee held."""
+    results = {row.result for row in rows}
+    verdict = worst_verdict([Verdict.OK, *(result.verdict for result in workloads.values())])
+    if GuaranteeResult.VIOLATED in results or verdict is Verdict.VIOLATION:
+        return Verdict.VIOLATION
+    if GuaranteeResult.UNDECIDED in results or verdict is Verdict.UNKNOWN:
+        return Verdict.UNKNOWN
+    return Verdict.OK if GuaranteeResult.HELD in results else NOT_EXERCISED
+
+
+def count_results(rows: Iterable[Assessment]) -> str:
+    """Return a text such as `1 violated, 9 held`."""
+    counts = Counter(row.result for row in rows)
+    return ", ".join(f"{counts[result]} {result.replace('-', ' ')}" for result in MOST_TELLING_FIRST if counts[result])
+
+
+def describe_lock_expiry(check: CheckResult) -> str:
+    """Return whether the locks of dead holders became free on time, or "" if the run had no locks."""
+    rows = {row.name: row for row in check.guarantees}
+    expires, never_early = rows.get("lock-expires"), rows.get("lock-never-early")
+    if expires is None:
+        return ""
+    for row in (expires, never_early):
+        if row and row.result is GuaranteeResult.VIOLATED:
+            return f"{row.name} was violated"
+    if expires.result is GuaranteeResult.HELD:
+        return expires.evidence
+    return f"{expires.result.replace('-', ' ')}: {expires.evidence}"
