@@ -24,6 +24,7 @@ from tenfold.chaos.base.statistics import percentile
 from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import CLUSTER_GUARANTEES, RECOVERS, add_cluster_findings
+from tenfold.chaos.selftest.checkers.confidence import NO_FAULT
 from tenfold.chaos.selftest.checkers.coverage import faults_not_run, recovery_problems, unexplained_errors
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
@@ -252,6 +253,8 @@ def _check_workloads(history: History, path: Path) -> CheckResult:
     checks = {}
     for name, probes in probes_by_workload(names).items():
         part = history if len(names) == 1 else history.for_workload(name)
+        own_steps = [event for event in history.sequences if event.f == shown_workload_name(name)]
+        part = msgspec.structs.replace(part, sequences=own_steps)  # They add to the confidence in the result.
         checks[name] = add_probe_findings(check_workload(name, load_spec(name), part, path), history, probes)
     for service in services_of(names):  # Its sequences run once, like a shared probe.
         owner = service if service in names else next(name for name in names if services_of([name]) == [service])
@@ -302,7 +305,9 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         verdict_rows.append((f"verdict for {name}", check.result.verdict))
         violations += [f"{name}: {line}" for line in check.violations]
         undecided += [f"{name}: {line}" for line in check.undecided]
-        low_confidence_reasons += [f"{name}: {line}" for line in check.low_confidence_reasons]
+        low_confidence_reasons += [
+            line if line == NO_FAULT else f"{name}: {line}" for line in check.low_confidence_reasons
+        ]
 
     def sections(directory: Path, progress: Progress) -> Iterator[str]:
         for name, check in checks_by_shown_name.items():
@@ -322,7 +327,7 @@ def _combine_checks(checks: Mapping[str, CheckResult]) -> CheckResult:
         figures=[*verdict_rows, *summary_figures(result)],
         violations=violations,
         undecided=undecided,
-        low_confidence_reasons=low_confidence_reasons,
+        low_confidence_reasons=list(dict.fromkeys(low_confidence_reasons)),
         sections=sections,
         page_sections=lambda page: [part for check in checks.values() for part in check.page_sections(page)],
         witnesses=witnesses,

@@ -263,7 +263,6 @@ def check_lists(history: History, path: Path, *, isolation: Isolation) -> CheckR
         acknowledged=len(commits),
         lost=len(losses),
         keys=len(lists),
-        operations_per_key_min=1,  # All keys form one graph, and each is meant to be used only briefly.
         violations=violations,
         undecided=undecided,
         unverified=unverified,

@@ -10,7 +10,7 @@ An operation's `type` is `ok` if it took effect, `fail` if it certainly did not,
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
@@ -22,17 +22,13 @@ from tenfold.chaos.base.report.markup import Html
 from tenfold.chaos.base.report.page import Page
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.base.verdicts import Verdict
+from tenfold.chaos.selftest.checkers.confidence import low_confidence_reasons
 from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.timeline import TimedFault
 from tenfold.chaos.selftest.history import MISMATCH, History, Operation
 from tenfold.cluster.errors import Code
-
-# A run outside these limits could hardly have found a violation, so its result has low confidence.
-UNKNOWN_SHARE_MAX = 0.02
-OPERATIONS_MIN = 500
-OPERATIONS_PER_KEY_MIN = 50
 
 SERVICE_ERRORS = frozenset(
     code.name for code in Code if code >= Code.NOT_LEADER or Code.OK < code <= Code.PERMISSION_DENIED
@@ -197,7 +193,6 @@ def build_result(
     proofs: Iterable[str] = (),
     unverified: int = 0,
     guarantees: Sequence[Assessment] = (),
-    operations_per_key_min: int = OPERATIONS_PER_KEY_MIN,
 ) -> CheckResult:
     """Combine a checker's findings with the figures that all workloads share.
 
@@ -216,9 +211,7 @@ def build_result(
     faults = len(injected_faults(history.faults))
     if not keys or not acknowledged:
         undecided = [*undecided, "no write was acknowledged, so there was nothing to check"]
-    low_confidence_reasons = list(
-        _low_confidence_reasons(len(operations), unknown, faults, keys, operations_per_key_min)
-    )
+    doubts = list(low_confidence_reasons(history, faults))
     texts = [violation.text for violation in violations]
     result = Result(
         verdict=verdict_for(texts, undecided),
@@ -235,7 +228,7 @@ def build_result(
         unavailable_p99_ms=0.0,
         seed=history.header.seed,
         history=str(path),
-        weak=bool(low_confidence_reasons),
+        weak=bool(doubts),
     )
 
     def sections(directory: Path, progress: Progress) -> list[str]:
@@ -247,7 +240,7 @@ def build_result(
         figures=summary_figures(result),
         violations=texts,
         undecided=undecided,
-        low_confidence_reasons=low_confidence_reasons,
+        low_confidence_reasons=doubts,
         sections=sections,
         witnesses=lambda: violations,
         guarantees=guarantees,
@@ -259,18 +252,6 @@ def counts_as_failed(operation: Operation) -> bool:
     has_condition = operation.f not in ("get", "put")
     is_refusal = has_condition and operation.error in (MISMATCH, Code.CONDITION_FAILED.name)
     return operation.type == "fail" and not is_refusal
-
-
-def _low_confidence_reasons(
-    operations: int, unknown: int, faults: int, keys: int, operations_per_key_min: int
-) -> Iterator[str]:
-    """Yield the reasons why a run with these counts proves little."""
-    if unknown > UNKNOWN_SHARE_MAX * operations:
-        yield f"{unknown} of {operations} operations have an unknown outcome, over {UNKNOWN_SHARE_MAX:.0%}"
-    if not faults:
-        yield "no fault was injected into a node"
-    if operations < max(OPERATIONS_MIN, operations_per_key_min * keys):
-        yield f"only {operations} operations on {keys} keys"
 
 
 def describe_writes(result: Result, suffix: str = "") -> str:

@@ -20,12 +20,12 @@ from pathlib import Path
 import msgspec
 
 from tenfold.chaos.base.situations import Situation
+from tenfold.chaos.selftest.checkers.confidence import NO_FAULT, RUN_LONGER, describe_overload
 from tenfold.chaos.selftest.checkers.excuses import blame_machine
 from tenfold.chaos.selftest.checkers.guarantees import Assessment
 from tenfold.chaos.selftest.checkers.injected_faults import injected_faults
 from tenfold.chaos.selftest.checkers.register import check_registers
 from tenfold.chaos.selftest.checkers.result import (
-    UNKNOWN_SHARE_MAX,
     CheckResult,
     Result,
     Witness,
@@ -106,7 +106,7 @@ def check_history(history: History, path: Path, *, has_feed: bool = True) -> Che
     questions = [*((Invariant.FENCE, text) for text in registers.undecided), *_undecided_reasons(findings, has_feed)]
     undecided = [text for _, text in questions]
     register_violations = [Witness(text, guarantee=FENCED.name) for text in registers.violations]
-    low_confidence = _low_confidence_reasons(operations, faults, findings.acquisitions)
+    low_confidence = _low_confidence_reasons(history, operations, faults, findings.acquisitions)
 
     common = msgspec.structs.replace(
         registers.result,
@@ -163,26 +163,24 @@ def _undecided_reasons(findings: Findings, has_feed: bool) -> list[tuple[Invaria
     return reasons
 
 
-def _low_confidence_reasons(operations: Sequence[Operation], faults: Sequence[Event], acquisitions: int) -> list[str]:
+def _low_confidence_reasons(
+    history: History, operations: Sequence[Operation], faults: Sequence[Event], acquisitions: int
+) -> list[str]:
     """Return the reasons why the run proves little: many unknown outcomes, no faults, or few acquisitions.
 
     An operation that was still open when its holder was killed does not count as an unknown outcome.
     """
     killed_holders = {fault.node for fault in faults if fault.f == "kill-holder"}
-    unknown = 0
+    unknown = []
     for operation in operations:
         holder_died_first = operation.completed is None and holder_process_of(operation) in killed_holders
         if operation.type == "info" and not holder_died_first:
-            unknown += 1
-    reasons = []
-    if unknown > UNKNOWN_SHARE_MAX * len(operations):
-        reasons.append(
-            f"{unknown} of {len(operations)} operations have an unknown outcome, over {UNKNOWN_SHARE_MAX:.0%}"
-        )
+            unknown.append(operation)
+    reasons = list(describe_overload(history, unknown, len(operations)))
     if not faults:
-        reasons.append("no fault was injected")
+        reasons.append(NO_FAULT)
     if acquisitions < ACQUISITIONS_MIN:
-        reasons.append(f"only {acquisitions} acquisitions")
+        reasons.append(f"only {acquisitions} locks were acquired; {RUN_LONGER}")
     return reasons
 
 

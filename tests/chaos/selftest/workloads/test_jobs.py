@@ -129,7 +129,7 @@ def test_little_activity_gives_low_confidence(operations, reason):
     assert (judgement.result.verdict, judgement.result.weak) == (
         "ok",
         True,
-    ) and reason in judgement.low_confidence_reasons
+    ) and f"{reason}; raise --duration" in judgement.low_confidence_reasons
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,7 @@ from typing import NamedTuple
 import msgspec
 
 from tenfold.chaos.base.report.clock import shown_s
+from tenfold.chaos.selftest.checkers.confidence import RUN_LONGER
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Result, Witness, breaking, build_result
@@ -255,9 +256,9 @@ def _low_confidence_reasons(jobs_per_queue: Counter[str], hold_count: int) -> It
     """Yield a line for each queue with too few jobs, and one if there are too few holds."""
     for queue in QUEUES:
         if jobs_per_queue[queue] < JOBS_PER_QUEUE_MIN:
-            yield f"only {jobs_per_queue[queue]} jobs were acknowledged on {queue}"
+            yield f"only {jobs_per_queue[queue]} jobs were acknowledged on {queue}; {RUN_LONGER}"
     if hold_count < HOLDS_MIN:
-        yield f"only {hold_count} locks were held"
+        yield f"only {hold_count} locks were held; {RUN_LONGER}"
 
 
 def _format_seconds(time_ns: int) -> str:
