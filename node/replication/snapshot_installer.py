@@ -70,6 +70,7 @@ class IncomingSnapshot:
         self.message = message
         self.sink: SnapshotSink = replica.state.begin_install()
         self.next_chunk = 0
+        self.received_bytes = 0
         self.complete = False  # All chunks have arrived, and the digest matches.
         self.closed = False  # It was installed or discarded.
         # Set when installation starts. Its result is the reason for a failure, or "" on success.
@@ -100,8 +101,10 @@ class IncomingSnapshot:
                 raise SnapshotRejected("the digest does not match the received data")
             self.complete = True
         else:
-            await self.sink.add(chunk.pairs)
-            self._digest.update(chunk.pairs)
+            pairs = chunk.pairs  # Every access to the field copies it.
+            await self.sink.add(pairs)
+            self._digest.update(pairs)
+            self.received_bytes += len(pairs)
             self.next_chunk += 1
 
 
@@ -141,21 +144,20 @@ class SnapshotInstaller:
         snapshot: IncomingSnapshot | None = None
         try:
             snapshot = await self._attach_stream(replica, sender, header)
-            yield SnapshotReply(next=snapshot.next_chunk)
+            yield SnapshotReply(next=snapshot.next_chunk, checks_xxh3=True)
             acknowledged_chunk = snapshot.next_chunk
-            unacknowledged_bytes = 0
+            acknowledged_bytes = snapshot.received_bytes
             # If this node's larger size counted, the sender's window could fill before an acknowledgement was due.
             chunk_bytes = header.chunk_bytes or self._limits.snapshot_chunk_bytes
             while not snapshot.complete:
                 chunk = await chunks.next()
                 await self._add_chunk(snapshot, chunk)
-                unacknowledged_bytes += len(chunk.pairs)  # `pairs` holds the encoded keys and values.
                 if (
                     snapshot.next_chunk - acknowledged_chunk >= ACKNOWLEDGE_CHUNKS
-                    or unacknowledged_bytes >= ACKNOWLEDGE_CHUNKS * chunk_bytes
+                    or snapshot.received_bytes - acknowledged_bytes >= ACKNOWLEDGE_CHUNKS * chunk_bytes
                 ):
                     acknowledged_chunk = snapshot.next_chunk
-                    unacknowledged_bytes = 0
+                    acknowledged_bytes = snapshot.received_bytes
                     yield SnapshotReply(next=snapshot.next_chunk)
 
             # Installation has its own task, so it finishes even if the sender dies and this call is cancelled.

@@ -285,7 +285,9 @@ class RocksState:
     def snapshot(self) -> RocksSnapshot:
         """Return a read-only view of the engine as of this call. The caller must close it."""
         self._check_usable()
-        return RocksSnapshot(self, self._engine.iter())
+        options = rocksdict.ReadOptions()
+        options.fill_cache(False)  # Blocks that are read once would evict those that requests need.
+        return RocksSnapshot(self, self._engine.iter(options))
 
     def close(self) -> None:
         """Wait for a running flush or compaction step, and close the engine.

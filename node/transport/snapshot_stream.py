@@ -1,12 +1,15 @@
 """The two ends of a Raft snapshot transfer, and the rate limit shared by all transfers of a node.
 
 The sender opens the stream with a header, and the receiver replies with the chunk to start from. Numbered chunks
-follow, each with a CRC, and the last carries a digest of all key-value pairs. The receiver acknowledges every few
+follow, each with a checksum, and the last carries a digest of all key-value pairs. The receiver acknowledges every few
 chunks and the sender stays within a sliding window, which bounds memory at both ends. Neither end waits for the other
 longer than `snapshot_idle_ms`.
 
 In a reply, `next` is the first chunk that the receiver lacks. `done` marks the final reply, which says whether the
 snapshot was accepted. It can come at any time, even in answer to the header.
+
+The checksum is XXH3 if the first reply asks for it. Releases up to 0.9.0 know only CRC-32, which is many times slower.
+Each stream decides afresh, because the receiver may have been upgraded since the last one.
 """
 
 from __future__ import annotations
@@ -18,6 +21,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 from weakref import WeakKeyDictionary
+
+import xxhash
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import Limits
@@ -121,30 +126,30 @@ class SendAttempt:
             if reply.next > 0:
                 self._counters.resumed += 1
             source.seek(reply.next)
-            return await self._send_chunks(source)
+            return await self._send_chunks(source, use_xxh3=reply.checks_xxh3)
         finally:
             self._stream.cancel()
 
-    async def _send_chunks(self, source: ChunkSource) -> peer_pb2.SnapshotReply:
+    async def _send_chunks(self, source: ChunkSource, *, use_xxh3: bool) -> peer_pb2.SnapshotReply:
         """Send the remaining chunks within the window, and return the final reply, which may come before the last."""
         while True:
-            chunk = await _next_chunk(source)
+            chunk = await _next_chunk(source, use_xxh3=use_xxh3)
+            size = len(chunk.pairs)  # Every access to the field copies it.
             while self._unacknowledged_bytes >= self._window_bytes:
                 reply = await self._read_acknowledgement(source)
                 if reply.done:
                     return reply
             is_new = chunk.number > self._counters.furthest_chunks.get(source, -1)
-            await self._wait_for_rate_limit(len(chunk.pairs), counts_as_progress=is_new)
-            await self._send_chunk(chunk)
+            await self._wait_for_rate_limit(size, counts_as_progress=is_new)
+            await self._send_chunk(chunk, size)
             if is_new:
                 self._counters.furthest_chunks[source] = chunk.number
                 self._counters.steps += chunk.number > 0  # Even a transfer that always fails sends its first chunk.
             if chunk.last:
                 return await self._read_final_reply(source)
 
-    async def _send_chunk(self, chunk: peer_pb2.SnapshotChunk) -> None:
-        """Send one chunk, and count it as unacknowledged."""
-        size = len(chunk.pairs)
+    async def _send_chunk(self, chunk: peer_pb2.SnapshotChunk, size: int) -> None:
+        """Send one chunk with `size` bytes of pairs, and count it as unacknowledged."""
         await self._write(chunk)
         self._unacknowledged.append(_SentChunk(chunk.number, size))
         self._unacknowledged_bytes += size
@@ -194,13 +199,21 @@ class SendAttempt:
         return reply
 
 
-async def _next_chunk(source: ChunkSource) -> peer_pb2.SnapshotChunk:
+async def _next_chunk(source: ChunkSource, *, use_xxh3: bool) -> peer_pb2.SnapshotChunk:
     """Read the next chunk from `source`, or return the final chunk with the digest."""
     number = source.number
     pairs = await source.read()
     if pairs is None:
         return peer_pb2.SnapshotChunk(number=number, last=True, digest=source.digest)
+    if use_xxh3:
+        return peer_pb2.SnapshotChunk(number=number, pairs=pairs, xxh3=xxhash.xxh3_64_intdigest(pairs))
     return peer_pb2.SnapshotChunk(number=number, pairs=pairs, crc=zlib.crc32(pairs))
+
+
+def _is_intact(chunk: peer_pb2.SnapshotChunk) -> bool:
+    if chunk.HasField("xxh3"):
+        return int(xxhash.xxh3_64_intdigest(chunk.pairs)) == chunk.xxh3
+    return zlib.crc32(chunk.pairs) == chunk.crc
 
 
 class IncomingSnapshot:
@@ -222,7 +235,7 @@ class IncomingSnapshot:
                 return chunk
 
     async def _read(self) -> peer_pb2.SnapshotChunk:
-        """Return the next chunk after verifying its CRC. Raises ChannelBroken if it is damaged or does not arrive."""
+        """Return the next chunk after verifying it. Raises ChannelBroken if it is damaged or does not arrive."""
         try:
             chunk = await next_part(anext(self._requests, None), self._idle_s, "sent nothing")
         except TimeoutError as error:
@@ -230,8 +243,8 @@ class IncomingSnapshot:
         if chunk is None:
             raise ChannelBroken("the snapshot was cut short")
         assert isinstance(chunk, peer_pb2.SnapshotChunk)
-        if zlib.crc32(chunk.pairs) != chunk.crc:
-            raise ChannelBroken(f"chunk {chunk.number} is damaged: its CRC does not match")
+        if not _is_intact(chunk):
+            raise ChannelBroken(f"chunk {chunk.number} is damaged: its checksum does not match")
         return chunk
 
     async def header(self) -> peer_pb2.SnapshotHeader:

@@ -444,15 +444,18 @@ class SnapshotChunk(_message.Message):
     CRC_FIELD_NUMBER: _builtins.int
     LAST_FIELD_NUMBER: _builtins.int
     DIGEST_FIELD_NUMBER: _builtins.int
+    XXH3_FIELD_NUMBER: _builtins.int
     number: _builtins.int
     pairs: _builtins.bytes
     """state pairs, length-prefixed (node/storage/snapshot.py)"""
     crc: _builtins.int
-    """of pairs"""
+    """CRC-32 of pairs, unless `xxh3` is present"""
     last: _builtins.bool
     """no pairs; `digest` covers everything"""
     digest: _builtins.int
     """xxh3_64 over the pairs of all chunks"""
+    xxh3: _builtins.int
+    """of pairs; sent instead of `crc` to a receiver that `checks_xxh3`"""
     @_builtins.property
     def header(self) -> Global___SnapshotHeader:
         """in the first message only"""
@@ -466,12 +469,15 @@ class SnapshotChunk(_message.Message):
         crc: _builtins.int = ...,
         last: _builtins.bool = ...,
         digest: _builtins.int = ...,
+        xxh3: _builtins.int | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["header", b"header"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_xxh3", b"_xxh3", "header", b"header", "xxh3", b"xxh3"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["crc", b"crc", "digest", b"digest", "header", b"header", "last", b"last", "number", b"number", "pairs", b"pairs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_xxh3", b"_xxh3", "crc", b"crc", "digest", b"digest", "header", b"header", "last", b"last", "number", b"number", "pairs", b"pairs", "xxh3", b"xxh3"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__xxh3: _TypeAlias = _typing.Literal["xxh3"]  # noqa: Y015
+    _WhichOneofArgType__xxh3: _TypeAlias = _typing.Literal["_xxh3", b"_xxh3"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__xxh3) -> _WhichOneofReturnType__xxh3 | None: ...
 
 Global___SnapshotChunk: _TypeAlias = SnapshotChunk  # noqa: Y015
 
@@ -483,6 +489,7 @@ class SnapshotReply(_message.Message):
     DONE_FIELD_NUMBER: _builtins.int
     ACCEPTED_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    CHECKS_XXH3_FIELD_NUMBER: _builtins.int
     next: _builtins.int
     """the first chunk not yet received; after the last chunk, that chunk's number"""
     done: _builtins.bool
@@ -490,6 +497,8 @@ class SnapshotReply(_message.Message):
     accepted: _builtins.bool
     """the replica now has everything in the snapshot"""
     reason: _builtins.str
+    checks_xxh3: _builtins.bool
+    """in the first reply; false up to 0.9.0"""
     def __init__(
         self,
         *,
@@ -497,10 +506,11 @@ class SnapshotReply(_message.Message):
         done: _builtins.bool = ...,
         accepted: _builtins.bool = ...,
         reason: _builtins.str = ...,
+        checks_xxh3: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "done", b"done", "next", b"next", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepted", b"accepted", "checks_xxh3", b"checks_xxh3", "done", b"done", "next", b"next", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

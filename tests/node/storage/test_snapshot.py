@@ -2,12 +2,14 @@
 
 import asyncio
 import random
+from contextlib import closing
 
 import pytest
 import xxhash
 
 from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT, Limits
+from tenfold.cluster.ports import StateDamaged
 from tenfold.node.storage.identity import Identity
 from tenfold.node.storage.layout import data_prefix, prefix_end
 from tenfold.node.storage.memory import CrashableState, MemoryState
@@ -171,6 +173,35 @@ async def test_closed_source_releases_the_engine(tmp_path, read):
     frozen.close()
     engine.close()
     RocksState(tmp_path / "s", Identity(b"c", "n1")).close()
+
+
+@pytest.fixture
+async def flushed_engine(tmp_path):
+    """Yield an engine whose shard 1 has 400 kB in one table file."""
+    engine = RocksState(tmp_path, Identity(b"c", "n1"))
+    choose = random.Random(1)
+    engine.write({data_prefix(1, 0) + b"kv/%03d" % number: choose.randbytes(4000) for number in range(100)})
+    await engine.flush()
+    yield engine
+    engine.close()
+
+
+async def test_reading_a_snapshot_leaves_the_block_cache_to_requests(flushed_engine):
+    with closing(slice_of(flushed_engine, 1).snapshot()) as frozen:
+        assert len(await every(frozen)) == 100
+    assert flushed_engine._engine.property_int_value("rocksdb.block-cache-usage") < 100_000
+
+
+async def test_a_damaged_block_fails_the_snapshot_and_the_engine(flushed_engine, tmp_path):
+    table = max(tmp_path.glob("*.sst"), key=lambda path: path.stat().st_size)
+    data = bytearray(table.read_bytes())
+    data[len(data) // 2] ^= 1
+    table.write_bytes(data)
+    with closing(slice_of(flushed_engine, 1).snapshot()) as frozen, pytest.raises(StateDamaged):
+        await every(frozen)
+    assert 0 < frozen.number <= 50
+    with pytest.raises(StateDamaged):
+        flushed_engine.get(b"any key")
 
 
 async def test_old_overlay_is_discarded_by_the_switch(engine):
