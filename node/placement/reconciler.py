@@ -276,6 +276,7 @@ class Reconciler:
         self._ready_leaders.pop(replica.shard, None)
         if core.transferring or not _can_reconfigure(core):
             return
+        _ping_new_learners(replica, up)
         step = next_step(row, _leader_view(replica, up, self._health.successors(replica, up)))
         if step is None or (isinstance(step, HandOver) and not self._health.can_lead(replica, step.target)):
             return
@@ -376,6 +377,20 @@ class Reconciler:
             return True
         self._pings[replica.shard] = ping
         return False
+
+
+def _ping_new_learners(leader: Replica, up: Set[str]) -> None:
+    """Send a round of heartbeats if a learner on one of the nodes in `up` has never answered.
+
+    The first probe is lost if it arrives before the learner's node has created the replica. The copy would then begin
+    only after the next regular heartbeat.
+    """
+    core = leader.core
+    for learner in core.configuration.learners:
+        status = core.member_status(learner)
+        if status is not None and not status.answered_stamp and leader.node_of.get(learner) in up:
+            core.ping_followers()
+            leader.mark_dirty()
 
 
 def _can_reconfigure(core: RaftCore) -> bool:

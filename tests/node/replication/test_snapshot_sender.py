@@ -10,7 +10,7 @@ from tenfold.cluster.ports import StorageFailed
 from tenfold.cluster.raft.messages import Message, MessageKind
 from tenfold.node.storage.snapshot import SnapshotSource
 from tenfold.node.storage.view import SnapshotSink
-from tests.node.cluster_world import ClusterWorld
+from tests.node.cluster_world import ClusterWorld, first_replica
 from tests.node.replication.snapshot_world import (
     SHORT_LOGS,
     FreezeCounter,
@@ -133,3 +133,26 @@ async def test_a_storage_failure_during_a_transfer_stops_that_node(monkeypatch, 
         error = await failing.stopped
         assert isinstance(error, StorageFailed) and str(error) == "bad sector"
         assert not other.stopped.done() and node.snapshots.installer.installed == 0
+
+
+@pytest.mark.long
+async def test_a_new_replica_that_missed_its_first_probe_does_not_wait_for_a_heartbeat():
+    limits = replace(SHORT_LOGS, heartbeat_ticks=9)
+    async with ClusterWorld(nodes=4, limits=limits) as world:
+        await world.fill(12)
+        core = first_replica(await world.wait_for_leader()).core
+        name = world.spare()
+        node = world.nodes[name]
+        apply_map, may_apply = node.shards.follow, asyncio.Event()
+
+        async def apply_late(shard_map):
+            await may_apply.wait()
+            await apply_map(shard_map)
+
+        node.shards.follow = apply_late
+        await world.add(1, name)
+        await world.until(lambda: core.configuration.learners, "the leader probes the learner")
+        await world.advance_time(limits.tick_ms / 1000)
+        tap = ReceiverTap(node)
+        may_apply.set()
+        await world.until(lambda: tap.headers, "the snapshot begins", timeout_s=3 * limits.tick_ms / 1000)
