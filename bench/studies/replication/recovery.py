@@ -30,6 +30,8 @@ from tenfold.bench.studies.replication.testbed import SHARD
 from tenfold.client.cli.output import note
 from tenfold.cluster.limits import KIB, MIB
 from tenfold.cluster.local.launcher import poll_until
+from tenfold.cluster.local.node_client import NodeClient
+from tenfold.proto.gen.node_pb2 import StatusReply
 
 SIZES_MIB = (10, 100)
 QUICK_SIZES_MIB = (2, 20)
@@ -41,6 +43,8 @@ HEALTHY_S = 3.0
 SETTLED_CORES = 0.1
 """Three idle nodes use a fraction of this, and one compaction a multiple."""
 SETTLED_S = 0.5
+COMPACTION_DELAY_S = 5.0
+"""A node starts to compact its state at most this long after the last of many writes (node/storage/compaction.py)."""
 SETTLE_TIMEOUT_S = 60.0
 REBUILD_TIMEOUT_S = 300.0
 POLL_S = 0.05
@@ -119,6 +123,7 @@ async def measure_recovery(sizes_mib: Sequence[int], rounds: int) -> list[Recove
                     [(os.urandom(KEY_BYTES), os.urandom(PAIR_BYTES - KEY_BYTES)) for _ in range(count)]
                 )
                 stored_pairs += count
+            await asyncio.sleep(COMPACTION_DELAY_S)  # Until then, the nodes only seem to be settled.
             results.append(Recovery(size_mib, [await _measure_round(cluster, size_mib) for _ in range(rounds)]))
     return results
 
@@ -169,15 +174,24 @@ async def _wipe_a_follower(cluster: BenchCluster) -> str:
 
 
 async def _wait_until_rebuilt(cluster: BenchCluster, node: str) -> None:
-    await poll_until(lambda: _votes(cluster, node), REBUILD_TIMEOUT_S, f"{node} was not rebuilt", POLL_S)
+    """Poll only the node itself. The status of the whole cluster would take much of the CPU time from the rebuild."""
+    client = NodeClient()
+    address = cluster.local.launcher.node_addresses([node])[node]
+
+    async def is_rebuilt() -> bool:
+        reply = await client.status(address)
+        return reply is not None and _votes(reply)
+
+    try:
+        await poll_until(is_rebuilt, REBUILD_TIMEOUT_S, f"{node} was not rebuilt", POLL_S)
+    finally:
+        await client.close()
 
 
-async def _votes(cluster: BenchCluster, node: str) -> bool:
+def _votes(reply: StatusReply) -> bool:
     """Return whether a node's replica has applied a configuration in which it votes, and so all earlier entries."""
-    replies = [status.reply for status in await cluster.local.status() if status.node == node and status.reply]
     return any(
         replica.replica in replica.voters and replica.configuration_applied and not replica.outgoing
-        for reply in replies
         for replica in reply.replicas
         if replica.shard == SHARD and not replica.quarantine
     )
