@@ -23,6 +23,8 @@ from tenfold.cluster.ring.zones import ZONE_PREFIX
 
 ZONE_OUTAGE_S = 10.0
 """Long enough for Postgres to fail over too."""
+HEAD_START_S = 2.0
+"""After all nodes were down, one runs alone for this long, so that clients reach a node without a majority."""
 AFTERMATH_S = 1.0
 """How long the clients keep running after the last recovery, so that they notice any damage that it has left."""
 
@@ -65,10 +67,17 @@ class MassKills(FaultRounds):
             await self.ambush.freeze(nodes, situation)
         note = await self._steps.run_on_all("kill", nodes, self._take_down(nodes), joint_fault=self.evidence)
         self._steps.record_joint_fault(self.evidence, nodes, note)
-        await self._steps.run_on_all("restart", nodes, cluster.restart(*nodes))
+        await self._steps.run_on_all("restart", nodes, self._restart(nodes))
         await wait_until_converged(cluster, STEP_TIMEOUT_S)
         for node in nodes:
             self._steps.record_recovery(node)
+
+    async def _restart(self, nodes: Sequence[str]) -> None:
+        if len(nodes) == len(self._cluster.nodes) > 1:
+            first, *nodes = nodes
+            await self._cluster.restart(first)
+            await asyncio.sleep(HEAD_START_S)
+        await self._cluster.restart(*nodes)
 
     async def _take_down(self, nodes: Sequence[str]) -> str:
         """Inject the fault, and return a note on what it did."""
