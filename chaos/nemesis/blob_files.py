@@ -5,19 +5,23 @@ chunks, and stores each chunk as a file on several nodes, or as erasure-coded fr
 that should have a file are its holders. A node repairs a missing or corrupt file once it notices it, either when the
 file is read or in a scrub, its periodic check of all files.
 
-The files of a local cluster are inspected on disk, because a node may be wrong about what it has.
+The files of a local cluster are inspected on disk, because a node may be wrong about what it has. Once all are there
+with valid checksums, `blob_contents.py` compares those of each chunk.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable, Set
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterable, Mapping, Set
+from contextlib import asynccontextmanager, suppress
 from functools import partial
+from itertools import count
 from pathlib import Path
+from typing import NoReturn
 
 from tenfold.chaos.base.convergence import RecoveryError, wait_until_converged
+from tenfold.chaos.nemesis.blob_contents import Flaw, NodeFile, find_flaw
 from tenfold.chaos.nemesis.steps import FaultLog
 from tenfold.client.blob.chunk_stores import CHUNK_STORE_ERRORS
 from tenfold.client.blob.locations import files_of_body
@@ -26,13 +30,16 @@ from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.errors import PermissionDenied, TenfoldError
 from tenfold.cluster.formats.chunks import (
+    BLOCK_BYTES,
     CHUNK_BYTES,
     FILE_NAME,
     INLINE_BYTES_MAX,
     body_of_file,
+    files_of_same_chunk,
     parse_fragment_name,
     shard_of_body,
 )
+from tenfold.cluster.formats.counts import format_count
 from tenfold.cluster.handle import ClusterHandle
 from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.node.storage.chunks import ChunkFiles, Damaged
@@ -60,6 +67,8 @@ HEALTH_TIMEOUT_S = 10.0
 BLOCKS_PER_READ = 16
 FILES_AT_ONCE = 8
 """Each file waits for a turn of the event loop, which the workloads keep busy."""
+SLICE_S = 0.01
+"""Contents are compared for this long at a time. A thread would wait for the interpreter after each system call."""
 
 
 class _UnlistedFolder(RealFolder):
@@ -83,6 +92,10 @@ class ChunkInspector:
         self._blob = client.blob
         self.original_bytes: dict[tuple[str, str], tuple[int, int]] = {}
         """For each node and file that was corrupted, the offset and the former value of the changed byte."""
+        self.flawed_files: set[str] = set()
+        """The files of the chunks that were reported as wrong. Further damage could destroy their objects."""
+        self._bad_holders: dict[str, str] = {}  # by file: the node that was last seen without an intact one
+        self._yield_at_s = 0.0
 
     def folder(self, node: str) -> Path:
         """Return the directory of a node's chunk files. The cluster must be local."""
@@ -96,42 +109,96 @@ class ChunkInspector:
     async def wait_until_intact(self, damaged: Set[str] = frozenset()) -> None:
         """Wait until every file that an object refers to now is intact on all its holders, or no longer referenced.
 
-        The outcome is recorded for the guarantee of repairs. Raises RecoveryError if they stall or take too long.
-        `damaged` names the files that a fault has hit, so that those count which are restored before the first look.
+        Then compare the files of each chunk. The outcomes are recorded for the guarantee of repairs. Raises
+        RecoveryError if they stall or take too long. `damaged` names the files that a fault has hit, so that those
+        count which are restored before the first look.
         """
-        record = partial(self._recorder.record_probe, f=REPAIR_EVENT)
-        fruitless_polls = 0
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
-                needed = await self._repairable_files()
-                names = await self._unrepaired(needed)
-                if restored := (needed - names) & damaged:
-                    record("ok", repaired_files=len(restored))
-                give_up_at = time.monotonic() + FRUITLESS_S_MIN
-                while names and (fruitless_polls < FRUITLESS_POLLS_MIN or time.monotonic() < give_up_at):
-                    await asyncio.sleep(POLL_S)
-                    # This comes before the listing, so that a file which has just become garbage does not count.
-                    without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
-                    needed = names & await self._repairable_files()
-                    if lost := needed & without_copy:
-                        problem = f"no node has an intact copy of {len(lost)} blob files, such as {min(lost)}"
-                        record("fail", note=problem)
-                        raise RecoveryError(problem)
-                    names = await self._unrepaired(needed)
-                    fruitless_polls += 1
-                    if names != needed:
-                        record("ok", repaired_files=len(needed - names))
-                        fruitless_polls = 0
-                        give_up_at = time.monotonic() + FRUITLESS_S_MIN
+                owners = await self._repairable_files()
+                await self._wait_for_repairs(owners, damaged)
+                await self._compare_contents(owners, damaged)
         except TimeoutError:
             problem = f"the blob files were not all intact after {REPAIR_TIMEOUT_S:g} s"
-            record("info", note=problem)
+            self._recorder.record_probe("info", REPAIR_EVENT, note=problem)
             raise RecoveryError(problem) from None
+
+    async def _wait_for_repairs(self, owners: Mapping[str, str], damaged: Set[str]) -> None:
+        record = partial(self._recorder.record_probe, "ok", REPAIR_EVENT)
+        needed = owners.keys() - self.flawed_files
+        names = await self._unrepaired(needed)
+        if restored := (needed - names) & damaged:
+            record(repaired_files=len(restored))
+        fruitless_polls = 0
+        give_up_at = time.monotonic() + FRUITLESS_S_MIN
+        while names and (fruitless_polls < FRUITLESS_POLLS_MIN or time.monotonic() < give_up_at):
+            await asyncio.sleep(POLL_S)
+            # This comes before the listing, so that a file which has just become garbage does not count.
+            without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
+            needed = names.intersection(await self._repairable_files())
+            if lost := needed & without_copy:
+                self._give_up(lost, owners, "no other node has an intact copy")
+            names = await self._unrepaired(needed)
+            fruitless_polls += 1
+            if names != needed:
+                record(repaired_files=len(needed - names))
+                fruitless_polls = 0
+                give_up_at = time.monotonic() + FRUITLESS_S_MIN
         if names:
             await wait_until_converged(self._cluster, HEALTH_TIMEOUT_S)  # A node that is down cannot repair anything.
-            problem = f"{len(names)} missing or corrupt blob files were not restored, such as {min(names)}"
-            record("fail", note=f"{problem}, although each was requested {fruitless_polls} times")
-            raise RecoveryError(problem)
+            self._give_up(names, owners, f"was not restored although it was requested {fruitless_polls} times")
+
+    def _give_up(self, names: Set[str], owners: Mapping[str, str], reason: str) -> NoReturn:
+        name = min(names)
+        file = NodeFile(self._bad_holders[name], name)
+        problem = f"the {file} of the object {owners[name]} is missing or corrupt, and {reason} (file {name})"
+        if len(names) > 1:
+            problem += f"; likewise {format_count(len(names) - 1, 'other file')}"
+        self._recorder.record_probe("fail", REPAIR_EVENT, node=file.node, note=problem)
+        raise RecoveryError(problem)
+
+    async def _compare_contents(self, owners: Mapping[str, str], damaged: Set[str]) -> None:
+        """Record each chunk whose files do not fit together, or share a node. After damage, only its chunks count."""
+        names = (owners.keys() & damaged if damaged else owners.keys()) - self.flawed_files
+        holders = self._blob.bodies.stores.holders
+        for first in sorted({files_of_same_chunk(name)[0] for name in names}):
+            files = [NodeFile(node, name) for name in files_of_same_chunk(first) for node in holders(name)]
+            if flaw := self._find_crowding(files) or await self._find_wrong_file(files, damaged):
+                self.flawed_files.update(files_of_same_chunk(first))
+                note = f"the object {owners[first]} has lost redundancy: {flaw.text}"
+                self._recorder.record_probe("fail", REPAIR_EVENT, key=first, node=flaw.node, note=note)
+
+    def _find_crowding(self, files: list[NodeFile]) -> Flaw | None:
+        """Check the number of a chunk's holders, since the code under test has chosen them."""
+        placement = self._blob.bodies.stores.placement_inputs()
+        _, *data_shards = placement.voters
+        is_coded = parse_fragment_name(files[0].name) is not None
+        expected = min(len(files), len(placement.fallback)) if is_coded else min(map(len, data_shards))
+        nodes = sorted({file.node for file in files})
+        if len(nodes) >= expected:
+            return None
+        return Flaw(f"its files are only on {', '.join(nodes)}, instead of on {expected} nodes")
+
+    async def _find_wrong_file(self, files: list[NodeFile], damaged: Set[str]) -> Flaw | None:
+        with suppress(FileNotFoundError, Damaged, *CHUNK_STORE_ERRORS):  # It was collected or moved meanwhile.
+            for number in count():
+                blocks = {file: await self._read_block(file, number) for file in files}
+                if any(blocks.values()) and (flaw := find_flaw(blocks, damaged)):
+                    return flaw
+                if len(blocks[files[0]]) < BLOCK_BYTES:
+                    break
+        return None
+
+    async def _read_block(self, file: NodeFile, number: int) -> bytes:
+        """Return a block of a file, which is empty beyond its end."""
+        if self._layout is None:
+            store = self._blob.bodies.stores.for_node(file.node)
+            start = number * BLOCK_BYTES
+            return b"".join([data async for data in store.read_range(file.name, start, start + BLOCK_BYTES)])
+        if time.monotonic() > self._yield_at_s:
+            await asyncio.sleep(0)
+            self._yield_at_s = time.monotonic() + SLICE_S
+        return b"".join(ChunkFiles(_UnlistedFolder(self.folder(file.node))).read_blocks(file.name, number, 1))
 
     def _without_any_copy(self, names: set[str]) -> set[str]:
         """Return the files that no local node has intact, except fragments, which the other fragments may restore.
@@ -144,16 +211,16 @@ class ChunkInspector:
         replicated = (name for name in names if parse_fragment_name(name) is None)
         return {name for name in replicated if not any(self._is_intact_on_disk(node, name) for node in nodes)}
 
-    async def _repairable_files(self) -> set[str]:
+    async def _repairable_files(self) -> dict[str, str]:
         """Return the referenced files, except those that are garbage all the same, which are recorded as a violation.
 
         Garbage stays garbage, so an object that refers to it in a later listing has not just been deleted.
         """
-        names = set(await self.referenced_files())
+        referenced = await self.referenced_files()
         try:
-            garbage = await self.garbage_among(names)
+            garbage = await self.garbage_among(referenced.keys())
         except PermissionDenied:  # Only an administrator may ask.
-            return names
+            return referenced
         owners = await self.referenced_files() if garbage else {}
         if doomed := garbage & owners.keys():
             note = (
@@ -162,7 +229,7 @@ class ChunkInspector:
             self._recorder.record_probe("fail", COLLECTION_EVENT, note=note)
         else:
             self._recorder.record_probe("ok", COLLECTION_EVENT)
-        return names - garbage
+        return {name: owner for name, owner in referenced.items() if name not in garbage}
 
     async def garbage_among(self, names: Set[str]) -> set[str]:
         """Return the files that their shards allow the nodes to collect."""
@@ -222,10 +289,11 @@ class ChunkInspector:
         holders = self._blob.bodies.stores.holders(name)
         if self._layout is None:
             # Every holder is asked, even after one has failed, so that all bad copies are noticed.
-            can_serve = [await self._can_serve(node, name) for node in holders]
-            return all(can_serve)
-        if bad_holder := await asyncio.to_thread(self._find_bad_holder, holders, name):
+            bad_holder = min([node for node in holders if not await self._can_serve(node, name)], default=None)
+        elif bad_holder := await asyncio.to_thread(self._find_bad_holder, holders, name):
             await self._can_serve(bad_holder, name)  # makes the node notice now, instead of in its next scrub
+        if bad_holder is not None:
+            self._bad_holders[name] = bad_holder
         return bad_holder is None
 
     def _find_bad_holder(self, holders: Iterable[str], name: str) -> str | None:
@@ -255,7 +323,7 @@ class ChunkInspector:
             async for data in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
                 if 0 <= offset < len(data) and data[offset] != original:
                     problem = f"{node} delivered the corrupted blob file {name} as if it were intact"
-                    self._recorder.record_probe("fail", REPAIR_EVENT, note=problem)
+                    self._recorder.record_probe("fail", REPAIR_EVENT, node=node, note=problem)
                     raise RecoveryError(problem)
                 offset -= len(data)
         except CHUNK_STORE_ERRORS:

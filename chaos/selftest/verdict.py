@@ -31,7 +31,9 @@ from tenfold.chaos.selftest.checkers.fault_periods import find_reported_faults
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
 from tenfold.chaos.selftest.checkers.leaders import was_starved
 from tenfold.chaos.selftest.checkers.losses import explain_loss
+from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN
 from tenfold.chaos.selftest.checkers.outages import find_outages, find_unexplained_outages
+from tenfold.chaos.selftest.checkers.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.checkers.result import (
     CheckResult,
     Progress,
@@ -66,7 +68,7 @@ EXIT_CODES = {Verdict.OK: 0, Verdict.VIOLATION: 1, Verdict.UNKNOWN: 2}
 ALL_GUARANTEES = "all"
 """In `--require`, the guarantees of the workloads, except those of fault transparency."""
 OF_CLUSTER = "cluster"
-"""In `--require`, the guarantees of the cluster."""
+"""In `--require`, the guarantees of the cluster, except `nodes-clean`."""
 
 _INTENDED_FAILURES = frozenset(
     {ABORTED_BY_CALLER, "LEFT", "TIMED_OUT", "LOCK_HELD", "DEADLOCK", "TRANSACTION_CONFLICT"}
@@ -101,7 +103,27 @@ def check_history(history: History, path: Path) -> CheckResult:
     """
     zero_s = timeline_start_ns(history) / 1e9
     with counting_from(zero_s):
-        return replace(_check_whole_run(history, path), zero_s=zero_s, faults=find_reported_faults(history))
+        check = _blame_workloads(_check_whole_run(history, path))
+    return replace(
+        check, zero_s=zero_s, faults=find_reported_faults(history), guarantees=withdraw_overlapping(check.guarantees)
+    )
+
+
+def _blame_workloads(check: CheckResult) -> CheckResult:
+    """Give the verdict `violation` to each workload in whose service a guarantee of the cluster was broken."""
+    if not isinstance(check.result, CombinedResult):
+        return check
+    blamed = {
+        name: msgspec.structs.replace(result, verdict=Verdict.VIOLATION)
+        for name, result in check.result.loads.items()
+        if check.blamed_services.keys() & services_of([name])
+    }
+    labels = {f"verdict for {name}" for name in blamed}
+    return replace(
+        check,
+        result=msgspec.structs.replace(check.result, loads=check.result.loads | blamed),
+        figures=[(label, Verdict.VIOLATION if label in labels else value) for label, value in check.figures],
+    )
 
 
 def _check_whole_run(history: History, path: Path) -> CheckResult:
@@ -138,10 +160,10 @@ def _check_whole_run(history: History, path: Path) -> CheckResult:
 def has_only_failed_to_recover(check: CheckResult) -> bool:
     """Return whether the cluster did not heal, and nothing else was violated. That has an exit code of its own.
 
-    A shard that never recovers may well stop answering, which is the same failure.
+    A shard that never recovers may well stop answering, and a crash logs an exception. Those are the same failure.
     """
     violated = {row.name for row in check.guarantees if row.result is GuaranteeResult.VIOLATED}
-    return check.ended_early and violated - {AVAILABLE.name} == {RECOVERS.name}
+    return check.ended_early and violated - {AVAILABLE.name, NODES_CLEAN.name} == {RECOVERS.name}
 
 
 def workload_names(header: Header) -> list[str]:
@@ -187,7 +209,8 @@ def unmet_requirements(
 ) -> list[str]:
     """Return a line for each guarantee that `--require` names, and that neither held nor was violated."""
     unproven = (GuaranteeResult.NOT_EXERCISED, GuaranteeResult.UNDECIDED)
-    only_by_name = {name for name, guarantee in guarantees_of(workloads).items() if not guarantee.is_in_all}
+    guarantees = guarantees_of(workloads) | CLUSTER_GUARANTEES
+    only_by_name = {name for name, guarantee in guarantees.items() if not guarantee.is_in_all}
     rows = (row for row in rows if row.name in required or row.name not in only_by_name)
     return [
         f"{row.name} is required, but was {row.result.replace('-', ' ')}: {row.evidence}"

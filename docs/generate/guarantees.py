@@ -47,7 +47,10 @@ def blocks() -> Iterator[str]:
     )
     yield "```sh\ntenfold chaos run --workload kv --nodes 3 --duration 15s --faults kill --bug commits-alone\n```"
     yield "## The cluster"
-    yield "Every run checks these guarantees, whatever its workloads. `--require cluster` requires them."
+    yield paragraph(
+        """Every run checks these guarantees, whatever its workloads. `--require cluster` requires them, except
+        `nodes-clean`, which is required only by its own name."""
+    )
     yield _planted_table(CLUSTER_GUARANTEES)
     modules = load_modules("workload")
     for workload, heading in HEADINGS_BY_WORKLOAD.items():

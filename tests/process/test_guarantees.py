@@ -40,6 +40,8 @@ def planted_runs():
     for bug in ("deletes-always-find-their-key", "abandoned-writes-count-as-failed"):
         names_by_run["kv", "kill", bug].append("kv-linearizable")
     names_by_run["blob", "wipe", "empty-disks-sleep"].append("blob-repaired")
+    names_by_run["blob", "damage", "parity-is-rebuilt-as-data"].append("blob-repaired")
+    names_by_run["kv", "kill", "background-work-raises"].append("nodes-clean")
     bugs_in_ci = {guarantees_of(HEADINGS_BY_WORKLOAD)[name].bug for name in CHECKED_IN_CI}
     for run, names in names_by_run.items():
         marks = () if run[-1] in bugs_in_ci else pytest.mark.extended

@@ -92,7 +92,7 @@ class ChunkDamage(FaultRounds):
 
     def _flip_bits(self, node: str) -> set[str]:
         """Flip one random bit in each of up to CORRUPTED_FILES files."""
-        names = self._chunks.file_names(node)
+        names = [name for name in self._chunks.file_names(node) if name not in self._chunks.flawed_files]
         victims = self._random.sample(names, min(CORRUPTED_FILES, len(names)))
         for name in victims:
             with suppress(FileNotFoundError), (self._chunks.folder(node) / name).open("r+b") as file:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tenfold.chaos.selftest.bugs.patch import Patch, collect_bugs, plant
+from tenfold.node.engines.database import background as database_background
 from tenfold.node.metrics.loop_watchdog import LoopWatchdog
 from tenfold.node.placement.health import HealthMonitor
 from tenfold.node.protocols.endpoints.release import ClientRelease
@@ -16,6 +17,12 @@ def stalled_disk_unnoticed(monitor: HealthMonitor, now: float) -> None:
 @plant(ClientRelease, "check", workload="redis", simulated=False)
 def nodes_keep_their_clients(*_: object) -> None:
     """A node that is cut off keeps the connections that it cannot serve."""
+
+
+@plant(database_background, "complete_migrations", simulated=False)
+async def background_work_raises(node: object) -> None:
+    """A periodic task raises an exception, which no client notices."""
+    raise KeyError("version")
 
 
 BUGS = collect_bugs(vars())

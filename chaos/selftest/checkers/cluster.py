@@ -8,11 +8,13 @@ lost-for-good  some shards can never have a leader again
 quarantined    a node has taken one of its replicas out of service
 crashed        a node has stopped by itself
 
-`availability.py` and `stability.py` check the guarantees that apply while the faults last.
+`availability.py` and `stability.py` check the guarantees that apply while the faults last, and
+`node_exceptions.py` what the nodes have logged.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from dataclasses import replace
 
@@ -28,6 +30,7 @@ from tenfold.chaos.selftest.checkers.excuses import SECOND_NS
 from tenfold.chaos.selftest.checkers.fault_periods import find_fault_periods
 from tenfold.chaos.selftest.checkers.guarantees import Guarantee
 from tenfold.chaos.selftest.checkers.leaders import was_starved
+from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN, check_exceptions
 from tenfold.chaos.selftest.checkers.node_health import NodeHealth
 from tenfold.chaos.selftest.checkers.occasions import ADD_KILLS, NodeFaults
 from tenfold.chaos.selftest.checkers.result import CheckResult, Witness
@@ -40,6 +43,9 @@ CONVERGED = "converged"
 LOST_FOR_GOOD = "lost-for-good"
 QUARANTINED = "quarantined"
 CRASHED = "crashed"
+
+SERVICE_OF_DIFFERENCE = re.compile(r"in the service (kv|lock|stream)\b")
+"""The other core services share their state machines."""
 
 HEALING_NS = 60 * SECOND_NS
 """A cluster that the host has starved for most of this time is not blamed for being late."""
@@ -60,14 +66,16 @@ REPLICAS_AGREE = Guarantee(
     advice=f"use several replicas, and {ADD_KILLS}",
     bug="snapshot-without-sessions",
 )
-CLUSTER_GUARANTEES = {guarantee.name: guarantee for guarantee in (AVAILABLE, STABLE, RECOVERS, REPLICAS_AGREE)}
+CLUSTER_GUARANTEES = {
+    guarantee.name: guarantee for guarantee in (AVAILABLE, STABLE, RECOVERS, REPLICAS_AGREE, NODES_CLEAN)
+}
 
 
 def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
     """Return the result of the workloads with the guarantees of the cluster, and the situations that arose."""
     faults = NodeFaults(history)
     comparisons = [event for event in history.cluster_events if event.f == COMPARED]
-    violations = [_witness(REPLICAS_AGREE, event) for event in comparisons if event.type == "fail"]
+    violations = [_disagreement(event) for event in comparisons if event.type == "fail"]
     violations += _failed_recoveries(history)
     not_compared = [event.note or "" for event in comparisons if event.type == "info"]
     agreements = sum(event.type == "ok" and event.time > faults.first_ns for event in comparisons)
@@ -76,7 +84,8 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
     health = NodeHealth(history)
     available, silences = check_availability(history, health)
     stable, depositions = check_stability(history, health)
-    violations += [*silences, *depositions]
+    clean, exceptions = check_exceptions(history)
+    violations += [*silences, *depositions, *exceptions]
     rows = [
         available,
         stable,
@@ -97,7 +106,8 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
     situations = {name: count + check.situations.get(name, 0) for name, count in count_situations(history).items()}
     return replace(
         check,
-        guarantees=[*check.guarantees, *rows],
+        guarantees=[*check.guarantees, *rows, *clean],
+        blamed_services={witness.service: witness.guarantee for witness in violations if witness.service},
         figures=[*check.figures, *situation_figures(situations)],
         situations=situations,
     )
@@ -105,6 +115,11 @@ def add_cluster_findings(check: CheckResult, history: History) -> CheckResult:
 
 def _witness(guarantee: Guarantee, event: Event) -> Witness:
     return Witness(f"{event.note} (seen at {shown_s(event.time):.2f} s)", guarantee=guarantee.name, seen_ns=event.time)
+
+
+def _disagreement(event: Event) -> Witness:
+    match = SERVICE_OF_DIFFERENCE.search(event.note or "")
+    return _witness(REPLICAS_AGREE, event)._replace(service=match[1] if match else "")
 
 
 def _failed_recoveries(history: History) -> Iterator[Witness]:

@@ -65,6 +65,8 @@ class Witness(NamedTuple):
     """When the data was last known to be right, or was written. By default, when the first operation began."""
     seen_ns: int | None = None
     """When the violation was observed. By default, when the last operation ended."""
+    service: str = ""
+    """For a guarantee of the cluster: the core service in whose code or state it was broken, if that is known."""
 
     def with_prefix(self, prefix: str) -> Witness:
         return self._replace(text=f"{prefix}: {self.text}")
@@ -152,6 +154,8 @@ class CheckResult:
     def shown_low_confidence_reasons(self) -> Sequence[str]:
         """A violation is certain, however little the run has tried."""
         return () if self.violations else self.low_confidence_reasons
+    blamed_services: Mapping[str, str] = field(default_factory=dict)
+    """The core services in which a guarantee of the cluster was broken, each with the name of that guarantee."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""

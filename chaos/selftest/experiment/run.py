@@ -51,6 +51,7 @@ from tenfold.chaos.selftest.history import (
 from tenfold.chaos.selftest.progress import Notice
 from tenfold.chaos.selftest.recovery.limits import use_small_limits
 from tenfold.chaos.selftest.recovery.monitor import RecoveryMonitor
+from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
 from tenfold.chaos.selftest.recovery.protocol_canary import ProtocolCanary
 from tenfold.chaos.selftest.verdict import probes_by_workload
 from tenfold.chaos.selftest.waiting import wait_with_progress
@@ -196,6 +197,7 @@ class _Experiment:
                     await self._clocks.start()
                 recorder = stack.enter_context(Recorder(self._history_path, header, start=self._start_ns))
                 stack.callback(start_task(record_loop_lag(recorder), "lag").cancel)
+                stack.enter_context(NodeLogs(self._cluster, recorder))
                 self._monitor = RecoveryMonitor(self._cluster, recorder, timeline)
                 watching = timeline.watching(
                     lambda: self._cluster.node_addresses, recorder.now_ns(), self._cluster.dial

@@ -3,20 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import time
-from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, nullcontext, suppress
-from pathlib import Path
+from collections.abc import AsyncIterator, Coroutine
+from contextlib import asynccontextmanager, nullcontext
 from typing import Any
-
-import msgspec
 
 from tenfold.chaos.base.convergence import NotConverged, RecoveryError, ShardsLost, wait_until_converged
 from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
 from tenfold.chaos.base.situations import Situation
 from tenfold.chaos.nemesis.runner import Nemesis
-from tenfold.chaos.selftest.checkers.cluster import CONVERGED, CRASHED, LOST_FOR_GOOD, QUARANTINED
+from tenfold.chaos.selftest.checkers.cluster import CONVERGED, LOST_FOR_GOOD, QUARANTINED
 from tenfold.chaos.selftest.checkers.result import Progress
 from tenfold.chaos.selftest.history import CLUSTER, Recorder
 from tenfold.chaos.selftest.recovery.canary import Canary
@@ -27,7 +23,6 @@ from tenfold.chaos.selftest.workloads.generic.clients import run_together
 from tenfold.client.client import Client
 from tenfold.client.core.tasks import cancel_and_wait
 from tenfold.cluster.handle import ClusterHandle
-from tenfold.cluster.local.local_cluster import LocalCluster
 from tenfold.cluster.telemetry import events
 
 RECORDED_EVENTS = {
@@ -39,27 +34,6 @@ RECORDED_EVENTS = {
 """The names in the history of the events that nodes report."""
 LAST_CHANCE_S = 10.0
 """After a step has timed out, the cluster has this long to show that it was not the reason."""
-FATAL_SIGNAL = b"Fatal Python error: "
-"""It begins the stacks that `faulthandler` logs."""
-NODE_FRAME = re.compile(rb'node/__main__\.py", line \d+ in ')
-"""It tells a node's stacks from those of its worker processes, which share the log and may crash harmlessly."""
-
-
-class _LogLine(msgspec.Struct):
-    event: str = ""
-    error: str = ""
-
-
-def find_crashes(log: bytes) -> Iterator[str]:
-    """Yield the error of each crash in a node's log, whether an exception or a fatal signal."""
-    for text in log.splitlines():
-        with suppress(msgspec.DecodeError, UnicodeDecodeError):  # Libraries write plain text.
-            line = msgspec.json.decode(text, type=_LogLine)
-            if line.event == events.NODE_CRASHED:
-                yield line.error
-    for stacks in log.split(FATAL_SIGNAL)[1:]:
-        if NODE_FRAME.search(stacks):
-            yield stacks.partition(b"\n")[0].decode(errors="replace")
 
 
 @asynccontextmanager
@@ -80,7 +54,6 @@ class RecoveryMonitor:
         self._cluster = cluster
         self._recorder = recorder
         self._comparer = ReplicaComparer(cluster, recorder)
-        self._log_sizes = {node: path.stat().st_size for node, path in self._logs()}
         self._watch: NodeWatch | None = None
         timeline.on_event = self._record_event
 
@@ -97,8 +70,6 @@ class RecoveryMonitor:
         else:
             self._recorder.record(CLUSTER, "ok", CONVERGED)
             await wait_with_progress("the comparison of replicas", self._comparer.compare_all(), None, progress)
-        finally:
-            self._record_crashes()
 
     @asynccontextmanager
     async def observing_service(self, client: Client, nemesis: Nemesis) -> AsyncIterator[None]:
@@ -137,14 +108,3 @@ class RecoveryMonitor:
             self._recorder.record(CLUSTER, "fail", LOST_FOR_GOOD, note=str(error))
         except NotConverged as error:
             self._recorder.record(CLUSTER, "fail", CONVERGED, note=error.problem)
-
-    def _logs(self) -> Iterator[tuple[str, Path]]:
-        if isinstance(self._cluster, LocalCluster):
-            paths = ((node, self._cluster.layout.log_path(node)) for node in self._cluster.nodes)
-            yield from ((node, path) for node, path in paths if path.exists())
-
-    def _record_crashes(self) -> None:
-        """Record the failures that nodes have logged since the start. A restart by a fault may have hidden them."""
-        for node, path in self._logs():
-            for error in find_crashes(path.read_bytes()[self._log_sizes.get(node, 0) :]):
-                self._recorder.record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}")

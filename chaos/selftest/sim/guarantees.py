@@ -10,6 +10,7 @@ from tenfold.chaos.base.report.markup import format_count
 from tenfold.chaos.selftest.checkers.availability import AVAILABLE
 from tenfold.chaos.selftest.checkers.cluster import RECOVERS, REPLICAS_AGREE
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, Guarantee, GuaranteeResult
+from tenfold.chaos.selftest.checkers.node_exceptions import NODES_CLEAN, assess_logs
 from tenfold.chaos.selftest.checkers.result import Witness
 from tenfold.chaos.selftest.checkers.stability import STABLE, describe_returns
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind
@@ -25,6 +26,7 @@ GUARANTEE_BY_KIND = {
     FailureKind.DEPOSED_LEADER: STABLE,
     FailureKind.NO_CONVERGENCE: RECOVERS,
     FailureKind.NODE_EXITED: RECOVERS,
+    FailureKind.NODE_EXCEPTION: NODES_CLEAN,
     FailureKind.FALSE_QUARANTINE: RECOVERS,
     FailureKind.STATE_MISMATCH: REPLICAS_AGREE,
     FailureKind.WRONG_ENTRY_APPLIED: REPLICAS_AGREE,
@@ -49,6 +51,10 @@ def assess_cluster(
         RECOVERS.assess(restarts, f"every replica caught up after {faults}", violations, undecided),
         REPLICAS_AGREE.assess(restarts, f"all replicas had the same state after {faults}", violations, undecided),
     ]
+
+
+def assess_exceptions(exceptions: Sequence[Failure], nodes: int) -> Assessment:
+    return assess_logs(nodes, _to_witnesses(exceptions))
 
 
 def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Assessment:

@@ -33,6 +33,8 @@ from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.nemesis.schedules.timeline import Timeline
 from tenfold.chaos.selftest.bugs.patch import patched
 from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
+from tenfold.chaos.selftest.checkers.overlaps import withdraw_overlapping
 from tenfold.chaos.selftest.checkers.replicas import find_disagreements
 from tenfold.chaos.selftest.checkers.timeline import TimedFault, find_timed_faults
 from tenfold.chaos.selftest.sequences.catalog import SERVICE_BY_WORKLOAD, load_tables, services_of
@@ -50,11 +52,16 @@ from tenfold.chaos.selftest.sim.faults.nemesis import Nemesis
 from tenfold.chaos.selftest.sim.faults.profiles import CALM, MIXED, profile_for_seed
 from tenfold.chaos.selftest.sim.faults.schedule import NON_DELAYING_KINDS, SUCCESSION, USUAL_KINDS, draw_schedule
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
-from tenfold.chaos.selftest.sim.guarantees import assess_cluster, assess_invariants, with_simulator_flags
+from tenfold.chaos.selftest.sim.guarantees import (
+    assess_cluster,
+    assess_exceptions,
+    assess_invariants,
+    with_simulator_flags,
+)
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
 from tenfold.chaos.selftest.sim.oracles.placement import describe_pending_placement
-from tenfold.chaos.selftest.sim.runtime.loop import SimLoop, run
+from tenfold.chaos.selftest.sim.runtime.loop import PROCESS, SimLoop, run
 from tenfold.chaos.selftest.sim.runtime.sandbox import simulated_host
 from tenfold.chaos.selftest.sim.runtime.transcript import Transcript
 from tenfold.chaos.selftest.sim.search.coverage import Coverage
@@ -264,6 +271,18 @@ class Run:
         self._service = ServiceOracle(self.cluster, self.nemesis.target.failover_unit_s)
         self._final_reads_started = False
         self._check_interval_s = FILE_CHECK_INTERVAL_S if is_workload_file(options.workload) else CHECK_INTERVAL_S
+        self._exceptions: dict[tuple[str, str], Failure] = {}  # by their type and line
+        self.transcript.on_exception = self._note_exception
+
+    def _note_exception(self, node: str, event: str, stack_trace: str) -> None:
+        """Keep an unexpected exception that a node has logged. The run goes on, to show its consequences."""
+        host = self.cluster.hosts.get(node)
+        if host is None or host.process is not PROCESS.get():  # A killed process only unwinds its tasks.
+            return
+        for raised in parse_tracebacks(stack_trace):
+            if not raised.is_expected(has_damaged_files=host.damaged_incarnation is not None):
+                text = f"{raised.describe(node, event)} (first seen at {self.loop.now:.2f} s)"
+                self._exceptions.setdefault((raised.type, raised.place), Failure(FailureKind.NODE_EXCEPTION, text))
 
     def _until_next_check_s(self) -> float:
         return max(self._check_interval_s, LIGHT_CHECK_SHARE * self.loop.now if self.options.is_light else 0.0)
@@ -288,7 +307,10 @@ class Run:
             final = self._check_history(simulation.verdict)
         except Exception as error:
             final = _Assessment(Verdict.CRASH, [_crash(error)])
-        failures = simulation.failures + final.failures
+        exceptions = list(self._exceptions.values())
+        if exceptions and final.verdict in (Verdict.OK, Verdict.UNKNOWN):
+            final = final._replace(verdict=Verdict.VIOLATION)
+        failures = simulation.failures + final.failures + exceptions
         result = SeedResult(
             seed=self.options.seed,
             verdict=final.verdict,
@@ -315,6 +337,7 @@ class Run:
             restarts=sum(max(0, host.incarnation - 1) for host in self.cluster.hosts.values()),
             has_finished=simulation.verdict == Verdict.OK,
         )
+        result.guarantees.append(assess_exceptions(exceptions, len(self.cluster.hosts)))
         if isinstance(self.workload, SimulatedSequences):
             findings = self.workload.findings()
             result.guarantees = [*findings.rows, *result.guarantees]
@@ -328,7 +351,7 @@ class Run:
             is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
             result.guarantees.append(assess_invariants(own_failures, result.applied))
-        result.guarantees = [with_simulator_flags(row) for row in result.guarantees]
+        result.guarantees = [with_simulator_flags(row) for row in withdraw_overlapping(result.guarantees)]
         return result
 
     def _simulate(self) -> _Assessment:
@@ -572,4 +595,4 @@ def run_seed(options: Options) -> SeedResult:
     rows = [row for row in second.guarantees if row.name not in known or row.result is GuaranteeResult.VIOLATED]
     guarantees = list({row.name: row for row in (*result.guarantees, *rows)}.values())
     deciding = result if second.verdict is Verdict.OK else second
-    return msgspec.structs.replace(deciding, guarantees=guarantees, timeline=result.timeline)
+    return msgspec.structs.replace(deciding, guarantees=withdraw_overlapping(guarantees), timeline=result.timeline)

@@ -9,10 +9,11 @@ refers to it. `BodyReferences` counts those references, and garbage collection d
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from tenfold.chaos.selftest.bugs.patch import collect_bugs, plant
 from tenfold.client.blob import chunk_upload
+from tenfold.client.blob.coding import ErasureCode
 from tenfold.cluster.blobs.redundancy import Layout
 from tenfold.cluster.formats.chunks import BLOCK_BYTES
 from tenfold.node.engines.blob import handover
@@ -81,6 +82,12 @@ def checksums_say_nothing(block: bytes) -> bytes:
 @plant(Repairer, "_fetch_file", workload="blob", simulated=False)
 async def files_are_never_repaired(repairer: Repairer, name: str, survey: Survey) -> None:
     """A node does not fetch the files that it lacks."""
+
+
+@plant(ErasureCode, "reconstruct", workload="blob", simulated=False)
+def parity_is_rebuilt_as_data(code: ErasureCode, number: int, blocks: Sequence[bytes]) -> bytes:
+    """A lost parity fragment is replaced by a copy of a data fragment."""
+    return code.encode(code.decode(blocks))[number % code.data_fragments]
 
 
 @plant(handover.Handover, "_confirm", workload="blob", faults="members")

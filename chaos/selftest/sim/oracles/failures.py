@@ -62,6 +62,7 @@ class FailureKind(StrEnum):
     # Found in the run as a whole.
     NO_CONVERGENCE = "convergence"
     NODE_EXITED = "assertions of the product"
+    NODE_EXCEPTION = "no unexpected exception"
     INVARIANT = "invariants"
     """An assertion of `check_invariants` failed, a task raised an exception, or no other kind applies."""
 

@@ -50,6 +50,8 @@ UPLOAD_S = 3.0
 """A file that appears this long after the first one of its chunk was fetched by repair."""
 FIRST_COLLECTION_TIMEOUT_S = 20.0
 BUCKET = "chaos-housekeeping"
+CODED_OBJECTS_MAX = 48
+"""Three nodes need five on average, and more than this in one of a hundred million runs."""
 
 
 class Tolerance(NamedTuple):
@@ -154,8 +156,9 @@ class FileWatch:
         moves = [removal for removal in removals if removal.name not in garbage]
         harms = {move.name: harm for move in moves if (harm := self._describe_harm(move))}
         # The files of an upload that was never committed are owed nothing.
-        if harms and (harmed := harms.keys() & (await self._inspector.referenced_files()).keys()):
-            self._recorder.record_probe("fail", MOVE_EVENT, note=harms[min(harmed)])
+        owners = await self._inspector.referenced_files() if harms else {}
+        if harmed := min(harms.keys() & owners.keys(), default=None):
+            self._recorder.record_probe("fail", MOVE_EVENT, note=f"{owners[harmed]}: {harms[harmed]}")
         for _ in due:
             self._removals.popleft()
         if moves:
@@ -225,6 +228,19 @@ async def _give_work(blob: Blob, watch: FileWatch) -> None:
         watch.observe(time.monotonic())
 
 
+async def store_every_kind_of_fragment(blob: Blob) -> None:
+    """Store objects of two stripes, until any node that loses its files has to rebuild both data and parity."""
+    nodes = blob.bodies.stores.placement_inputs().eligible
+    lacking = {(node, kind) for node in nodes for kind in ("data", "parity")}
+    for number in range(CODED_OBJECTS_MAX):
+        key = f"coded-{number}"
+        await blob.put(BUCKET, key, random.Random(key).randbytes(2 * BLOCK_BYTES + number))
+        files = await blob.locate(BUCKET, key) or []
+        lacking -= {(node, file.kind) for file in files for node in file.belongs_on}
+        if not lacking or any(file.kind == "copy" for file in files):  # Too few nodes store copies instead.
+            return
+
+
 @asynccontextmanager
 async def watching_files(context: WorkloadContext) -> AsyncIterator[None]:
     """Watch the files of a local cluster during a block. With small limits, wait for a first collection at its end."""
@@ -239,6 +255,8 @@ async def watching_files(context: WorkloadContext) -> AsyncIterator[None]:
         if processes.small_limits:
             with suppress(*CHUNK_STORE_ERRORS):  # The guarantees then depend on the workload for their occasions.
                 await _give_work(client.blob, watch)
+            with suppress(*CHUNK_STORE_ERRORS):
+                await store_every_kind_of_fragment(client.blob)
         yield
         if processes.small_limits:
             with suppress(TimeoutError):

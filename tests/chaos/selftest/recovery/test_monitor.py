@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tenfold.chaos.selftest.recovery.monitor import find_crashes
+from tenfold.chaos.selftest.recovery.node_logs import find_crashes
 from tenfold.cluster.telemetry.events import NODE_CRASHED
 
 

@@ -7,7 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
-from tenfold.chaos.selftest.workloads.blob.file_watch import FileWatch
+from tenfold.chaos.selftest.workloads.blob.file_watch import BUCKET, FileWatch, store_every_kind_of_fragment
+from tenfold.client.blob.coding import ErasureCode
 from tenfold.node.engines.blob.references import BodyReferences
 from tests.node.engines.blob.blob_world import DATA, Nodes
 
@@ -78,3 +79,32 @@ async def test_referenced_garbage_is_reported_before_it_is_collected(world, monk
     await world.blob.delete("marked", "k")  # A delete marker has no size.
     await world.inspector.wait_until_intact()
     assert world.events == [("ok" if counts_copies else "fail", "blob-collected")]
+
+
+@pytest.mark.parametrize(
+    ("rebuild", "problem"),
+    [
+        (None, ""),
+        (lambda blocks, number: blocks[number % 2], "its parity fragment 2 on n2 has the contents of fragment 0"),
+        (lambda blocks, number: blocks[number][:80].ljust(len(blocks[0])), "on n2 does not decode with the others"),
+    ],
+    ids=["correct", "data as parity", "blank"],
+)
+async def test_rebuilt_fragments_must_decode(tmp_path, monkeypatch, rebuild, problem):
+    if rebuild:
+        monkeypatch.setattr(
+            ErasureCode, "reconstruct", lambda code, number, blocks: rebuild(code.encode(code.decode(blocks)), number)
+        )
+    async with Nodes(tmp_path) as nodes:
+        blob, notes = nodes.client(), []
+        await blob.create(BUCKET, coding="2+1")
+        await store_every_kind_of_fragment(blob)
+        lost = list(tmp_path.glob("n2/chunks/*"))
+        assert {path.name.endswith(".2.2+1") for path in lost} == {True, False}
+        for path in lost:
+            path.unlink()
+        await nodes.repairers()[1].repair()
+        recorder = SimpleNamespace(record_probe=lambda *_, note="", **__: note and notes.append(note))
+        await ChunkInspector(None, SimpleNamespace(blob=blob), recorder).wait_until_intact({path.name for path in lost})
+    assert bool(notes) == bool(problem)
+    assert all(note.startswith(f"the object {BUCKET}/coded-") and note.endswith(problem) for note in notes)

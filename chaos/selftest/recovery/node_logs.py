@@ -1,0 +1,115 @@
+"""Follows the logs of a local cluster's nodes, and records their crashes and exceptions in the history.
+
+The logs stay open, because a fault may delete a node's directory. `checkers/node_exceptions.py` judges the exceptions.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from datetime import datetime
+from typing import BinaryIO
+
+import msgspec
+
+from tenfold.chaos.selftest.checkers.cluster import CRASHED
+from tenfold.chaos.selftest.checkers.node_exceptions import EXCEPTION, LOG_READ, Raised, parse_tracebacks
+from tenfold.chaos.selftest.history import CLUSTER, Recorder
+from tenfold.cluster.handle import ClusterHandle
+from tenfold.cluster.local.local_cluster import LocalCluster
+from tenfold.cluster.telemetry.events import NODE_CRASHED
+
+FATAL_SIGNAL = b"Fatal Python error: "
+"""It begins the stacks that `faulthandler` logs."""
+NODE_FRAME = re.compile(rb'node/__main__\.py", line \d+ in ')
+"""It tells a node's stacks from those of its worker processes, which share the log and may crash harmlessly."""
+
+
+class _LogLine(msgspec.Struct):
+    event: str = ""
+    error: object = ""
+    exception: str = ""
+    timestamp: datetime | None = None
+
+
+def _parse_log(log: bytes) -> Iterator[_LogLine]:
+    """Yield the lines of a log. Plain text, which asyncio and libraries write, gets the time of the line before it."""
+    plain: list[str] = []
+    timestamp = None
+    for text in [*log.splitlines(), b"{}"]:
+        try:
+            line = msgspec.json.decode(text, type=_LogLine)
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            plain.append(text.decode(errors="replace"))
+            continue
+        if plain:
+            yield _LogLine(exception="\n".join(plain), timestamp=timestamp)
+            plain = []
+        timestamp = line.timestamp
+        yield line
+
+
+def find_crashes(log: bytes) -> Iterator[str]:
+    """Yield the error of each crash in a node's log, whether an exception or a fatal signal."""
+    yield from (str(line.error) for line in _parse_log(log) if line.event == NODE_CRASHED)
+    for stacks in log.split(FATAL_SIGNAL)[1:]:
+        if NODE_FRAME.search(stacks):
+            yield stacks.partition(b"\n")[0].decode(errors="replace")
+
+
+def _find_exceptions(log: bytes) -> Iterator[tuple[_LogLine, Raised]]:
+    """Yield the first exception of each type from each line of code."""
+    seen: set[tuple[str, str]] = set()
+    for line in _parse_log(log):
+        for raised in parse_tracebacks(line.exception):
+            if (raised.type, raised.place) not in seen:
+                seen.add((raised.type, raised.place))
+                yield line, raised
+
+
+class NodeLogs:
+    """A context that records, at its end, what the nodes have logged during it."""
+
+    def __init__(self, cluster: ClusterHandle, recorder: Recorder) -> None:
+        self._cluster = cluster
+        self._recorder = recorder
+        self._files: dict[str, list[BinaryIO]] = {}
+
+    def __enter__(self) -> None:
+        self._open_new_logs()
+        for (file,) in self._files.values():
+            file.seek(0, os.SEEK_END)
+        self._recorder.fault_listeners.append(self._open_new_logs)
+
+    def __exit__(self, *_: object) -> None:
+        self._recorder.fault_listeners.remove(self._open_new_logs)
+        self._open_new_logs()
+        if not self._files:
+            self._recorder.record(CLUSTER, "info", LOG_READ)
+        for node, files in self._files.items():
+            for file in files:
+                with file:
+                    self._record(node, file.read())
+            self._recorder.record(CLUSTER, "ok", LOG_READ, node=node)
+
+    def _open_new_logs(self, _fault: object = None) -> None:
+        if not isinstance(self._cluster, LocalCluster):
+            return
+        for node in self._cluster.nodes:
+            path = self._cluster.layout.log_path(node)
+            with suppress(FileNotFoundError):
+                files = self._files.get(node, [])
+                if not any(os.path.samestat(os.fstat(file.fileno()), path.stat()) for file in files):
+                    self._files[node] = [*files, path.open("rb")]
+
+    def _record(self, node: str, log: bytes) -> None:
+        record = self._recorder.record
+        for error in find_crashes(log):  # A restart by a fault may have hidden them.
+            record(CLUSTER, "fail", CRASHED, node=node, note=f"{node} crashed: {error}")
+        start_s = time.time() - self._recorder.now_ns() / 1e9
+        for line, raised in _find_exceptions(log):
+            at_ns = max(0, round((line.timestamp.timestamp() - start_s) * 1e9)) if line.timestamp else 0
+            record(CLUSTER, "info", EXCEPTION, node=node, value=raised.traceback, note=line.event, occurred_ns=at_ns)

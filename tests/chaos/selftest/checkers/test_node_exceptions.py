@@ -1,0 +1,87 @@
+"""`nodes-clean`, from the logs of nodes to the verdict."""
+
+import json
+import traceback
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tenfold.chaos.selftest.checkers.node_exceptions import parse_tracebacks
+from tenfold.chaos.selftest.history import History, Recorder, make_header, read_history
+from tenfold.chaos.selftest.recovery.node_logs import NodeLogs
+from tenfold.chaos.selftest.verdict import check_history, unmet_requirements
+from tenfold.cluster.local.local_cluster import LocalCluster
+
+
+def plain(error, path="node/engines/blob/repair.py"):
+    return f'Traceback (most recent call last):\n  File "/lib/tenfold/{path}", line 7, in f\n    g()\n{error}\n'
+
+
+def logged(error):
+    return json.dumps({"event": "work failed", "exception": plain(error), "timestamp": "2100-01-01T00:00:00Z"}) + "\n"
+
+
+def check_log(tmp_path, text, fault="kill", node="n1"):
+    """Check a run in which n1 logs `text`, and then loses its directory."""
+    log, path = tmp_path / "node.log", tmp_path / "history.jsonl"
+    log.write_text(logged("ValueError: before the run"))
+    cluster = Mock(LocalCluster, nodes=["n1"], layout=Mock(log_path=lambda _: log))
+    with Recorder(path, make_header(1, {"loads": ["kv", "blob"]}, {})) as recorder, NodeLogs(cluster, recorder):
+        recorder.record_fault("invoke", fault, node=node)
+        with log.open("a") as file:
+            file.write(text)
+        log.unlink()
+    return check_history(read_history(path), path)
+
+
+@pytest.mark.parametrize(
+    ("text", "result"),
+    [
+        ("", "held"),
+        (logged("KeyError: 1"), "violated"),
+        ("Task exception was never retrieved\n" + plain("AssertionError"), "violated"),
+        (logged("tenfold.cluster.ports.DiskFull: No space left on device (fault 1)"), "held"),
+        (logged("tenfold.cluster.errors.Unreachable: no leader"), "held"),
+        (plain("TimeoutError") + plain("KeyError: 1"), "violated"),
+    ],
+    ids=["nothing", "bug", "plain text", "injected", "no leader", "second"],
+)
+def test_only_an_unexpected_exception_is_a_violation(tmp_path, text, result):
+    assert {row.name: row.result for row in check_log(tmp_path, text).guarantees}["nodes-clean"] == result
+
+
+@pytest.mark.parametrize(
+    ("fault", "node", "violations"), [("lose-chunks", "n1", 0), ("lose-chunks", "n2", 1), ("kill", "n1", 1)]
+)
+def test_a_missing_file_is_expected_only_on_a_damaged_node(tmp_path, fault, node, violations):
+    assert len(check_log(tmp_path, logged("FileNotFoundError: a"), fault, node).violations) == violations
+
+
+def test_the_service_that_raised_gets_the_violation(tmp_path):
+    check = check_log(tmp_path, logged("KeyError: 1") * 58)
+    (violation,) = check.violations
+    assert violation.startswith('n1 logged an unexpected KeyError: 1 at node/engines/blob/repair.py:7, as "work f')
+    assert [name for name, load in check.result.loads.items() if load.verdict == "violation"] == ["blob"]
+
+
+def test_the_last_of_a_chain_and_the_members_of_a_group_count():
+    def raised(error, cause=None):
+        with pytest.raises(type(error)):
+            raise error from cause
+        return error
+
+    chain = raised(KeyError(), raised(TimeoutError("two\nlines")))
+    group = raised(ExceptionGroup("both", [chain, raised(OSError())]))
+    for error, types in ((chain, ["KeyError"]), (group, ["KeyError", "OSError"])):
+        assert [found.type for found in parse_tracebacks("".join(traceback.format_exception(error)))] == types
+
+
+def test_an_earlier_history_is_not_judged_and_only_the_name_requires_the_guarantee():
+    def rows(*require):
+        history = History(make_header(1, {"require": require}, {}), [], [], 0)
+        return [row for row in check_history(history, Path()).guarantees if row.name == "nodes-clean"]
+
+    assert not rows("all", "cluster")
+    assert not unmet_requirements(rows("nodes-clean"), ["all", "cluster"])
+    assert unmet_requirements(rows("nodes-clean"), ["nodes-clean"])

@@ -1,0 +1,37 @@
+"""No guarantee reads `held` beside a violation of its promise."""
+
+import pytest
+
+from tenfold.chaos.selftest.checkers.guarantees import Assessment, GuaranteeResult
+from tenfold.chaos.selftest.checkers.overlaps import OVERLAPS, withdraw_overlapping
+from tenfold.chaos.selftest.verdict import guarantees_of
+
+
+@pytest.mark.parametrize(
+    ("violated", "other", "result"),
+    [
+        ("lock-renewed", "lock-failover", "undecided"),
+        ("queue-durable", "queue-moved-once", "undecided"),
+        ("sqs-durable", "queue-moved-once", "undecided"),
+        ("cache-durable", "redis-durable", "undecided"),
+        ("queue-fault-transparent", "queue-sent-once", "undecided"),
+        ("queue-durable", "queue-priority", "held"),
+        ("queue-durable", "stream-durable", "held"),
+        ("blob-redundant", "blob-fault-transparent", "held"),
+    ],
+)
+def test_a_violation_withdraws_the_promises_that_it_may_break(violated, other, result):
+    rows = [Assessment(violated, GuaranteeResult.VIOLATED, 1, ""), Assessment(other, GuaranteeResult.HELD, 1, "")]
+    first, second = withdraw_overlapping(rows)
+    assert (first, second.result, violated in second.evidence) == (rows[0], result, result != "held")
+
+
+@pytest.mark.long
+def test_the_overlaps_name_existing_guarantees():
+    names = {
+        f"{service}-{name}"
+        for service, overlaps in OVERLAPS.items()
+        for first, others in overlaps.items()
+        for name in (first, *others.split())
+    }
+    assert names <= guarantees_of([*OVERLAPS, "redis"]).keys()
