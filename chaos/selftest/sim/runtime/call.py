@@ -175,16 +175,21 @@ class Call:
     def expire(self) -> None:
         """End the call for the client because its deadline has passed."""
         self.replies.end(TimeoutError("no answer within the deadline"))
+        self.connection.calls.pop(self, None)  # The handler has the same deadline.
 
     def cancel(self) -> None:
         """Abandon the call. The handler is cancelled when the cancellation reaches the server.
 
-        If the call has already ended for the client, nothing is sent and the connection only stops tracking the call.
+        Until then the connection tracks the call, because a break discards the cancellation and must stop the handler
+        instead. If the call has already ended for the client, nothing is sent.
         """
         if not self.replies.ended:
             self.replies.end(ChannelBroken("the stream was cancelled"))
-            self.connection.transmit(self.connection.to_server, self._stop_handler, b"")
+            self.connection.transmit(self.connection.to_server, self._on_cancelled, b"")
+
+    def _on_cancelled(self, _: bytes) -> None:
         self.connection.calls.pop(self, None)
+        self._stop_handler()
 
     # -- the server's end ----------------------------------------------------------------------------------------------
 
@@ -213,8 +218,8 @@ class Call:
         self.replies.end(error)
         self.connection.calls.pop(self, None)
 
-    def _stop_handler(self, _: bytes = b"") -> None:
-        """End the requests and cancel the handler. The parameter is the empty payload of a cancellation."""
+    def _stop_handler(self) -> None:
+        """End the requests and cancel the handler."""
         self.requests.end(None)
         if self.task is not None:
             self.task.cancel()

@@ -100,7 +100,7 @@ class SimChannel:
             return await _read_unary_reply(call)
         finally:
             timer.cancel()
-            call.cancel()  # This only cleans up if the call has ended.
+            call.cancel()  # This does nothing if the call has ended.
 
     async def replies(self, service: str, method: str, request: Any) -> AsyncGenerator[Any, None]:
         """Make a server-streaming call, without a deadline."""

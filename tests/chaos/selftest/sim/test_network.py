@@ -14,6 +14,7 @@ from tenfold.cluster.errors import Code, TenfoldError
 from tenfold.cluster.limits import DEFAULT
 from tenfold.cluster.ports import ChannelBroken
 from tenfold.proto.gen import node_pb2, peer_pb2
+from tests.waiting import until
 
 ADDRESS = "10.0.0.1:7400"
 
@@ -118,6 +119,14 @@ async def test_a_deadline_cancels_the_handler(world, channel):
         await call(channel, "hang", timeout_s=1.0)
     await call(channel)
     assert world.service.cancelled == 1
+
+
+@simulated
+async def test_closing_a_channel_stops_the_handler_whose_cancellation_it_discards(world, channel):
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(call(channel, "hang", timeout_s=3600), 1)
+    await channel.close()
+    await until(lambda: world.service.cancelled, 5)
 
 
 @simulated

@@ -23,7 +23,6 @@ from tenfold.chaos.selftest.bugs.patch import Patch
 from tenfold.chaos.selftest.sim.cluster import REDIS_PORT, SimCluster
 from tenfold.chaos.selftest.sim.host import Host
 from tenfold.chaos.selftest.sim.runtime import clock
-from tenfold.chaos.selftest.sim.runtime.call import Call
 from tenfold.chaos.selftest.sim.runtime.channel import SimChannel
 from tenfold.chaos.selftest.sim.runtime.loop import Process
 from tenfold.chaos.selftest.sim.runtime.sockets import connect_socket
@@ -83,17 +82,6 @@ class Cache(CacheSidecar):
 def redis_port_of(node):
     """The nodes of a local cluster share an IP address, so each needs a port of its own for its peers."""
     return REDIS_PORT + int(node.removeprefix("n"))
-
-
-def cancel_until_delivered(call, cancel=Call.cancel):
-    """Cancel a call, and let a break of its connection still end the handler, as in gRPC.
-
-    The simulator forgets the call at once. A command closes its connections right afterwards, which would discard the
-    cancellation and leave the nodes in a backup for ever.
-    """
-    cancel(call)
-    if call.task is not None and not call.task.done():
-        call.connection.calls[call] = None
 
 
 class ClosingDisk(RealDisk):
@@ -237,7 +225,6 @@ class VirtualHost:
             Patch(launcher, "processes", process_table),
             Patch(launcher.Launcher, "_fork_children", fork_none),
             Patch(channel, "GrpcChannel", lambda address, limits: SimChannel(self.simulation.network, address)),
-            Patch(Call, "cancel", cancel_until_delivered),
             Patch(lock, "_try_lock", partial(self._note_lock, lock._try_lock)),
             # The real host's ports and processes must not affect a run.
             Patch(launcher, "exclusive_start", lambda layout: nullcontext()),
