@@ -35,6 +35,7 @@ OPTIONS = (
     Renamed("tenfold up", "--open", "--no-auth"),
     Renamed("tenfold cache configure", "--room", "--max-memory"),
     Renamed("tenfold chaos run", "--load", "--workload"),
+    Renamed("tenfold sim run, shrink", "--data-shards", "--shards"),
     Renamed("tenfold queue receive", "--done", "--ack"),
     Renamed("tenfold queue send", "--once", "--dedup-id"),
     Renamed("tenfold stream create, change", "--kept", "--retention"),

@@ -96,7 +96,7 @@ def read_timeline(
     The duration is `duration_s`, or else the file's, or else `DEFAULT_DURATION_S`, extended to the timeline's end.
     """
     values = fields["timeline"].items() if "timeline" in fields else []
-    endings = [value for value in values if name_of_fault(value).text() in ENDINGS]
+    endings = [value for value in values if name_of_fault(value).text().lower() in ENDINGS]
     located = [(value, entry) for value in values if value not in endings for entry in read_entry(value)]
     timeline = [entry for _, entry in located]
     for ending in endings:
@@ -115,7 +115,7 @@ def read_timeline(
 
 def _apply_ending(value: Value, timeline: Sequence[E]) -> list[E]:
     """Return the timeline with the faults cut short that an entry such as `{at: 7s, fault: heal}` ends."""
-    action = name_of_fault(value).text()
+    action = name_of_fault(value).text().lower()
     fields = value.fields(action, ("at", "fault", "target"))
     if "at" not in fields:
         raise value.error(f"{action} needs the key `at`")

@@ -107,6 +107,7 @@ class ExperimentFile:
             self.detailed_faults += self._read_timed_entry(value)
             return
         name, _, target = (name_of_fault(value) if value.is_mapping else value).text().partition(":")
+        name = name.lower()
         if (of_client := f"{name}:{target.strip()}") in FAULTS_OF_CLIENTS:
             self.faults.append(self._check_name(of_client, value, self._fault_names))
         elif target:
@@ -128,7 +129,7 @@ class ExperimentFile:
 
     def _check_name(self, written: str, value: Value, choices: Collection[str]) -> str:
         """Return the standard name of a fault that is among `choices`."""
-        name = standard_fault_name(written)
+        name = standard_fault_name(written.lower())
         if name in choices:
             return name
         if name in self._fault_names:

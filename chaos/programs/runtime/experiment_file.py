@@ -20,6 +20,7 @@ from typing import Any
 
 import yaml
 
+from tenfold.chaos.base.suggestions import describe_unknown
 from tenfold.chaos.base.yaml_fields import BOOLEANS, Value, read_yaml
 from tenfold.chaos.nemesis.aiming import is_node_target
 from tenfold.chaos.nemesis.file_format import (
@@ -237,13 +238,13 @@ def _read_faults(value: Value, is_timed: bool, processes: Mapping[str, Process])
     targets become one fault, which hits them at once. Each process or service gets its own.
     """
     if not value.is_mapping and not is_timed:
-        name = value.text()
+        name, colon, target = value.text().partition(":")
         with value.locating_errors():
-            return [parse_fault_name(name).among(processes)]
+            return [parse_fault_name(name.lower() + colon + target).among(processes)]
     written_kind = name_of_fault(value)
-    if written_kind.text() not in FAULT_NAMES and (advice := describe_other_commands(written_kind.text(), TEST)):
-        raise written_kind.error(advice)
-    kind = written_kind.choice("a fault", FAULT_NAMES)
+    kind = written_kind.text().lower()
+    if kind not in FAULT_NAMES:
+        raise written_kind.error(describe_other_commands(kind, TEST) or describe_unknown(kind, "a fault", FAULT_NAMES))
     fields = value.entries()
     parameters = [parameter for parameter in parameters_of(kind) if is_timed or parameter not in REQUEST_CHOICE]
     fault = Fault(kind, **read_parameters(value, parameters, _other_keys(kind, is_timed, fields)))

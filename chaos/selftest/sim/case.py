@@ -25,7 +25,7 @@ from tenfold.chaos.nemesis.entry import Entry
 from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, abbreviate_kinds
 from tenfold.chaos.selftest.sim.faults.toolkit import Fault
 from tenfold.chaos.selftest.sim.knobs import CLIENTS
-from tenfold.chaos.selftest.sim.run import Options, SeedResult, run_seed
+from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult, run_seed
 from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.formats.counts import format_count
@@ -175,7 +175,7 @@ def reproduce_command(case: Case) -> str:
     arguments = [
         "tenfold sim run",
         f"--seed {options.seed}",
-        f"--minutes {options.duration_s / 60!r}",
+        f"--duration {repr(options.duration_s).removesuffix('.0')}s",
         f"--faults {abbreviate_kinds(options.kinds)}",
     ]
     if options.nodes:
@@ -183,7 +183,9 @@ def reproduce_command(case: Case) -> str:
     if options.workload != "kv":
         arguments.append(f"--workload {shlex.quote(options.workload)}")
     if options.shards:
-        arguments.append(f"--data-shards {options.shards}")
+        arguments.append(f"--shards {options.shards}")
+    if options.replicas != REPLICATION_FACTOR:
+        arguments.append(f"--replicas {options.replicas}")
     if options.clients != CLIENTS or is_workload_file(options.workload):
         arguments.append(f"--clients {options.clients}")
     if options.zones:

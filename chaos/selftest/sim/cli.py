@@ -25,7 +25,7 @@ from tenfold.chaos.nemesis.catalog import NODE_FAULTS
 from tenfold.chaos.nemesis.faults.clients import FAULTS_OF_CLIENTS
 from tenfold.chaos.selftest.duration import parse_duration
 from tenfold.chaos.selftest.sim.commands.bugs import bugs
-from tenfold.chaos.selftest.sim.commands.settings import NODES_MIN, Settings, fault_names
+from tenfold.chaos.selftest.sim.commands.settings import NODES_MIN, Settings, fault_names, has_duration
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, NODES_MAX, SHARDS_MAX
 from tenfold.chaos.selftest.workloads.registry import (
     is_workload_file,
@@ -35,6 +35,7 @@ from tenfold.client.cli.command import command, was_passed
 from tenfold.client.cli.output import Exit, Output, fail, note
 from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import SIMULATE
+from tenfold.cluster.faults.durations import to_seconds
 
 if TYPE_CHECKING:
     from tenfold.chaos.selftest.experiment_file import ExperimentFile
@@ -45,9 +46,9 @@ MINUTES_MIN = 0.05
 MINUTES_MAX = 600.0
 SEEDS_MAX = 1_000_000
 JOBS_MAX = 64
-OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page"})
+OPTIONS_ALLOWED_WITH_CASE = frozenset({"case", "jobs", "json", "page", "out"})
 """The options that do not affect the run itself."""
-OPTIONS_OF_CLUSTER = ("nodes", "data_shards", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
+OPTIONS_OF_CLUSTER = ("nodes", "shards", "replicas", "zones", "zone_rtt", "leaders", "election_timeout", "bug")
 """A light seed could not honour these."""
 
 app = typer.Typer(no_args_is_help=True)
@@ -57,12 +58,28 @@ File = Annotated[
     Path | None,
     typer.Argument(help="An experiment file in YAML, as for `tenfold chaos run`. Options replace its values."),
 ]
+Duration = Annotated[
+    str,
+    typer.Option(
+        help="Inject faults for this much simulated time for each seed, from 3s to 10h. "
+        "A workload file gets 30s by default."
+    ),
+]
+Replicas = Annotated[
+    int | None,
+    typer.Option(help="Keep this many replicas of each shard. Default: 3.", min=NODES_MIN, max=NODES_MAX),
+]
+Out = Annotated[
+    Path | None,
+    typer.Option(help="Write the results to this directory. Default: only a workload file's failure, under build/sim."),
+]
+Page = Annotated[
+    Path | None,
+    typer.Option(help="Write an HTML page that steps through the run's messages, terms and logs to this file."),
+]
 Minutes = Annotated[
     float,
-    typer.Option(
-        parser=float,
-        help="Inject faults for this many simulated minutes for each seed. A workload file gets 0.5 by default.",
-    ),
+    typer.Option(parser=float, help="Give the simulated duration of each seed in minutes."),
 ]
 Faults = Annotated[
     str,
@@ -86,9 +103,7 @@ Nodes = Annotated[
 ]
 Shards = Annotated[
     int,
-    typer.Option(
-        "--data-shards", help="Simulate this many data shards. With 0, the seed decides.", min=0, max=SHARDS_MAX
-    ),
+    typer.Option(help="Simulate this many data shards. With 0, the seed decides.", min=0, max=SHARDS_MAX),
 ]
 Clients = Annotated[
     int,
@@ -114,11 +129,13 @@ def run(
     file: File = None,
     seed: Annotated[int | None, typer.Option(help="Run this seed. Default: a random seed.", min=0)] = None,
     seeds: Annotated[str, typer.Option(help="Run this inclusive range of seeds, such as 1..40.")] = "",
+    duration: Duration = "2m",
     minutes: Minutes = 2.0,
     faults: Faults = "",
     workload: Workload = "kv",
     nodes: Nodes = 0,
-    data_shards: Shards = 0,
+    shards: Shards = 0,
+    replicas: Replicas = None,
     clients: Clients = CLIENTS,
     zones: Zones = None,
     zone_rtt: ZoneRtt = None,
@@ -134,10 +151,8 @@ def run(
         Path | None, typer.Option(help="Replay a case file from `tenfold sim shrink` instead of a seed.")
     ] = None,
     bug: Bug = "",
-    page: Annotated[
-        Path | None,
-        typer.Option(help="Write an HTML page that steps through the run's messages, terms and logs to this file."),
-    ] = None,
+    page: Page = None,
+    out: Out = None,
 ) -> int:
     """Simulate a cluster under faults, and check its invariants or your own workload file.
 
@@ -156,15 +171,15 @@ def run(
         raise invalid("page", "a page shows one run, so it cannot be combined with --seeds or --for")
     if file is not None and is_workload_file(str(file)):
         raise invalid("file", f"{file} is a workload file; pass it as --workload {shlex.quote(str(file))}")
+    duration_s = _choose_duration(context, duration, minutes)
     settings = Settings(
-        minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
+        duration_s, faults, workload, nodes, shards, clients, zones, zone_rtt, leaders, election_timeout, replicas
     )
     if case is not None:
         _reject_options_with_case(context)
         to_run: Iterable[Case] = [_read_case(case)]
         run_report = RunReport(str(case))
     else:
-        check_minutes(minutes)
         cases.check_bug_name(bug)  # check now, because in a worker it would crash every seed
         if file is None and is_workload_file(workload) and seed is None and not (seeds or budget or page):
             to_run, run_report = _plan_search(context, settings.with_defaults_of_file(context))
@@ -176,9 +191,18 @@ def run(
         else:
             to_run, run_report = _plan_experiment(context, file, settings)
     budget_s = parse_duration(budget, "for") if budget else None
-    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page)
-    document = run_report.document() | fields | ({"page": str(page)} if page else {})
-    output.result(document, "\n".join([run_report.final_text(), *(["", *lines] if lines else [])]))
+    fields, lines = _run_cases(_until_budget_is_spent(to_run, budget_s), jobs, run_report, page, out)
+    return _report(output, run_report, fields | ({"page": str(page)} if page else {}), lines)
+
+
+def _report(output: Output, run_report: RunReport, fields: dict[str, object], lines: list[str]) -> int:
+    """Print and save the result, with further `fields` for `--json` and `lines` of text. Return the exit code."""
+    document = run_report.document() | fields
+    text = "\n".join([run_report.final_text(), *(["", *lines] if lines else [])])
+    if run_report.out is not None:
+        document["out"] = str(run_report.out.path)
+        run_report.out.finish(document, text)
+    output.result(document, text)
     if run_report.worst_verdict() == Verdict.UNKNOWN:  # A failure ends a run before its later faults.
         for doubt in run_report.doubts():
             note(f"error: {doubt}")
@@ -194,7 +218,7 @@ def _plan_search(context: typer.Context, settings: Settings) -> tuple[Iterable[C
     requested = fault_names(context.params["faults"])
     has_node_faults = not {"none", *FAULTS_OF_CLIENTS}.issuperset(requested)
     needs_cluster = has_node_faults or any(was_passed(context, name) for name in OPTIONS_OF_CLUSTER)
-    is_duration_fixed = was_passed(context, "minutes")
+    is_duration_fixed = has_duration(context)
     planner = Planner(settings.to_options, allows_light=not needs_cluster, is_duration_fixed=is_duration_fixed)
     to_run = (Case(planner.plan(seed), context.params["bug"]) for seed in seeds_of_a_minute())
     return to_run, SearchReport(planner, requested)
@@ -215,15 +239,19 @@ def _read_case(path: Path) -> Case:
 
 
 def _run_cases(
-    to_run: Iterator[Case], jobs: int, run_report: RunReport, page: Path | None
+    to_run: Iterator[Case], jobs: int, run_report: RunReport, page: Path | None, out: Path | None
 ) -> tuple[dict[str, object], list[str]]:
     """Run the cases and add them to `run_report`. Return further fields for `--json`, and further lines of text."""
     from tenfold.chaos.selftest.sim.case import check_writable
+    from tenfold.chaos.selftest.sim.commands.results import ResultDirectory, keeping_history
     from tenfold.chaos.selftest.sim.jobs import run_cases
 
     first = next(to_run)
     if page is not None:
         check_writable(page, "page")
+    if out is not None:
+        run_report.out = ResultDirectory(out)
+        first, to_run = keeping_history(first), map(keeping_history, to_run)
     if is_workload_file(first.options.workload):
         from tenfold.chaos.selftest.sim.commands.workload_file import run_seeds
 
@@ -240,15 +268,16 @@ def _read_experiment(context: typer.Context, path: Path, typed: Settings) -> tup
     from tenfold.chaos.selftest.sim.commands.experiment import read_file
     from tenfold.chaos.selftest.sim.workloads.combined import load_workload
 
-    file = read_file(path)
+    file = read_file(path, typed.replicas)
     if typed.faults:
         file.replace_faults(typed.faults.split(","))
     return file, Settings(
-        duration_s=typed.duration_s if was_passed(context, "minutes") else file.duration_s,
+        duration_s=typed.duration_s if has_duration(context) else file.duration_s,
         faults=",".join(file.faults) or "none",
         workload=typed.workload if was_passed(context, "workload") else ",".join(file.workloads(load_workload)),
         nodes=typed.nodes or file.cluster.nodes,
         data_shards=typed.data_shards or file.cluster.shards,
+        replicas=file.cluster.replicas if typed.replicas is None else typed.replicas,
         clients=typed.clients,
         zones=typed.zones or ",".join(file.cluster.zones) or None,
         **{name: getattr(typed, name) or value for name, value in file.cluster.topology.arguments().items()},
@@ -296,11 +325,13 @@ def shrink(
     output: Output,
     seed: Annotated[int, typer.Argument(help="The seed that fails.", min=0)],
     file: File = None,
+    duration: Duration = "2m",
     minutes: Minutes = 2.0,
     faults: Faults = "",
     workload: Workload = "kv",
     nodes: Nodes = 0,
-    data_shards: Shards = 0,
+    shards: Shards = 0,
+    replicas: Replicas = None,
     clients: Clients = CLIENTS,
     zones: Zones = None,
     zone_rtt: ZoneRtt = None,
@@ -322,9 +353,9 @@ def shrink(
     from tenfold.chaos.selftest.sim.jobs import Worker
     from tenfold.chaos.selftest.sim.shrink import NothingToShrink, Shrinker
 
-    check_minutes(minutes)
+    duration_s = _choose_duration(context, duration, minutes)
     settings = Settings(
-        minutes * 60, faults, workload, nodes, data_shards, clients, zones, zone_rtt, leaders, election_timeout
+        duration_s, faults, workload, nodes, shards, clients, zones, zone_rtt, leaders, election_timeout, replicas
     )
     if file is None:
         options = settings.with_defaults_of_file(context).to_options(seed)
@@ -371,6 +402,19 @@ def parse_seeds(seed: int | None, seeds: str, *, endless: bool) -> Iterable[int]
     if not first <= last < first + SEEDS_MAX:
         raise invalid("seeds", f"{seeds} must contain 1 to {SEEDS_MAX} seeds")
     return range(first, last + 1)
+
+
+def _choose_duration(context: typer.Context, duration: str, minutes: float) -> float:
+    """Return the seconds of `--duration` or `--minutes`. Raises InvalidArgument for both, or if out of range."""
+    if was_passed(context, "minutes"):
+        if was_passed(context, "duration"):
+            raise invalid("duration", "pass either --duration or --minutes")
+        check_minutes(minutes)
+        return minutes * 60
+    seconds = to_seconds("duration", duration)
+    if not MINUTES_MIN * 60 <= seconds <= MINUTES_MAX * 60:
+        raise invalid("duration", f"must be {MINUTES_MIN * 60:g}s to {MINUTES_MAX / 60:g}h, not {duration}")
+    return seconds
 
 
 def check_minutes(minutes: float) -> None:

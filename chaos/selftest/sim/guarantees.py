@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 import msgspec
@@ -63,11 +64,11 @@ def assess_invariants(failures: Sequence[Failure], applied_entries: int) -> Asse
     return INVARIANTS.assess(applied_entries, evidence, _to_witnesses(failures))
 
 
-def with_simulator_flags(row: Assessment) -> Assessment:
-    """Return a row whose advice names the flags of `sim run` instead of those of `chaos run`."""
+def without_advice_on_replicas(row: Assessment) -> Assessment:
+    """Return a row whose advice does not ask for three replicas, which a simulated cluster always has."""
     if row.result is not GuaranteeResult.NOT_EXERCISED:
         return row
-    advice = row.evidence.replace("--duration", "--minutes").replace("--shards", "--data-shards")
+    advice = re.sub("use (at least three|several) replicas, and |, with at least three replicas", "", row.evidence)
     return msgspec.structs.replace(row, evidence=advice)
 
 

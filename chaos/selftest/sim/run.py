@@ -56,7 +56,7 @@ from tenfold.chaos.selftest.sim.guarantees import (
     assess_cluster,
     assess_exceptions,
     assess_invariants,
-    with_simulator_flags,
+    without_advice_on_replicas,
 )
 from tenfold.chaos.selftest.sim.knobs import CLIENTS, draw_limits
 from tenfold.chaos.selftest.sim.oracles.failures import Failure, FailureKind, deciding_kind
@@ -135,6 +135,7 @@ class Options(msgspec.Struct, frozen=True):
     script: Script | None = None  # replaces the generated sequences
     is_light: bool = False  # see `search/light.py`
     pace: Pace | None = None  # set if a search has planned the seed
+    keeps_history: bool = False  # also for built-in workloads
 
     @property
     def services(self) -> list[str]:
@@ -187,7 +188,7 @@ class SeedResult(msgspec.Struct):
     failure_line: str = ""
     """The line of a workload file at which the first failure occurred, if it has one."""
     history: bytes = b""
-    """The history of a workload file."""
+    """The history of a workload file. With `keeps_history`, those of built-in workloads, one after another."""
     evidence: Evidence | None = None
     coverage: Coverage | None = None
     is_of_sequences: bool = False
@@ -227,7 +228,7 @@ class Run:
         self.rng = random.Random(f"{options.seed}/knobs")
         # A profile may keep the clients idle, which would leave a guarantee without its occasions.
         profile = MIXED if options.assesses_guarantees else profile_for_seed(options.seed)
-        nodes = options.nodes or profile.nodes or self.rng.choice(NODE_COUNTS)
+        nodes = options.nodes or max(options.replicas, profile.nodes or self.rng.choice(NODE_COUNTS))
         shards = options.shards or profile.shards or self.rng.choice(SHARD_COUNTS)
         workload_class = load_workload(options.workload)
         self.limits = LIGHT_LIMITS if options.is_light else DEFAULT
@@ -311,6 +312,7 @@ class Run:
         if exceptions and final.verdict in (Verdict.OK, Verdict.UNKNOWN):
             final = final._replace(verdict=Verdict.VIOLATION)
         failures = simulation.failures + final.failures + exceptions
+        keeps_history = self.options.keeps_history or is_workload_file(self.options.workload)
         result = SeedResult(
             seed=self.options.seed,
             verdict=final.verdict,
@@ -325,7 +327,7 @@ class Run:
             reasons=[failure.text for failure in failures],
             failure_kind=deciding_kind(failures),
             failure_line=failures[0].line if failures else "",
-            history=self.workload.file.getvalue() if is_workload_file(self.options.workload) else b"",
+            history=self.workload.file.getvalue() if keeps_history else b"",
             evidence=self.workload.parts[0].evidence,
             coverage=self.workload.parts[0].coverage if self.options.pace else None,
             tail=list(self.transcript.tail) if final.verdict != Verdict.OK else [],
@@ -351,7 +353,7 @@ class Run:
             is_explained = any(row.result is GuaranteeResult.VIOLATED for row in result.guarantees)
             own_failures = [*simulation.failures, *self.workload.violations()] if is_explained else failures
             result.guarantees.append(assess_invariants(own_failures, result.applied))
-        result.guarantees = [with_simulator_flags(row) for row in withdraw_overlapping(result.guarantees)]
+        result.guarantees = [without_advice_on_replicas(row) for row in withdraw_overlapping(result.guarantees)]
         return result
 
     def _simulate(self) -> _Assessment:

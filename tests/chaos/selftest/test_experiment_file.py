@@ -176,3 +176,11 @@ def test_the_reports_count_from_the_start_of_the_timeline(tmp_path):
     assert "| 1.000 | kill | invoke |" in (tmp_path / experiment.REPORT).read_text(encoding="utf-8")
     page = (tmp_path / HTML_REPORT).read_text(encoding="utf-8")
     assert ">1.00 s<" in page and ">-2.0000 s<" in page
+
+
+def test_the_name_of_a_fault_may_have_capitals(tmp_path):
+    path = tmp_path / "a.yaml"
+    path.write_text('faults: [Pause]\ntimeline: [{at: 1s, fault: KILL, target: "key:X"}, {at: 3s, fault: HEAL}]')
+    file = ExperimentFile(path, "tenfold chaos run")
+    (entry,) = file.timeline(["n1"], [], 10, 1)
+    assert (file.faults, entry.kind, [*entry.targets], entry.for_s) == (["pause"], "kill", ["key:X"], 2)

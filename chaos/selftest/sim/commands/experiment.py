@@ -18,12 +18,11 @@ from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS
 from tenfold.chaos.selftest.sim.faults.target import check_simulated
 from tenfold.chaos.selftest.sim.knobs import NODES_MAX, SHARDS_MAX
 from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, SeedResult
-from tenfold.cluster.errors import invalid
 from tenfold.cluster.faults.commands import SIMULATE
 from tenfold.cluster.renamed import standard_fault_name
 
 
-def read_file(path: Path) -> ExperimentFile:
+def read_file(path: Path, replicas: int | None = None) -> ExperimentFile:
     """Read an experiment file. Raises InvalidArgument for anything in it that the simulator cannot do."""
     file = ExperimentFile(path, SIMULATE, [*GROUPS, *map(standard_fault_name, ALL_KINDS)])
     limits = {
@@ -37,20 +36,15 @@ def read_file(path: Path) -> ExperimentFile:
         lowest, highest = limits[key]
         if not lowest <= int(value.text()) <= highest:
             raise value.error(f"the simulator needs {lowest} to {highest}; use `tenfold chaos run` for {value.text()}")
-    file.check_entries(lambda entry: check_simulated(entry, file.cluster.replicas or REPLICATION_FACTOR))
+    file.check_entries(lambda entry: check_simulated(entry, replicas or file.cluster.replicas or REPLICATION_FACTOR))
     return file
 
 
 def complete_options(options: Options, file: ExperimentFile) -> Options:
     """Add what no option of the command can say. The limits are the shipped ones, so that times mean the same."""
-    replicas = file.cluster.replicas or REPLICATION_FACTOR
-    if options.nodes < replicas:
-        raise invalid("nodes", f"must be at least {replicas}, the replication factor of the experiment")
     nodes = [f"n{number}" for number in range(1, options.nodes + 1)]
     timeline = file.timeline(nodes, options.zones[: options.nodes], options.duration_s, options.seed)
-    return msgspec.structs.replace(
-        options, replicas=replicas, timeline=timeline, shipped_limits=True, assesses_guarantees=True
-    )
+    return msgspec.structs.replace(options, timeline=timeline, shipped_limits=True, assesses_guarantees=True)
 
 
 class ExperimentReport(RunReport):

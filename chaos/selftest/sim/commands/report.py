@@ -17,8 +17,10 @@ from tenfold.chaos.base.verdicts import Verdict, worst_verdict
 from tenfold.chaos.selftest.checkers.guarantees import MOST_TELLING_FIRST, Assessment, GuaranteeResult
 from tenfold.chaos.selftest.report.guarantee_table import guarantee_lines
 from tenfold.chaos.selftest.sim.case import Case, ExpectedOutcome, JsonObject, reproduce_command
+from tenfold.chaos.selftest.sim.commands.results import ResultDirectory
 from tenfold.chaos.selftest.sim.faults.schedule import expand_groups
 from tenfold.chaos.selftest.sim.run import SeedResult
+from tenfold.chaos.selftest.workloads.registry import is_workload_file
 from tenfold.chaos.selftest.workloads.user.checker import ASSERTIONS, LINEARIZABLE
 from tenfold.chaos.selftest.workloads.user.evidence import Evidence
 from tenfold.client.cli.output import Exit, note
@@ -67,6 +69,7 @@ class RunReport:
         self.results: list[SeedResult] = []
         self.evidence: Evidence | None = None
         """The sum over the seeds of a workload file."""
+        self.out: ResultDirectory | None = None
         self.has_stopped = False
         """Whether the command has ended at a failing seed, so that later faults had no chance to run."""
         self._case_file = case_file
@@ -81,6 +84,8 @@ class RunReport:
         if result.evidence is not None:
             self.evidence = self.evidence or Evidence()
             self.evidence.add(result.evidence)
+        if self.out is not None:
+            self.out.add(case, result)
         self._print_progress(result)
         if not _has_found_nothing(result) and not is_explained_later:
             self._print_failure(case, result)
@@ -102,7 +107,8 @@ class RunReport:
 
     def _print_failure(self, case: Case, result: SeedResult) -> None:
         """Print the end of the transcript, the reasons, and the command that repeats the run."""
-        is_undecided_file = bool(result.history) and result.verdict == Verdict.UNKNOWN  # The nodes did nothing wrong.
+        # If a workload file is undecided, the nodes did nothing wrong.
+        is_undecided_file = is_workload_file(case.options.workload) and result.verdict == Verdict.UNKNOWN
         tail = [] if is_undecided_file else _split_lines(result.tail)[-TAIL_LINES:]
         for line in tail + _split_lines(result.reasons)[:REASON_LINES]:
             note(f"  {line}")
@@ -160,7 +166,7 @@ class RunReport:
     def doubts(self) -> list[str]:
         """Return why the verdict is not ok even if every seed passed."""
         not_run = ", ".join(map(standard_fault_name, self.faults_not_run()))
-        of_faults = [f"requested faults never ran: {not_run}; raise --minutes or run more --seeds"] if not_run else []
+        of_faults = [f"requested faults never ran: {not_run}; raise --duration or run more --seeds"] if not_run else []
         return [*self._gaps(), *of_faults]
 
     def _gaps(self) -> list[str]:

@@ -56,7 +56,7 @@ class SearchReport(RunReport):
 
     def command_for(self, case: Case) -> str:
         """Save the case, because the number of a planned seed does not describe it."""
-        path = directory_for(case) / "case.json"
+        path = directory_for(case, self) / "case.json"
         try:
             write(case, path)
         except OSError:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 FILE_MINUTES = 0.5
 NODES_MIN = 3
-"""Every shard has three replicas, each on a different node."""
+"""Every shard has at least three replicas, each on a different node."""
 FILE_SHARD_COUNTS = (2, 3)
 """A single shard would accept a transaction that a real cluster refuses with CROSS_SHARD."""
 
@@ -43,11 +43,12 @@ class Settings(NamedTuple):
     zone_rtt: str | None = None
     leaders: str | None = None
     election_timeout: str | None = None
+    replicas: int | None = None
 
     def to_options(self, seed: int) -> Options:
         """Validate the settings and return the options of one run. Raises InvalidArgument."""
         from tenfold.chaos.selftest.sim.faults.schedule import ALL_KINDS, GROUPS, expand_groups, kinds_for_seed
-        from tenfold.chaos.selftest.sim.run import Options, Sequences
+        from tenfold.chaos.selftest.sim.run import REPLICATION_FACTOR, Options, Sequences
         from tenfold.chaos.selftest.sim.workloads.combined import load_workload
         from tenfold.chaos.selftest.workloads.requirements import require_file_for_client_faults
         from tenfold.cluster.local.cluster_file import check_settings
@@ -62,20 +63,24 @@ class Settings(NamedTuple):
         if self.nodes and not NODES_MIN <= self.nodes <= NODES_MAX:
             advice = "use 0 to let the seed decide"
             raise invalid("nodes", f"must be {NODES_MIN} to {NODES_MAX}, not {self.nodes}; {advice}")
+        replicas = self.replicas or REPLICATION_FACTOR
+        if 0 < self.nodes < replicas:
+            raise invalid("nodes", f"must be at least {replicas}, the number of replicas")
         zones = tuple(parse_zones(self.zones))
         topology = parse_topology(zones, self.zone_rtt, self.leaders, self.election_timeout)
-        check_settings(self.nodes or NODES_MIN, replicas=1, shards=1, zones=zones, topology=topology)
+        check_settings(self.nodes or replicas, replicas=1, shards=1, zones=zones, topology=topology)
         has_stated_times = self.zone_rtt is not None or self.election_timeout is not None
         require_file_for_client_faults([self.workload], kinds)
         is_file = is_workload_file(self.workload)
         return Options(
             seed,
             self.duration_s,
-            self.nodes or (NODES_MIN if is_file else 0),
+            self.nodes or (replicas if is_file else 0),
             self.data_shards or (FILE_SHARD_COUNTS[seed % len(FILE_SHARD_COUNTS)] if is_file else 0),
             self.clients,
             kinds=kinds,
             workload=self.workload,
+            replicas=replicas,
             zones=zones,
             topology=topology,
             shipped_limits=has_stated_times or is_file,  # Drawn limits would have another election timeout.
@@ -91,12 +96,15 @@ class Settings(NamedTuple):
         if path is None:
             return self
         load_model(path)
-        has_duration = is_experiment or was_passed(context, "minutes")
         return self._replace(
-            duration_s=self.duration_s if has_duration else FILE_MINUTES * 60,
+            duration_s=self.duration_s if is_experiment or has_duration(context) else FILE_MINUTES * 60,
             faults=self.faults or SIMULATED_FILE_FAULTS,
             clients=self.clients if was_passed(context, "clients") else FILE_CLIENTS,
         )
+
+
+def has_duration(context: typer.Context) -> bool:
+    return was_passed(context, "duration") or was_passed(context, "minutes")
 
 
 def fault_names(faults: str) -> list[str]:

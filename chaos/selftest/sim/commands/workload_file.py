@@ -75,7 +75,7 @@ def run_seeds(to_run: Iterator[Case], jobs: int, report: RunReport, page: Path |
         return Finding({}, [*_state_reason(result), f"reproduce with: {report.command_for(case)}"])
     if report.is_replay:
         return Finding({}, _explain(case, result))
-    return _shrink_and_save(case, result)
+    return _shrink_and_save(case, result, directory_for(case, report))
 
 
 def _is_failure(result: SeedResult) -> bool:
@@ -83,12 +83,14 @@ def _is_failure(result: SeedResult) -> bool:
     return result.failure_kind is not None or result.verdict not in (Verdict.OK, Verdict.UNKNOWN)
 
 
-def _shrink_and_save(case: Case, result: SeedResult) -> Finding:
+def _shrink_and_save(case: Case, result: SeedResult, directory: Path) -> Finding:
     """Shrinking can take minutes, so the failure is first reported and saved as it was found."""
     for line in _state_reason(result):
         note(f"seed {result.seed} before shrinking: {line}")
     options = msgspec.structs.replace(case.options, schedule=case.options.faults())
-    saved = _save(msgspec.structs.replace(case, options=options, expected=cases.expected_from(result)), result)
+    saved = _save(
+        msgspec.structs.replace(case, options=options, expected=cases.expected_from(result)), result, directory
+    )
     if saved.fields:
         note(f"saved it as {saved.fields['case']}")
     with Worker() as worker:
@@ -98,18 +100,19 @@ def _shrink_and_save(case: Case, result: SeedResult) -> Finding:
         note(f"seed {result.seed} repeats in a new process; shrinking it in at most {SHRINK_TRIES} runs")
         shrinker = Shrinker(case, lambda line: note(f"  {line}"), SHRINK_TRIES, worker.run)
         shrunk = shrinker.run()
-    saved = _save(shrunk, shrinker.result)
+    saved = _save(shrunk, shrinker.result, directory)
     label = f"The table above is of the original run, with {_describe_size(case, result)}. After shrinking:"
     return Finding({**saved.fields, "repeats": True}, [label, *_explain(shrunk, shrinker.result), *saved.lines])
 
 
-def directory_for(case: Case) -> Path:
+def directory_for(case: Case, report: RunReport) -> Path:
+    if report.out is not None:
+        return report.out.path
     return RESULTS / f"{to_directory_name(Path(case.options.workload).stem)}-{case.options.seed}"
 
 
-def _save(case: Case, result: SeedResult) -> Finding:
+def _save(case: Case, result: SeedResult, directory: Path) -> Finding:
     """Write the case, its history and its page, and return where they are."""
-    directory = directory_for(case)
     files = {"case": directory / "case.json", "history": directory / "history.jsonl", "page": directory / "report.html"}
     replay = shlex.join(["tenfold", "sim", "run", "--case", str(files["case"])])
     try:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from types import MappingProxyType
 from typing import NamedTuple
 
-SMALL_RUN = "--minutes 0.1 --nodes 3 --data-shards 1 --clients 2"
+SMALL_RUN = "--duration 6s --nodes 3 --shards 1 --clients 2"
 
 
 class Lesson(NamedTuple):

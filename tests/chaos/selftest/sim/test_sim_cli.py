@@ -7,12 +7,15 @@ from typing import NamedTuple
 
 import pytest
 
+from tenfold.chaos.selftest.history import read_history
 from tenfold.chaos.selftest.sim import case as cases
 from tenfold.chaos.selftest.sim.case import Case
 from tenfold.chaos.selftest.sim.cli import app
 from tenfold.chaos.selftest.sim.commands import bugs
 from tenfold.chaos.selftest.sim.run import Options
 from tenfold.client.cli.output import run_app
+from tenfold.node.engines.background import log_and_skip_errors
+from tenfold.node.replication.replica import Replica
 
 FAILS_QUICKLY = ("--minutes", "0.1", "--bug", "said-before-synced")
 """Almost every seed, including seed 1, finds this bug within a second."""
@@ -48,9 +51,36 @@ def test_a_failing_seed_is_reported_with_the_command_that_repeats_it(sim):
     assert document["verdict"] == bad["verdict"] == "violation" and document["trace_hash"] == bad["trace_hash"]
     assert all(f"n{number} " in first.err for number in range(1, 6))
     command = first.err.partition("reproduce with: tenfold sim ")[2].splitlines()[0]
-    assert {"--nodes 5", "--data-shards 3", "--clients 2"} <= {*map(" ".join, pairwise(command.split()))}, command
+    assert {"--nodes 5", "--shards 3", "--clients 2"} <= {*map(" ".join, pairwise(command.split()))}, command
     again = sim(*shlex.split(command), "--json")
     assert again.code == 1 and again.json()["trace_hash"] == bad["trace_hash"]
+
+
+@pytest.mark.long
+def test_the_options_of_chaos_run_shape_the_run_and_save_it(sim, tmp_path):
+    shape = "--duration 3s --shards 1 --replicas 5 --clients 2 --workload kv,lock --bug said-before-synced"
+    first = sim("run", "--seed", "1", *shape.split(), "--out", str(tmp_path), "--json")
+    assert first.code == 1 and first.json() == json.loads((tmp_path / "result.json").read_text())
+    options = cases.read(tmp_path / "case.json").options
+    assert (options.duration_s, options.shards, options.replicas) == (3, 1, 5)
+    assert read_history(tmp_path / "history-lock.jsonl").header.cluster == {"nodes": 5, "shards": 1}
+    command = first.err.partition("reproduce with: tenfold sim ")[2].splitlines()[0]
+    assert sim(*shlex.split(command), "--json").json()["trace_hash"] == first.json()["trace_hash"]
+
+
+@pytest.mark.long
+def test_an_exception_that_a_node_only_logs_is_a_violation(sim, monkeypatch):
+    propose = Replica.propose
+
+    def propose_after_a_bug(*arguments, **keywords):
+        with log_and_skip_errors("a step failed"):
+            raise KeyError("version")
+        return propose(*arguments, **keywords)
+
+    monkeypatch.setattr(Replica, "propose", propose_after_a_bug)
+    result = sim(*shlex.split("run --seed 1 --duration 3s --nodes 3 --shards 1 --clients 1 --faults none --json"))
+    violated = [row["name"] for row in result.json()["guarantees"] if row["result"] == "violated"]
+    assert (result.code, violated) == (1, ["nodes-clean"])
 
 
 def test_a_requested_fault_that_never_ran_makes_the_verdict_unknown(sim):
@@ -82,6 +112,10 @@ def test_seeds_go_on_as_long_as_asked(sim):
         ("run --seeds 9..1", "9..1"),
         ("run --seed 3 --seeds 1..2", "seeds: pass either --seed or --seeds"),
         ("run --for 0", "InvalidArgument: --for: "),
+        ("run --duration 1s", "duration: must be 3s to 10h, not 1s"),
+        ("run --duration 5s --minutes 1", "either --duration or --minutes"),
+        ("run --replicas 2", "--replicas"),
+        ("run --replicas 5 --nodes 3", "nodes: must be at least 5"),
         ("run --seed 4 --minutes 0.05 --nodes 2", "nodes: must be 3 to 9, not 2"),
         ("run --seed 4 --minutes 0.05 --nodes 10", "nodes: must be 3 to 9, not 10"),
         ("shrink 4 --minutes 0.05 --nodes 1 --tries 1", "nodes: must be 3 to 9, not 1"),

@@ -121,7 +121,7 @@ def test_each_client_has_its_own_pid_and_advice_names_the_simulators_flags(optio
     result = run_seed(options(source, clients=3))
     assert len({operation.value for operation in read(result)[1].operations}) == 3
     advice = " ".join(row.evidence for row in result.guarantees)
-    assert "--minutes" in advice and "--duration" not in advice
+    assert "--duration" in advice and "three replicas" not in advice
 
 
 @pytest.mark.parametrize(("commands", "code"), [("p sold + 4200\nc\np sold + 4200\n", 1), ("c\np sold + 4200\nq\n", 2)])
