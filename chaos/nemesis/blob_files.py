@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping, Set
+from collections.abc import AsyncIterator, Iterable, Set
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import count
@@ -90,11 +90,12 @@ class ChunkInspector:
         self._recorder = recorder
         self._layout = cluster.layout if isinstance(cluster, LocalCluster) else None
         self._blob = client.blob
-        self.original_bytes: dict[tuple[str, str], tuple[int, int]] = {}
-        """For each node and file that was corrupted, the offset and the former value of the changed byte."""
+        self.corrupted_bytes: dict[tuple[str, str], tuple[int, int]] = {}
+        """For each node and file that was corrupted, the offset and the new value of the changed byte."""
         self.flawed_files: set[str] = set()
         """The files of the chunks that were reported as wrong. Further damage could destroy their objects."""
         self._bad_holders: dict[str, str] = {}  # by file: the node that was last seen without an intact one
+        self._owners: dict[str, str] = {}  # by file: an object that referred to it when the wait began
         self._yield_at_s = 0.0
 
     def folder(self, node: str) -> Path:
@@ -115,17 +116,17 @@ class ChunkInspector:
         """
         try:
             async with asyncio.timeout(REPAIR_TIMEOUT_S):
-                owners = await self._repairable_files()
-                await self._wait_for_repairs(owners, damaged)
-                await self._compare_contents(owners, damaged)
+                self._owners = await self._repairable_files()
+                await self._wait_for_repairs(damaged)
+                await self._compare_contents(damaged)
         except TimeoutError:
             problem = f"the blob files were not all intact after {REPAIR_TIMEOUT_S:g} s"
             self._recorder.record_probe("info", REPAIR_EVENT, note=problem)
             raise RecoveryError(problem) from None
 
-    async def _wait_for_repairs(self, owners: Mapping[str, str], damaged: Set[str]) -> None:
+    async def _wait_for_repairs(self, damaged: Set[str]) -> None:
         record = partial(self._recorder.record_probe, "ok", REPAIR_EVENT)
-        needed = owners.keys() - self.flawed_files
+        needed = self._owners.keys() - self.flawed_files
         names = await self._unrepaired(needed)
         if restored := (needed - names) & damaged:
             record(repaired_files=len(restored))
@@ -137,7 +138,7 @@ class ChunkInspector:
             without_copy = self._without_any_copy(names) if fruitless_polls == LOSS_CHECK_AT_POLL else set()
             needed = names.intersection(await self._repairable_files())
             if lost := needed & without_copy:
-                self._give_up(lost, owners, "no other node has an intact copy")
+                self._give_up(lost, "no other node has an intact copy")
             names = await self._unrepaired(needed)
             fruitless_polls += 1
             if names != needed:
@@ -146,26 +147,26 @@ class ChunkInspector:
                 give_up_at = time.monotonic() + FRUITLESS_S_MIN
         if names:
             await wait_until_converged(self._cluster, HEALTH_TIMEOUT_S)  # A node that is down cannot repair anything.
-            self._give_up(names, owners, f"was not restored although it was requested {fruitless_polls} times")
+            self._give_up(names, f"was not restored although it was requested {fruitless_polls} times")
 
-    def _give_up(self, names: Set[str], owners: Mapping[str, str], reason: str) -> NoReturn:
+    def _give_up(self, names: Set[str], reason: str) -> NoReturn:
         name = min(names)
         file = NodeFile(self._bad_holders[name], name)
-        problem = f"the {file} of the object {owners[name]} is missing or corrupt, and {reason} (file {name})"
+        problem = f"the {file} of the object {self._owners[name]} is missing or corrupt, and {reason} (file {name})"
         if len(names) > 1:
             problem += f"; likewise {format_count(len(names) - 1, 'other file')}"
         self._recorder.record_probe("fail", REPAIR_EVENT, node=file.node, note=problem)
         raise RecoveryError(problem)
 
-    async def _compare_contents(self, owners: Mapping[str, str], damaged: Set[str]) -> None:
+    async def _compare_contents(self, damaged: Set[str]) -> None:
         """Record each chunk whose files do not fit together, or share a node. After damage, only its chunks count."""
-        names = (owners.keys() & damaged if damaged else owners.keys()) - self.flawed_files
+        names = (self._owners.keys() & damaged if damaged else self._owners.keys()) - self.flawed_files
         holders = self._blob.bodies.stores.holders
         for first in sorted({files_of_same_chunk(name)[0] for name in names}):
             files = [NodeFile(node, name) for name in files_of_same_chunk(first) for node in holders(name)]
             if flaw := self._find_crowding(files) or await self._find_wrong_file(files, damaged):
                 self.flawed_files.update(files_of_same_chunk(first))
-                note = f"the object {owners[first]} has lost redundancy: {flaw.text}"
+                note = f"the object {self._owners[first]} has lost redundancy: {flaw.text}"
                 self._recorder.record_probe("fail", REPAIR_EVENT, key=first, node=flaw.node, note=note)
 
     def _find_crowding(self, files: list[NodeFile]) -> Flaw | None:
@@ -303,13 +304,13 @@ class ChunkInspector:
         """Read a whole file from a local node's folder, and return whether it exists and has valid checksums."""
         files = ChunkFiles(_UnlistedFolder(self.folder(node)))
         # The checksums are the node's own code, so a known corruption is also looked for directly.
-        offset, original = self.original_bytes.get((node, name), (-1, 0))
+        offset, corrupted = self.corrupted_bytes.get((node, name), (-1, 0))
         block_number = 0
         try:
             while blocks := files.read_blocks(name, block_number, BLOCKS_PER_READ):
                 block_number += len(blocks)
                 data = b"".join(blocks)
-                if 0 <= offset < len(data) and data[offset] != original:
+                if 0 <= offset < len(data) and data[offset] == corrupted:
                     return False
                 offset -= len(data)
         except (FileNotFoundError, Damaged):
@@ -318,11 +319,12 @@ class ChunkInspector:
 
     async def _can_serve(self, node: str, name: str) -> bool:
         """Return whether a node delivers a whole file. Raises RecoveryError if it delivers a corrupted byte."""
-        offset, original = self.original_bytes.get((node, name), (-1, 0))
+        offset, corrupted = self.corrupted_bytes.get((node, name), (-1, 0))
         try:
             async for data in self._blob.bodies.stores.for_node(node).read_range(name, 0, CHUNK_BYTES):
-                if 0 <= offset < len(data) and data[offset] != original:
-                    problem = f"{node} delivered the corrupted blob file {name} as if it were intact"
+                if 0 <= offset < len(data) and data[offset] == corrupted:
+                    file = f"{NodeFile(node, name)} of the object {self._owners[name]}"
+                    problem = f"the corrupted {file} was delivered as if it were intact"
                     self._recorder.record_probe("fail", REPAIR_EVENT, node=node, note=problem)
                     raise RecoveryError(problem)
                 offset -= len(data)

@@ -99,9 +99,10 @@ class ChunkDamage(FaultRounds):
                 size = file.seek(0, SEEK_END)
                 offset = file.seek(self._random.randrange(size))
                 (byte,) = file.read(1)
-                self._chunks.original_bytes[node, name] = (offset, byte)
+                byte ^= 1 << self._random.randrange(8)
+                self._chunks.corrupted_bytes[node, name] = (offset, byte)
                 file.seek(offset)
-                file.write(bytes([byte ^ (1 << self._random.randrange(8))]))
+                file.write(bytes([byte]))
         return set(victims)
 
 

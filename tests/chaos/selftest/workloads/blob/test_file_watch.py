@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from tenfold.chaos.base.convergence import RecoveryError
 from tenfold.chaos.nemesis.blob_files import ChunkInspector
 from tenfold.chaos.selftest.workloads.blob.file_watch import BUCKET, FileWatch, store_every_kind_of_fragment
 from tenfold.client.blob.coding import ErasureCode
@@ -108,3 +109,13 @@ async def test_rebuilt_fragments_must_decode(tmp_path, monkeypatch, rebuild, pro
         await ChunkInspector(None, SimpleNamespace(blob=blob), recorder).wait_until_intact({path.name for path in lost})
     assert bool(notes) == bool(problem)
     assert all(note.startswith(f"the object {BUCKET}/coded-") and note.endswith(problem) for note in notes)
+
+
+async def test_a_node_is_blamed_for_delivering_corruption_only_if_it_delivers_the_flipped_byte(world, tmp_path):
+    (file,) = tmp_path.glob("n1/chunks/*")
+    stored = file.read_bytes()[100]
+    world.inspector.corrupted_bytes["n1", file.name] = (100, stored ^ 1)
+    await world.inspector.wait_until_intact()
+    world.inspector.corrupted_bytes["n1", file.name] = (100, stored)
+    with pytest.raises(RecoveryError, match="on n1 of the object b-1/k was delivered as if it were intact"):
+        await world.inspector.wait_until_intact()
