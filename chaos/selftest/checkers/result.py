@@ -146,6 +146,8 @@ class CheckResult:
     """How often the nodes' recovery code ran."""
     workloads: Mapping[str, Result] = field(default_factory=dict)
     """The result of each workload by itself, without the findings about the cluster."""
+    blamed_services: Mapping[str, str] = field(default_factory=dict)
+    """The core services in which a guarantee of the cluster was broken, each with the name of that guarantee."""
     faults: Sequence[FaultPeriod] = ()
     groups: Mapping[str, CheckResult] = field(default_factory=dict)
     """In a run in groups, the result of each by its folder."""
@@ -154,8 +156,6 @@ class CheckResult:
     def shown_low_confidence_reasons(self) -> Sequence[str]:
         """A violation is certain, however little the run has tried."""
         return () if self.violations else self.low_confidence_reasons
-    blamed_services: Mapping[str, str] = field(default_factory=dict)
-    """The core services in which a guarantee of the cluster was broken, each with the name of that guarantee."""
 
     def with_findings(self, witnesses: Sequence[Witness], undecided: Sequence[str], *, lost: int) -> CheckResult:
         """Return the result with further violations, open questions and lost writes."""
