@@ -67,10 +67,13 @@ class ProgressDisplay:
         self._print(f"{phase} ({self._clock() - self._started_at:.0f} s so far, {self._describe_time_left(phase)})")
 
     def _print(self, line: str) -> None:
+        self._printed_at = self._clock()
         if self._has_bar:
             _replace_line("")
-        self._printed_at = self._clock()
-        note(line)
+            with suppress(OSError):  # See `_replace_line`.
+                note(line)
+        else:
+            note(line)
 
     def _keep_drawing(self) -> None:
         while not self._closed.wait(REDRAW_INTERVAL_S):

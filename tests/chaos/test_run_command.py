@@ -84,3 +84,12 @@ def test_a_bare_run_covers_the_core_services_without_optional_libraries(run):
 def test_only_the_default_rate_is_lowered_for_many_workloads(run, option, each_per_s):
     run(f"--workload kv,lock,queue,stream,blob {option}")
     assert run.options.workload_rate_per_s == each_per_s
+
+
+@pytest.mark.parametrize("line", ["", "lock", "--faults pause"])
+def test_verbose_selects_no_other_experiment(run, monkeypatch, line):
+    monkeypatch.setattr(experiment, "draw_seed", lambda: 1)
+    run(line)
+    plain = run.options
+    run(f"--verbose {line}")
+    assert run.options == plain and run.options is not plain

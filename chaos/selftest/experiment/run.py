@@ -230,7 +230,7 @@ class _Experiment:
     async def _create_nemesis(self, recorder: Recorder, worker_pools: Sequence[PausableWorkers] = ()) -> Nemesis:
         timeout_s = Topology.of(await self._cluster.shard_map()).election_timeout_s
         target = RealTarget(self._cluster, worker_pools, clients=self._links, election_timeout_s=timeout_s)
-        return Nemesis(target, recorder)
+        return Nemesis(target, recorder, self._progress)
 
     async def _inject_while_idle(self, recorder: Recorder) -> None:
         """Inject each fault that needs idle shards once before the workloads start. Raises RecoveryError.

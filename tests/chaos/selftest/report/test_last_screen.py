@@ -1,0 +1,108 @@
+"""The last 40 lines of a run say what was lost, and after which fault."""
+
+import re
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tenfold.chaos.base.report.cluster_timeline import ClusterTimeline
+from tenfold.chaos.selftest.checkers.fault_periods import FaultPeriod
+from tenfold.chaos.selftest.checkers.result import Witness
+from tenfold.chaos.selftest.report.experiment_page import write_experiment_report
+from tenfold.chaos.selftest.report.node_faults import describe_preceding_faults
+from tenfold.chaos.selftest.report.summary import format_summary
+from tenfold.chaos.selftest.verdict import check_history
+from tests.chaos.base.report.reports import ReportReader, register_history, step
+
+SECOND = 10**9
+KEPT = "0-1 put a 1 | 8-9 get a 1 final"
+LOST = "0-1 put a 1 | 2-3 put b 2 | 8-9 get a 1 final"
+SERVICES = ("kv", "lock", "queue", "stream", "blob", "cache")
+
+
+def history_of(story, workloads=("kv",)):
+    history = register_history(story)
+    history.header.options = {"loads": list(workloads)}
+    history.faults += [*step("kill-holder", "holder-1", 7.6), *step("rot-chunks", "n2", 12)]
+    for operation in history.operations:
+        operation.workload = "kv"
+    return history
+
+
+def check_of(story, workloads=("kv",)):
+    return check_history(history_of(story, workloads), Path("history.jsonl"))
+
+
+def last_screen(check):
+    """Two of the 40 lines are left for errors on stderr."""
+    return "\n".join(format_summary(check, Path("out/report.md")).splitlines()[-38:])
+
+
+def test_a_run_ends_with_its_services_its_verdict_and_its_page():
+    screen = last_screen(check_of(KEPT))
+    assert re.search(r"\n  kv +ok .* 1 acknowledged, 0 lost\n  cluster +not exercised", screen)
+    assert re.search(r"\nverdict: ok .*\nreport with charts: out/report.html$", screen)
+
+
+@pytest.mark.parametrize("verbose", [False, True])
+def test_only_a_verbose_run_prints_the_counters(verbose):
+    summary = format_summary(check_of(KEPT), verbose=verbose)
+    assert "kv-durable" in summary and ("keys checked" in summary) == verbose
+
+
+def test_a_loss_names_its_calls_and_only_the_faults_of_nodes_between_them():
+    screen = last_screen(check_of(LOST))
+    assert re.search(r"kv +violation .* 1 lost", screen) and "low confidence" not in screen
+    assert (
+        "    1. at 3.0 s: put('k', 'b') -> version 2\n"
+        "    2. at 9.0 s: final get('k') -> 'a', version 1\n"
+        "    Seen at 9.0 s, after the kill of n1 at 5.5 s, the only fault since 2.0 s.\n"
+    ) in screen.partition("kv-durable was violated")[2]
+
+
+def test_a_group_explains_its_violation_with_its_own_faults():
+    group = check_of(LOST)
+    screen = last_screen(replace(group, faults=(), witnesses=list, groups={"first": group}))
+    assert "(group first)" in screen and "after the kill of n1" in screen
+
+
+def test_every_service_gets_an_explanation_however_many_guarantees_fail():
+    story = [f"step\n{number}" for number in range(100)]
+    witnesses = [
+        Witness(f"{service}\nlost x", story=story, guarantee=f"{service}-{number}", seen_ns=8 * SECOND)
+        for service in SERVICES
+        for number in range(20)
+    ]
+    check = check_of(KEPT, [*SERVICES[:-1], "redis"]).with_findings(witnesses, ["a question"] * 50, lost=0)
+    screen = last_screen(check)
+    for service in SERVICES:
+        assert re.search(rf"^  {service}  ", screen, re.MULTILINE)
+        assert re.search(rf"{service}-0 was violated: .*lost x\n(    .*\n)*    .*kill of n1", screen)
+    assert "cache-19" in screen and "lock expiry" in screen and "redis" not in screen
+
+
+@pytest.mark.parametrize(
+    ("since_s", "seen_s", "ending"),
+    [
+        (1, 2, "before any fault of a node."),
+        (1, 25, "after 2 faults: the kill of n1 at 10.0 s; the pause of n2 at 20.0 s."),
+        (13, 19, "after the kill of n1 at 10.0 s, the only fault since 10.0 s."),
+        (15, 19, "with no fault since 15.0 s. The last one before was the kill of n1 at 10.0 s."),
+        (None, 25, "The last fault before that was the pause of n2 at 20.0 s."),
+    ],
+)
+def test_the_faults_before_a_violation(since_s, seen_s, ending):
+    kill = FaultPeriod("kill", "n1", "", 10 * SECOND, 12 * SECOND, recovered_ns=14 * SECOND)
+    pause = FaultPeriod("pause", "n2", "", 20 * SECOND, 21 * SECOND)
+    assert describe_preceding_faults([kill, pause], since_s and since_s * SECOND, seen_s * SECOND).endswith(ending)
+
+
+def test_the_page_opens_with_the_summary_the_faults_of_nodes_and_folded_guarantees(tmp_path):
+    write_experiment_report(tmp_path / "report.html", history_of(LOST), check_of(LOST), ClusterTimeline())
+    report = ReportReader(tmp_path / "report.html")
+    assert re.findall("<h2>(.*?)</h2>", report.source)[:3] == ["Summary", "Faults of the nodes", "Guarantees"]
+    lanes = {lane["label"]: [bar["label"] for bar in lane["spans"]] for lane in report.data["charts"][0]["lanes"]}
+    assert lanes == {"n1": ["kill"], "n2": ["blob file corruption"], "n3": []}
+    assert "holder" not in str(report.data)
+    assert '<details open=""><summary>kv: ' in report.source and "<details><summary>cluster: " in report.source

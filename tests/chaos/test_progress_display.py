@@ -1,0 +1,53 @@
+"""The progress of `chaos run`, on a terminal and in a log."""
+
+import os
+import termios
+from contextlib import redirect_stderr
+from itertools import pairwise
+
+import pytest
+
+from tenfold.chaos.run_command.progress_display import CLEAR_LINE, ProgressDisplay
+from tenfold.chaos.selftest.experiment import Options
+from tenfold.chaos.selftest.experiment.forecast import HEALING, fault_phases, starting_phase
+from tenfold.chaos.selftest.progress import Notice, Phase
+
+LINES_BY_TIME = {0: Phase("injecting faults: kill, pause", 30, 10), 1: Notice("seed 1"), 5: "5 puts", 20: "9 puts"}
+
+
+def show(*, verbose=False):
+    times_s = [0]
+    with ProgressDisplay(verbose=verbose, clock=lambda: times_s[-1]) as display:
+        for time_s, line in LINES_BY_TIME.items():
+            times_s.append(time_s)
+            display.report(line)
+
+
+@pytest.mark.parametrize(
+    ("verbose", "later_lines"),
+    [(False, ["injecting faults: kill, pause (20 s so far, about 20 s left)"]), (True, ["5 puts", "9 puts"])],
+)
+def test_a_log_gets_the_phases_and_only_on_request_the_details(capsys, verbose, later_lines):
+    show(verbose=verbose)
+    first_lines = ["injecting faults: kill, pause (0 s so far, about 40 s left)", "seed 1"]
+    assert capsys.readouterr().err.splitlines() == [*first_lines, *later_lines]
+
+
+def test_a_terminal_gets_a_bar_that_fits_its_width_and_disappears(monkeypatch):
+    monkeypatch.setenv("TERM", "xterm")
+    reader, writer = os.openpty()
+    termios.tcsetwinsize(writer, (24, 57))
+    with open(reader, "rb") as screen, open(writer, "w") as terminal, redirect_stderr(terminal):
+        show()
+        print("verdict", file=terminal, flush=True)
+        first, second = (screen.readline().decode().split(CLEAR_LINE) for _ in range(2))
+    assert first[-1] == "seed 1\r\n"
+    assert second[-2:] == ["[##########----------] about 20 s left, injecting faults", "verdict\r\n"]
+
+
+@pytest.mark.parametrize("faults", [(), ("kill",), ("power",), ("cut", "power", "damage")])
+def test_the_forecast_covers_the_duration_and_counts_down(faults):
+    options = Options(faults=faults, duration_s=600)
+    phases = [starting_phase(options), *fault_phases(options), HEALING]
+    assert 600 < phases[0].remaining_s < 700
+    assert all(phase.later_s == pytest.approx(following.remaining_s) for phase, following in pairwise(phases))
